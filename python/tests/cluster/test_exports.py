@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -19,9 +18,6 @@ import pytest
 
 import snakepit
 from snakepit import LocalCluster
-from tests.manual.examples import Block, examples_of
-
-EVIDENCE = (Path(__file__).parents[3] / "docs/operations/evidence.md").read_text(encoding="utf-8")
 
 TABLE_COLUMNS = [
     ("uint64", "position", False),
@@ -67,12 +63,6 @@ def is_valid(cluster: LocalCluster, file: Path) -> bool:
     return completed.returncode == 0
 
 
-def documented_example(language: str) -> str:
-    """The only example in docs/operations/evidence.md in this language."""
-    [example] = re.findall(rf"```{language}\n(.*?)```", EVIDENCE, re.DOTALL)
-    return str(example)
-
-
 @pytest.fixture(scope="module")
 def session_id(cluster: LocalCluster) -> str:
     """The id of a session with changes, some of which are hard to display."""
@@ -107,36 +97,6 @@ def test_jq_reads_exports(export: Path, session_id: str) -> None:
         ["jq", "-c", jq_filter, str(export)], capture_output=True, text=True, check=True
     )
     assert completed.stdout.split() == [str(value) for value in range(20)]
-
-
-@examples_of("docs/operations/evidence.md", language="sql")
-def test_duckdb_reads_exports_and_writes_parquet(
-    export: Path, session_id: str, examples: list[Block]
-) -> None:
-    assert export.exists()
-    [sql] = examples
-    query, conversion, _ = sql.text.split(";")
-    assert dict(duckdb.execute(query).fetchall())["ada"] >= 19
-    duckdb.execute(conversion)
-    rows = duckdb.execute(
-        """
-        SELECT event, count(*), max(CAST(change->>'version' AS INT)), max(time) IS NOT NULL
-        FROM 'events.parquet'
-        WHERE session = ? AND change->>'name' = 'x' GROUP BY event ORDER BY event
-        """,
-        [session_id],
-    ).fetchall()
-    assert rows == [("VariableRegistered", 1, 1, True), ("VariableSet", 19, 20, True)]
-
-
-def test_pyarrow_reads_exports_and_writes_parquet(export: Path) -> None:
-    exec(compile(documented_example("python"), "docs/operations/evidence.md", "exec"), {})
-    rows = pq.read_table("events.parquet").to_pylist()
-    lines = [json.loads(line) for line in export.read_text(encoding="utf-8").splitlines()]
-    assert len(rows) == len(lines) > 20
-    for row, line in zip(rows, lines, strict=True):
-        assert json.loads(row["change"]) == line["change"]
-        assert (row["position"], row["principal"]) == (line["position"], line["principal"])
 
 
 def test_exported_table_has_the_same_events_and_verifies(cluster: LocalCluster, export: Path) -> None:

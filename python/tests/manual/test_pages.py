@@ -24,7 +24,7 @@ from tests.support.machines import own_loopback
 
 ROOT = Path(__file__).parents[3]
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
-ASSUMED = ("pip", "numpy", "cryptography", "duckdb", "pyarrow")
+ASSUMED = ("pip", "numpy", "cryptography")
 INSTALLED_BY_PAGES = ("fastapi", "python-multipart", "uvicorn", "httpx", "pytest")
 # These pages start their own cluster, or need none.
 SELF_CONTAINED = (

@@ -4,6 +4,7 @@ mod form;
 mod format;
 mod parquet;
 mod raw;
+mod state;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -22,6 +23,7 @@ use crate::{Error, Result, failed, file};
 pub use self::form::{Form, Line};
 pub(crate) use self::format::unknown_field;
 pub use self::raw::write_raw;
+pub use self::state::write_state;
 pub use self::writer::decode_whole;
 
 /// Write events to a file, and a manifest that describes the file. `progress` gets the number of events that the file

@@ -30,9 +30,9 @@ use crate::format::time;
 use crate::{Error, Result, failed};
 
 /// Maximum number of rows in a row group.
-const GROUP_ROWS_MAX: usize = 16_384;
+pub(super) const GROUP_ROWS_MAX: usize = 16_384;
 /// Size of stored events after which a row group ends, in bytes.
-const GROUP_BYTES: usize = 16 << 20;
+pub(super) const GROUP_BYTES: usize = 16 << 20;
 
 const SCHEMA: &str = "message event {
     required int64 position (integer(64, false));
@@ -96,7 +96,7 @@ pub(crate) fn pack(lines: &Path, table: &Path) -> Result {
     let mut input = BufReader::new(File::open(lines).map_err(Error::file("read", lines))?);
     let cannot_write = |error| Error::file("write", table)(io::Error::other(error));
     let out = NewFile::create(table).map_err(Error::file("write", table))?;
-    let mut writer = writer(out).map_err(cannot_write)?;
+    let mut writer = writer(out, SCHEMA).map_err(cannot_write)?;
     let (mut rows, mut bytes) = (Vec::new(), 0);
     loop {
         let mut line = Vec::new();
@@ -118,27 +118,27 @@ pub(crate) fn pack(lines: &Path, table: &Path) -> Result {
     out.finish().map_err(Error::file("write", table))
 }
 
-fn writer(out: NewFile) -> TableResult<SerializedFileWriter<NewFile>> {
+pub(super) fn writer(out: NewFile, schema: &str) -> TableResult<SerializedFileWriter<NewFile>> {
     // See `has_only_rows` for the reason why there are only rows.
     let properties = WriterProperties::builder()
         .set_created_by("snakepit".into())
         .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_statistics_enabled(EnabledStatistics::None)
         .set_offset_index_disabled(true);
-    let schema = parse_message_type(SCHEMA)?;
+    let schema = parse_message_type(schema)?;
     SerializedFileWriter::new(out, Arc::new(schema), Arc::new(properties.build()))
 }
 
-fn write_group(
+pub(super) fn write_group(
     writer: &mut SerializedFileWriter<NewFile>,
-    rows: &[[Field; 18]],
+    rows: &[impl AsRef<[Field]>],
 ) -> TableResult<()> {
     let mut group = writer.next_row_group()?;
     for index in 0.. {
         let Some(mut column) = group.next_column()? else {
             break;
         };
-        let fields = rows.iter().map(|row| &row[index]);
+        let fields = rows.iter().map(|row| &row.as_ref()[index]);
         let is_there = fields.clone().map(|field| i16::from(*field != Field::Null));
         let is_there: Vec<_> = is_there.collect();
         match column.untyped() {
@@ -178,7 +178,7 @@ fn write_group(
 pub(crate) fn unpack(table: &Path, lines: &Path) -> Result {
     let foreign = |error: &dyn Display| {
         failed!("{} cannot be verified: {error}", table.display()).hint(
-            "convert it to JSON lines, for example with DuckDB: see \"Reading an export\" in docs/operations/evidence.md",
+            "run `python -m snakepit.verify` on it, which prints a DuckDB statement that converts it to JSON lines",
         )
     };
     let input = File::open(table).map_err(Error::file("read", table))?;

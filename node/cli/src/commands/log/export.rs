@@ -1,4 +1,4 @@
-//! `snakepit log export`: writes events as JSON lines, or to a file with a manifest.
+//! `snakepit log export`: writes events as JSON lines, or to a file with a manifest, which may be a Parquet table.
 
 use std::path::{Path, PathBuf};
 
@@ -22,8 +22,8 @@ pub(crate) struct Args {
     /// export resumes where it stopped
     #[arg(long, value_name = "FILE", conflicts_with = "raw")]
     out: Option<PathBuf>,
-    /// Export format
-    #[arg(long, hide = true, default_value = "jsonl", value_parser = PossibleValuesParser::new(Form::ALL.map(Form::name)).map(|name| Form::from_name(&name).unwrap_or_default()))]
+    /// Export format. Parquet needs --out
+    #[arg(long, default_value = "jsonl", value_parser = PossibleValuesParser::new(Form::ALL.map(Form::name)).map(|name| Form::from_name(&name).unwrap_or_default()))]
     form: Form,
     /// Write the stored events to FILE, as delimited protobuf messages `snakepit.cluster.v1.StoredEvent`
     #[arg(long, hide = true, value_name = "FILE")]

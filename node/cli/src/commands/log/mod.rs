@@ -33,7 +33,7 @@ pub(crate) enum Verb {
     Replay(EventOptions),
     /// Replay each node's log and compare the result with the node's current state, or verify an export
     Verify(verify::Args),
-    /// Export events as JSON lines
+    /// Export events as JSON lines or Parquet
     Export(export::Args),
     /// Print the latest events and follow new ones
     Tail(tail::Args),
@@ -44,6 +44,8 @@ pub(crate) enum Verb {
         at: MomentArg,
         #[command(flatten)]
         scope: state::Scope,
+        #[command(flatten)]
+        table: state::Table,
     },
     /// Print what changed between two points in time
     Diff {
@@ -98,7 +100,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Verify(args) => verify::run(context, &args).await,
         Verb::Export(args) => export::run(context, args).await,
         Verb::Tail(args) => tail::run(context, args).await,
-        Verb::State { at, scope } => state::state(context, &scope, at).await,
+        Verb::State { at, scope, table } => state::state(context, &scope, at, &table).await,
         Verb::Diff { from, to, scope } => state::diff(context, &scope, from, to).await,
         Verb::Blame {
             session,

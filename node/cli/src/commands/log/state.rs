@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
+use snakepit_evidence::export::write_state;
+use snakepit_evidence::format::counted;
 use snakepit_evidence::state::{Key, State, changes, state_at};
 
 use crate::input::MomentArg;
@@ -16,9 +18,19 @@ pub(crate) struct Scope {
     /// Only this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
-    /// Read from a backup or a stopped node's data directory instead of a running cluster
+    /// Read from a backup (a directory or an s3:// URL) or a stopped node's data directory instead of a running cluster
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Table {
+    /// Write a table in this format to --out, with a row for each variable and each item of a list
+    #[arg(long, value_parser = ["parquet"], requires = "out")]
+    form: Option<String>,
+    /// File for the table
+    #[arg(long, value_name = "FILE", requires = "form")]
+    out: Option<PathBuf>,
 }
 
 impl Scope {
@@ -43,7 +55,12 @@ const ITEMS: &[Column<(Key, Json)>] = &[
     }),
 ];
 
-pub(super) async fn state(context: &Context, scope: &Scope, at: MomentArg) -> Result {
+pub(super) async fn state(
+    context: &Context,
+    scope: &Scope,
+    at: MomentArg,
+    table: &Table,
+) -> Result {
     let state = scope.at(context, at).await?;
     if let Some(session) = &scope.session
         && state.is_empty()
@@ -59,7 +76,12 @@ pub(super) async fn state(context: &Context, scope: &Scope, at: MomentArg) -> Re
     let mut items: Vec<_> = state.into_iter().collect();
     items
         .retain(|((session, variable), _)| variable.is_some() || !with_variables.contains(session));
-    context.table(ITEMS, &items)
+    let Some(path) = &table.out else {
+        return context.table(ITEMS, &items);
+    };
+    let rows = write_state(&items, path)?;
+    let sentence = format!("wrote {} to {}", counted(rows, "row"), path.display());
+    context.done(&sentence, &json!({ "file": path, "rows": rows }))
 }
 
 pub(super) async fn diff(

@@ -46,11 +46,20 @@ groups:
 
       # Is there a backup?
       - alert: SnakepitBackupMissing
-        expr: time() - max by (job) (snakepit_backup_timestamp_seconds) > 26 * 3600
+        expr: >-
+          time() - max by (job) (snakepit_backup_timestamp_seconds) > 26 * 3600
+          unless on (job) (snakepit_archive_lag_seconds and snakepit_raft_leader == 1)
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has not been backed up in the last 26 hours"
+          runbook: docs/operations/operating.md#back-up
+      - alert: SnakepitUploadsLate
+        expr: max by (job) (snakepit_archive_lag_seconds) > 2 * max by (job) (snakepit_archive_interval_seconds)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The oldest event of {{ $labels.job }} that is not uploaded is {{ $value | humanizeDuration }} old"
           runbook: docs/operations/operating.md#back-up
 
       # Will the disk fill up?

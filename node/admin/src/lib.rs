@@ -12,6 +12,7 @@ pub mod problems;
 pub mod replay;
 pub mod status;
 pub mod tokens;
+pub mod uploads;
 pub mod wait;
 
 pub use connect::Connect;

@@ -132,3 +132,14 @@ def test_the_disk_alert_comes_before_the_reserve(
         'snakepit_disk_reserve_bytes{job="a",instance="a1"}': f"{reserve_gib << 30}+0x10",
     }
     check(series, {6: [alert("DiskNearlyFull", job="a", instance="a1")] if is_full else []})
+
+
+def test_late_uploads_replace_the_alert_about_nightly_backups(check: Check) -> None:
+    labels = 'job="a",instance="a1"'
+    series = running("a", 40) | {
+        f"snakepit_backup_timestamp_seconds{{{labels}}}": "-100000+0x40",
+        f"snakepit_archive_interval_seconds{{{labels}}}": "60+0x30 stale",
+        f"snakepit_archive_lag_seconds{{{labels}}}": "59+0x9 60+60x9 0+0x10 stale",
+    }
+    late, missing = (alert(name, "warning", job="a") for name in ("UploadsLate", "BackupMissing"))
+    check(series, {15: [], 18: [late], 21: [], 38: [missing]})

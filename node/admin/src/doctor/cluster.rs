@@ -14,8 +14,8 @@ use super::CLUSTER_TIMEOUT;
 use crate::capacity::{self, DISK_HINT};
 use crate::overlaps::{REMEDY, overlaps};
 use crate::pools::{self, PoolStatus};
-use crate::problems;
 use crate::status::{NodeStatus, check_service, fetch};
+use crate::{problems, uploads};
 
 pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool) -> Vec<Check> {
     let mut checks = Checks::new("cluster");
@@ -67,6 +67,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
     members(&mut checks, &nodes);
     completeness(&mut checks, &nodes);
     room(&mut checks, &nodes);
+    archive(&mut checks, &client, &nodes).await;
     clocks(&mut checks, &live);
     chain(&mut checks, &client, &nodes).await;
     match pools::fetch(&client, |_| {}).await {
@@ -131,6 +132,20 @@ fn room(checks: &mut Checks, nodes: &[NodeStatus]) {
         for warning in warnings {
             checks.warn(name, warning.problem, warning.hint);
         }
+    }
+}
+
+/// Check the continuous backup, if there is one.
+async fn archive(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
+    let warnings = uploads::warnings(nodes);
+    if let Some(progress) = uploads::progress(nodes).filter(|_| warnings.is_empty()) {
+        checks.ok("archive", progress);
+    }
+    for warning in warnings {
+        checks.warn("archive", warning.problem, warning.hint);
+    }
+    if let Some(warning) = uploads::uncopied_keys(client, nodes).await {
+        checks.warn("key backup", warning.problem, warning.hint);
     }
 }
 

@@ -35,8 +35,8 @@ pub(crate) use origins::origins;
 pub use paths::expand_home;
 pub(crate) use paths::expand_home_in_pool;
 pub use sections::{
-    AdvertiseSettings, AuditSettings, JobSettings, LimitSettings, ListenSettings, LogFormat,
-    LogSettings, NodeSettings, RaftSettings, SessionSettings, TelemetrySettings,
+    AdvertiseSettings, ArchiveSettings, AuditSettings, JobSettings, LimitSettings, ListenSettings,
+    LogFormat, LogSettings, NodeSettings, RaftSettings, SessionSettings, TelemetrySettings,
 };
 pub use sources::{Flags, environment};
 pub(crate) use validate::is_address;
@@ -55,6 +55,8 @@ pub struct Settings {
     pub raft: RaftSettings,
     /// Protection of the event log against changes.
     pub audit: AuditSettings,
+    /// Continuous backup of the event log.
+    pub archive: ArchiveSettings,
     /// Limits of the state and of requests.
     pub limits: LimitSettings,
     /// Defaults for new sessions.

@@ -21,13 +21,14 @@ const SOURCES: &str = concat!(
     include_str!("../../../pool/src/settings.rs"),
 );
 /// Each section, and the line with which its declaration begins.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 13] = [
     ("node", "    NodeSettings {"),
     ("listen", "    ListenSettings {"),
     ("advertise", "    AdvertiseSettings {"),
     ("member", "    Member {"),
     ("raft", "    RaftSettings {"),
     ("audit", "    AuditSettings {"),
+    ("archive", "    ArchiveSettings {"),
     ("limits", "    LimitSettings {"),
     ("session", "    SessionSettings {"),
     ("jobs", "    JobSettings {"),

@@ -150,6 +150,17 @@ settings_struct! {
 }
 
 settings_struct! {
+    /// Continuous backup of the event log.
+    ArchiveSettings {
+        /// Where the leader uploads new events; must be the same on all nodes. If empty, nothing is uploaded. See
+        /// docs/operations/backup-continuous.md. Range: an `s3://` URL, or the absolute path of a shared directory.
+        url: String = String::new();
+        /// Time between two uploads. If all machines are lost, so are the writes of about this long.
+        interval_s: u64 = 60, 1..=3_600;
+    }
+}
+
+settings_struct! {
     /// Limits of the state and of requests. For limits of the state, the settings of the leader apply.
     LimitSettings {
         /// Maximum number of sessions in the cluster.

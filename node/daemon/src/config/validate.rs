@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use snakepit_pool::labels::label_problems;
 use snakepit_storage::identity::CLUSTER_ID_BYTES_MAX;
@@ -22,6 +23,7 @@ impl Settings {
             ("node", self.node.range_problems()),
             ("raft", self.raft.range_problems()),
             ("audit", self.audit.range_problems()),
+            ("archive", self.archive.range_problems()),
             ("limits", self.limits.range_problems()),
             ("session", self.session.range_problems()),
             ("jobs", self.jobs.range_problems()),
@@ -38,7 +40,23 @@ impl Settings {
         self.validate_limits(&mut problems);
         self.validate_pools(&mut problems);
         self.validate_telemetry(&mut problems);
+        self.validate_archive(&mut problems);
         problems
+    }
+
+    /// The problems do not repeat the URL, because somebody may have put a secret into it.
+    fn validate_archive(&self, problems: &mut Vec<String>) {
+        let (url, path) = (&self.archive.url, Path::new(&self.archive.url));
+        if snakepit_bucket::is_url(path) {
+            let error = snakepit_bucket::check_url(url).err();
+            problems.extend(error.map(|error| format!("archive.url is invalid: {error}")));
+        } else if !url.is_empty() && !path.is_absolute() {
+            problems.push(
+                "archive.url is invalid, it must be an s3:// URL or an absolute path; hint: for other providers, write \
+                 s3://BUCKET/PREFIX?endpoint=https://HOST"
+                    .into(),
+            );
+        }
     }
 
     fn validate_node(&self, problems: &mut Vec<String>) {

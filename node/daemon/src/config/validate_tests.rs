@@ -248,3 +248,19 @@ fn telemetry_settings_have_limits() {
         ]
     );
 }
+
+#[test]
+fn an_invalid_archive_url_is_refused_and_not_repeated() {
+    for (url, is_valid) in [
+        ("/mnt/hunter2", true),
+        ("s3://hunter2/prod?region=eu-west-1", true),
+        ("relative/hunter2", false),
+        ("s3://id:hunter2@bucket/prod", false),
+    ] {
+        let mut settings = super::Settings::default();
+        settings.archive.url = url.into();
+        let problems = settings.validate().join("\n");
+        assert_eq!(!problems.contains("archive.url"), is_valid, "{problems}");
+        assert!(!problems.contains("hunter2"), "{problems}");
+    }
+}

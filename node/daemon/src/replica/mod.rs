@@ -27,6 +27,7 @@
 //! | `last_rules` | the access rules of variables that no longer exist |
 //! | `archive` | moves old events to segment files |
 //! | `backup` | knows the last backup |
+//! | `uploads` | continuous backup to `archive.url` |
 //! | `integrity` | compares this copy with those of other nodes |
 //! | `capacity` | how close the cluster is to its limits, and what uses the disk |
 //! | `monitor`, `disk_space` | the state of this node, for metrics and readiness |
@@ -54,6 +55,7 @@ mod sealing;
 mod status;
 mod subjects;
 mod touches;
+mod uploads;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -93,6 +95,7 @@ pub(crate) use self::request::RequestPermit;
 use self::sealing::Sealer;
 pub(crate) use self::sealing::is_sealed;
 pub(crate) use self::subjects::Subjects;
+pub(crate) use self::uploads::Uploads;
 use crate::config::Settings;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ViewContext;

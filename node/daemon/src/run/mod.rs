@@ -250,6 +250,7 @@ pub async fn run(
     };
     tokio::spawn(checker.run_integrity_checks(stop.clone()));
     tokio::spawn(node.archive.clone().run_archiver(stop.clone()));
+    tokio::spawn(node.uploads.clone().run(stop.clone()));
     tokio::spawn(node.subjects.clone().run_key_sync(stop.clone()));
     tokio::spawn(
         stop.clone()

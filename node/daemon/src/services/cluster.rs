@@ -80,6 +80,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         .read_blocking(|state| state.rows().pauses().map_err(invalid_data));
     let pauses = pauses.await.unwrap_or_default();
     let backup = node.replica.last_backup().await;
+    let archive = node.uploads.status().await;
     let limits = node.capacity.limits().await;
     let (space, disk_free_bytes) = node.replica.space();
     let (status, head) = (node.replica.group.status(), node.replica.state.head());
@@ -130,6 +131,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         machine_version: head.machine_version,
         backup_ms: backup.time_ms,
         backup_position: backup.position,
+        archive,
         history,
         missing: Some(node.replica.completeness.missing()),
         highest_node_id: node.replica.group.highest_id(),

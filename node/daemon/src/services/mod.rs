@@ -36,7 +36,8 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
 use crate::replica::{
-    Archive, Capacity, Jobs, Replica, RequestContext, RequestOptions, Subjects, VerifiedUser,
+    Archive, Capacity, Jobs, Replica, RequestContext, RequestOptions, Subjects, Uploads,
+    VerifiedUser,
 };
 use crate::router::Router;
 use crate::shares::Shares;
@@ -54,6 +55,7 @@ pub struct Node {
     pub(crate) subjects: Arc<Subjects>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) capacity: Arc<Capacity>,
+    pub(crate) uploads: Arc<Uploads>,
     /// Runs tool calls.
     pub router: Arc<Router>,
     /// When the node started.
@@ -80,6 +82,7 @@ impl Node {
             subjects: Arc::new(Subjects::new(replica.clone())),
             archive: Arc::new(Archive::new(replica.clone())),
             capacity: Arc::new(Capacity::new(replica.clone())),
+            uploads: Arc::new(Uploads::new(replica.clone())),
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),

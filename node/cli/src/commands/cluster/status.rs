@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use snakepit_admin::status::{NodeStatus, check_service, fetch};
-use snakepit_admin::{capacity, problems, wait};
+use snakepit_admin::{capacity, problems, uploads, wait};
 use snakepit_client::{ClientError, StatusResponse};
 use snakepit_evidence::format::human_ms;
 
@@ -155,6 +155,18 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "backup_position", |n| {
         cell(n, |s| Cell::json(s.backup_position))
     }),
+    ("", "archive", |n| {
+        let archive = n.status.as_ref().and_then(|s| s.archive.as_ref());
+        archive.map_or_else(Cell::none, |archive| {
+            Cell::json(serde_json::json!({
+                "url": archive.url,
+                "interval_s": archive.interval_s,
+                "position": archive.position,
+                "lag_ms": archive.lag_ms,
+                "problem": archive.problem,
+            }))
+        })
+    }),
     ("", "workers_ready", |n| {
         cell(n, |s| Cell::json(s.workers_ready))
     }),
@@ -200,6 +212,12 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         line(&usage)?;
     }
     print_backup(context, &nodes)?;
+    if let Some(progress) = uploads::progress(&nodes).filter(|_| !context.is_json()) {
+        line(&progress)?;
+    }
+    for warning in uploads::warnings(&nodes) {
+        note!("warning: {}\nhint: {}", warning.problem, warning.hint);
+    }
     if let Some(problem) = problems::two_histories(&nodes) {
         return Err(Error::failed(problem).hint(problems::HISTORIES_HINT));
     }

@@ -51,7 +51,7 @@ pub(crate) struct Args {
     /// Number of Raft log entries to keep after a snapshot (raft.log_entries_kept)
     #[arg(long, hide = true, value_name = "N")]
     log_entries_kept: Option<u64>,
-    /// Create the cluster from a backup or a stopped cluster; the source is not modified
+    /// Create the cluster from a backup (a directory or an s3:// URL) or a stopped cluster; the source is not modified
     #[arg(long, value_name = "SOURCE")]
     from: Option<PathBuf>,
     /// Restore to this point in time: a log position, or a time such as 2026-11-26T12:00:00Z

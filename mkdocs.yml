@@ -72,10 +72,12 @@ nav:
       - Worker pools: docs/operations/pools.md
       - Security: docs/operations/security.md
       - Backup and restore: docs/operations/backup.md
+      - Continuous backup: docs/operations/backup-continuous.md
       - Upgrades: docs/operations/upgrade.md
       - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
       - Auditing: docs/operations/evidence.md
+      - Query the log with SQL: docs/guides/sql.md
       - Erasing personal data: docs/operations/sealed.md
   - Reference:
       - CLI and configuration:

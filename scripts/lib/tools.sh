@@ -3,8 +3,9 @@
 nextest_version=0.9.132
 deny_version=0.19.0
 actionlint_version=1.7.12
+seaweedfs_version=4.18
 tools=$cache/tools/cargo-nextest-$nextest_version/bin:$cache/tools/cargo-deny-$deny_version/bin
-tools+=:$cache/tools/actionlint-$actionlint_version/bin
+tools+=:$cache/tools/actionlint-$actionlint_version/bin:$cache/tools/seaweedfs-$seaweedfs_version/bin
 [[ $PATH == *"$tools"* ]] || PATH=$PATH:$tools
 
 need_rust() {

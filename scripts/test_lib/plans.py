@@ -22,7 +22,7 @@ _SETUP = {
     "lint": ["--dev"],
     "faults": ["--test"],
     "compat": ["--extended"],
-    "interop": ["--extended", "npm", "chromium"],
+    "interop": ["--extended", "--s3", "npm", "chromium"],
     "release": ["--extended", "npm", "chromium", "debhelper", "lintian"],
     SOAK: ["--extended", "--previous"],
 }

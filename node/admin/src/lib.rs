@@ -13,6 +13,7 @@ pub mod releases;
 pub mod replay;
 pub mod status;
 pub mod tokens;
+pub mod uploads;
 pub mod wait;
 
 pub use connect::Connect;

@@ -81,7 +81,7 @@ impl Pool {
         while successor.is_some() || !child.stop.is_cancelled() {
             let worker = match successor.take() {
                 Some(worker) => worker,
-                None => match self.start_worker(&child).await {
+                None => match self.start_worker(&child, false).await {
                     Some(worker) => worker,
                     None => continue,
                 },
@@ -152,9 +152,11 @@ impl Pool {
             if is_retired && successor.is_none() {
                 let (pool, child, replaced) =
                     (self.clone(), child.clone(), child.replaced.0.clone());
+                let requests = worker.renewals.clone();
                 successor = Some(Box::pin(async move {
                     let permit = replaced.acquire_owned().await.ok()?;
-                    Some((pool.start_worker(&child).await?, permit))
+                    let is_renewal = requests.has_changed().unwrap_or(false);
+                    Some((pool.start_worker(&child, is_renewal).await?, permit))
                 }));
             }
             let connection = worker.connection.clone();

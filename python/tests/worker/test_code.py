@@ -40,6 +40,10 @@ def _code(folder: Path, *, before: tuple[str, ...] = (), after: tuple[str, ...] 
     return subprocess.check_output(command, cwd=folder, env=os.environ | env, text=True).strip()
 
 
+def _path(folder: Path) -> str:
+    return os.pathsep.join((str(folder), *sys.path))
+
+
 def test_code_covers_the_adapters_files_as_they_were_imported(tmp_path: Path) -> None:
     first = _code(tmp_path / "a")
     assert re.fullmatch("[0-9a-f]{12}", first)
@@ -62,5 +66,37 @@ def test_constructor_that_needs_a_call_does_not_fail_the_start(
         f"class Tools(Adapter):\n    def __init__(self): {line}\n"
         "    @tool\n    async def one(self): return 1\n"
     )
-    link, _ = node.start("needy.Tools", PYTHONPATH=os.pathsep.join((str(tmp_path), *sys.path)))
+    link, _ = node.start("needy.Tools", PYTHONPATH=_path(tmp_path), SNAKEPIT_WORKER_REPLACES="1")
     assert link.value(link.call("one", session="s1")) == 1
+
+
+def test_code_depends_on_the_adapter_and_follows_a_reload(tmp_path: Path) -> None:
+    (tmp_path / "two.py").write_text(
+        "from snakepit import tool\nclass V1:\n    @tool\n    def one(self): ...\nclass V2(V1): ...\n"
+    )
+    script = """
+import importlib, pathlib, sys
+from snakepit.worker import _host
+print(_host.load("two.V1").code, _host.load("two.V2").code)
+file = pathlib.Path("two.py")
+file.write_text(file.read_text() + "x = 1")
+importlib.reload(sys.modules["two"])
+print(_host.load("two.V1").code)
+"""
+    assert len(set(subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path).split())) == 3
+
+
+@pytest.mark.parametrize("role", ["", "REPLACES", "STANDBY"])
+def test_only_successors_try_an_instance(node: FakeNode, tmp_path: Path, role: str) -> None:
+    log = tmp_path / "log"
+    log.touch()
+    (tmp_path / "hooks.py").write_text(
+        f"from snakepit import tool\nlog = open({str(log)!r}, 'a', buffering=1)\nclass Tools:\n"
+        "    def __init__(self): print('new', file=log)\n"
+        "    async def initialize(self): print('initialize', file=log)\n"
+        "    def cleanup(self): print('cleanup', file=log)\n"
+        "    @tool\n    def one(self): ...\n"
+    )
+    variables = {f"SNAKEPIT_WORKER_{role}": "1"} if role else {}
+    node.start("hooks.Tools", PYTHONPATH=_path(tmp_path), **variables)
+    assert log.read_text().split() == (["new", "initialize", "cleanup"] if role else [])

@@ -40,9 +40,11 @@ impl From<Problem> for StartError {
 
 impl Pool {
     /// Start a worker and wait until it is ready. Waits for a permit first. None if the start failed or was aborted.
+    /// `is_renewal` says that it replaces a serving worker on request, so it should check its adapter thoroughly.
     pub(crate) async fn start_worker(
         self: &Arc<Self>,
         child: &Child,
+        is_renewal: bool,
     ) -> Option<Box<RunningWorker>> {
         let permit = tokio::select! {
             () = child.stop.cancelled() => return None,
@@ -59,7 +61,9 @@ impl Pool {
         };
         let worker_id = credentials.worker_id.clone();
         child.status().set_starting(&worker_id);
-        let result = self.try_start(child, credentials, standby, renewals).await;
+        let result = self
+            .try_start(child, credentials, standby, renewals, is_renewal)
+            .await;
         drop(permit);
         match result {
             Ok(worker) => {
@@ -84,6 +88,7 @@ impl Pool {
         credentials: Credentials,
         standby: Option<StandbyWorker>,
         mut renewals: watch::Receiver<RetireReason>,
+        is_renewal: bool,
     ) -> Result<Box<RunningWorker>, StartError> {
         let generation = self.generation.load(Ordering::Relaxed);
         let settings = self.settings();
@@ -95,7 +100,10 @@ impl Pool {
             Some(_) => return Err(StartError::Aborted),
             None => {
                 let shared = &self.shared;
-                let variables = shared.variables(&settings, &credentials, child.index);
+                let mut variables = shared.variables(&settings, &credentials, child.index);
+                if is_renewal {
+                    variables.push(("SNAKEPIT_WORKER_REPLACES", "1".to_owned()));
+                }
                 tokio::select! {
                     process = shared.spawn(&self.zygote, &settings, &credentials, variables) => process?,
                     _ = renewals.changed() => return Err(StartError::Aborted),

@@ -16,8 +16,9 @@ from typing import Any, Final
 RELEASE: Final = "SNAKEPIT_RELEASE"
 _DIGITS: Final = 12
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
-# The digests of files at the time of their import, by path. Forked workers inherit them with the modules.
-_imported: Final[dict[str, bytes]] = {}
+# The spec of each module, and the digest of its file at the time of that import. Reloading a module replaces
+# its spec. Forked workers inherit all this with the modules.
+_imported: Final[dict[str, tuple[object, bytes]]] = {}
 
 
 class _Observer:
@@ -25,13 +26,14 @@ class _Observer:
 
     def __init__(self, adapter: str) -> None:
         self._package = re.split("[.:]", adapter)[0]
+        self.digests: dict[str, bytes] = {}
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
         with contextlib.suppress(Exception):
             spec = PathFinder.find_spec(name, path)
             file = (spec and spec.origin) or ""
             if file.endswith(".py") and (_top(name) == self._package or not _is_installed(file)):
-                _imported[file] = _read(file)
+                self.digests[name] = _read(file)
         return None
 
 
@@ -46,6 +48,9 @@ def observing(adapter: str) -> Iterator[None]:
     finally:
         with contextlib.suppress(ValueError):
             sys.meta_path.remove(observer)
+        for name, digest in list(observer.digests.items()):
+            if (spec := _spec_of(name)) is not None:
+                _imported[name] = (spec, digest)
 
 
 def identify(source: type | ModuleType, tools: Iterable[Callable[..., Any]]) -> str:
@@ -53,13 +58,18 @@ def identify(source: type | ModuleType, tools: Iterable[Callable[..., Any]]) -> 
     if release := _release():
         return release
     try:
-        parts = _modules(source.__module__ if isinstance(source, type) else _name_of(source))
+        module = source.__module__ if isinstance(source, type) else _name_of(source)
+        parts = _modules(module)
+        # The same files may contain several adapters.
+        chosen = [module, source.__qualname__ if isinstance(source, type) else ""]
         # A list of functions has no module of its own, and a notebook has no file.
         for tool in () if parts else map(inspect.unwrap, tools):
             parts |= _modules(tool.__module__) or {tool.__qualname__: inspect.getsource(tool).encode()}
+            chosen.append(tool.__qualname__)
     except (OSError, TypeError, AttributeError):
         return ""
-    return hashlib.sha256(repr(sorted(parts.items())).encode()).hexdigest()[:_DIGITS] if parts else ""
+    description = repr((sorted(chosen), sorted(parts.items())))
+    return hashlib.sha256(description.encode()).hexdigest()[:_DIGITS] if parts else ""
 
 
 def _release() -> str:
@@ -82,7 +92,16 @@ def _modules(name: str) -> dict[str, bytes]:
         may_be_sibling = has_siblings and _top(other) not in {"snakepit", "__main__"}
         if f"{other}.".startswith(f"{package}.") or (may_be_sibling and _root(other, file) == root):
             files[other] = file
-    return {other: _imported.get(file) or _read(file) for other, file in files.items()}
+    return {other: _digest(other, file) for other, file in files.items()}
+
+
+def _digest(name: str, file: str) -> bytes:
+    spec, digest = _imported.get(name, (None, b""))
+    return digest if digest and spec is _spec_of(name) else _read(file)
+
+
+def _spec_of(name: str) -> object:
+    return inspect.getattr_static(sys.modules.get(name), "__spec__", None)
 
 
 def _name_of(module: ModuleType) -> str:

@@ -80,23 +80,29 @@ class Runner:
             await self._run_on_main(self._create_worker_instance)
 
     async def check_constructor(self) -> None:
-        """If each call creates an instance, create one now, so that a broken constructor fails the start."""
+        """If each call creates an instance, try one now, so that a broken one fails the start."""
         if not self._host.per_worker:
-            # A constructor that asks for the running call is refused, and can only be tried in a call.
+            # An instance that asks for the running call is refused, and can only be tried in a call.
             with contextlib.suppress(Refused):
                 await self._run_on_main(self._try_constructor)
 
     def _try_constructor(self) -> None:
-        async def on_loop() -> None:
-            self._host.new_instance()
+        async def on_loop() -> Any:
+            return self._host.new_instance()
 
         try:
-            self._host.new_instance()
+            instance = self._host.new_instance()
         except RuntimeError:
             # For async tools, it may rely on a running event loop.
             if not self._host.is_async:
                 raise
-            self._run_hook(on_loop)
+            instance = self._tools.run(on_loop())
+        # The hooks of such an adapter may rely on the context, which only a call has.
+        with contextlib.suppress(Exception if self._host.expects_context else Refused):
+            try:
+                self._run_hook(getattr(instance, "initialize", None))
+            finally:
+                self._run_hook(getattr(instance, "cleanup", None))
 
     def start_here(self) -> None:
         """Like `start`, on this thread, for callers without an event loop."""

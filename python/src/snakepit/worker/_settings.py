@@ -61,6 +61,7 @@ _WORKER_VARIABLES: Final = (
     "SNAKEPIT_WORKER_CONCURRENCY",
     "SNAKEPIT_WORKER_TYPED_RESULTS",
     "SNAKEPIT_WORKER_STANDBY",
+    "SNAKEPIT_WORKER_REPLACES",
     "SNAKEPIT_WORKER_RECONNECT_MS",
     "SNAKEPIT_MESSAGE_BYTES_MAX",
     "SNAKEPIT_NODE_PID",
@@ -100,6 +101,8 @@ class Settings:
     typed_results: bool = False
     # Whether the node answers the hello only when the worker's release takes effect.
     standby: bool = False
+    # Whether it replaces a serving worker because of a restart or a change of settings.
+    replaces: bool = False
 
     @property
     def target(self) -> str:
@@ -139,6 +142,7 @@ def from_environment(environment: Mapping[str, str], arguments: Sequence[str]) -
         log_level=level,
         typed_results=environment.get("SNAKEPIT_WORKER_TYPED_RESULTS") == "1",
         standby=environment.get("SNAKEPIT_WORKER_STANDBY") == "1",
+        replaces=environment.get("SNAKEPIT_WORKER_REPLACES") == "1",
     )
 
 

@@ -155,7 +155,9 @@ class Worker:
         # Loading a model can take minutes, or hang.
         with _host.log_stacks():
             await self._runner.start()
-            await self._runner.check_constructor()
+            # Only while other workers serve: otherwise a passing failure would leave the pool empty.
+            if settings.standby or settings.replaces:
+                await self._runner.check_constructor()
 
     async def _reconnect(self, broken: Connection, lasted_s: float) -> tuple[Connection, Welcome] | None:
         """A new connection and its welcome message; None after `reconnect_ms`, or if the node refuses.

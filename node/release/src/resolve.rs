@@ -52,6 +52,8 @@ struct Project<'a> {
     manifest: Json,
     /// The files that list dependencies, including those that are not packed.
     lists: BTreeMap<String, String>,
+    /// Whether a list includes a file outside the project.
+    includes_outside: bool,
 }
 
 /// The lock for a project. `dir` is canonical.
@@ -62,7 +64,10 @@ pub(crate) async fn lock(dir: &Path, source: &Files, target: &Target) -> Result<
     // A release that was unpacked here has brought its own lock.
     let unpacked = fs::read_to_string(dir.join(LOCK)).unwrap_or_default();
     let earlier = [&unpacked, &target.previous_lock];
-    let lock = match earlier.iter().find(|lock| lock.starts_with(&header)) {
+    // The header doesn't cover these sources of dependencies.
+    let is_covered = !project.includes_outside && !project.is_dynamic();
+    let is_current = |lock: &str| is_covered && lock.starts_with(&header);
+    let lock = match earlier.iter().find(|lock| is_current(lock)) {
         Some(lock) => (*lock).clone(),
         None => {
             let seed = earlier[usize::from(unpacked.is_empty())];
@@ -99,7 +104,7 @@ fn check(lock: &str, source: &Files, target: &Target) -> Result {
 
 impl<'a> Project<'a> {
     fn read(dir: &'a Path, source: &'a Files) -> Result<Self> {
-        let mut lists = BTreeMap::new();
+        let (mut lists, mut includes_outside) = (BTreeMap::<String, String>::new(), false);
         let mut unread = vec![UV_LOCK.to_owned(), REQUIREMENTS.to_owned()];
         while let Some(name) = unread.pop() {
             let Ok(bytes) = fs::read(dir.join(&name)) else {
@@ -112,17 +117,28 @@ impl<'a> Project<'a> {
             }
             let folder = Path::new(&name).parent().unwrap_or(dir);
             let included = options(&text, &["--requirement", "--constraint", "-r", "-c"]);
-            let included = included.filter_map(|path| inside(dir, &folder.join(path)));
+            let included: Vec<_> = included
+                .map(|path| inside(dir, &folder.join(path)))
+                .collect();
+            includes_outside |= included.contains(&None);
+            let included = included.into_iter().flatten();
             unread.extend(included.filter(|it| *it != name && !lists.contains_key(it)));
             lists.insert(name, text);
         }
+        lists.extend(workspace_lock(dir).map(|text| (UV_LOCK.to_owned(), text)));
         let manifest = lock::table(source, MANIFEST);
         Ok(Self {
             dir,
             source,
             manifest,
             lists,
+            includes_outside,
         })
+    }
+
+    /// Whether the build backend computes the dependencies.
+    fn is_dynamic(&self) -> bool {
+        strings(&self.manifest["project"]["dynamic"]).any(|field| field == "dependencies")
     }
 
     /// A fingerprint of everything that the lock depends on, except for the indexes.
@@ -148,8 +164,7 @@ impl<'a> Project<'a> {
     /// A requirements file from uv.
     async fn resolve(&self, target: &Target, seed: &str) -> Result<String> {
         let project = &self.manifest["project"];
-        let is_declared = project["dependencies"].get(0).is_some()
-            || strings(&project["dynamic"]).any(|field| field == "dependencies");
+        let is_declared = project["dependencies"].get(0).is_some() || self.is_dynamic();
         let input = if self.lists.contains_key(UV_LOCK) {
             return self.export().await;
         } else if is_declared {
@@ -320,6 +335,21 @@ impl<'a> Project<'a> {
                 .to_string(),
         }
     }
+}
+
+/// The lock of the uv workspace in a parent folder, if `dir` is one of its members.
+fn workspace_lock(dir: &Path) -> Option<String> {
+    dir.ancestors().skip(1).find_map(|root| {
+        let text = fs::read_to_string(root.join(UV_LOCK)).ok()?;
+        let lock: Json = toml::from_str(&text).ok()?;
+        let is_member = lock["package"].as_array()?.iter().any(|package| {
+            let source = &package["source"];
+            let mut paths = strings(&source["editable"]).chain(strings(&source["virtual"]));
+            paths.any(|path| root.join(path) == dir)
+                && strings(&lock["manifest"]["members"]).any(|name| package["name"] == name)
+        });
+        is_member.then_some(text)
+    })
 }
 
 /// The path relative to `dir`, if it exists in there.

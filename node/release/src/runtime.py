@@ -23,7 +23,10 @@ def add(name: str) -> None:
     if name in seen:
         return
     seen.add(name)
-    distribution = metadata.distribution(name)
+    try:
+        distribution = metadata.distribution(name)
+    except metadata.PackageNotFoundError:
+        sys.exit(f"it can import snakepit, but the package {name} is not installed")
     root = str(distribution.locate_file(""))
     for file in distribution.files or ():
         if file.parts[0] in ("..", "__pycache__") or file.suffix == ".pth":

@@ -35,7 +35,7 @@ impl Runtime {
         });
         runtime.map_err(|error| {
             error.after(&format!("cannot use {python}")).hint(
-                "install Python 3.11 or later and Snakepit's Python package on the node; `snakepit doctor` shows what is missing",
+                "install Python 3.11 or later and Snakepit's Python package on the node, or choose another interpreter with SNAKEPIT_PYTHON on the node or with the `python` setting; `snakepit doctor` shows what is missing",
             )
         })
     }

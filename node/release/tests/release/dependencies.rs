@@ -273,3 +273,25 @@ async fn wait_until(condition: impl Fn() -> bool) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
+
+#[tokio::test]
+async fn dependencies_outside_the_project_are_noticed() {
+    let Some(mirror) = mirror() else { return };
+    let project = Project::new();
+    wheel(&mirror, "a 1");
+    wheel(&mirror, "b 1");
+    project.write("requirements.txt", "-r ../shared.txt");
+    project.write("../shared.txt", "a");
+    let first = project.pack(None).await.unwrap();
+    project.write("../shared.txt", "b");
+    assert_eq!(pins(&project.pack(Some(&first)).await.unwrap()), "b==1");
+
+    project.manifest("dependencies = ['a']");
+    project.write(
+        "../pyproject.toml",
+        "[tool.uv.workspace]\nmembers = ['my project']",
+    );
+    uv_lock(&project);
+    wheel(&mirror, "a 2");
+    assert_eq!(pins(&project.pack(None).await.unwrap()), "a==1");
+}

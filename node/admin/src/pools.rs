@@ -58,6 +58,21 @@ pub async fn fetch(client: &Client, notes: Notes) -> Result<Vec<PoolStatus>> {
     merge(found)
 }
 
+/// Get a pool of the cluster. It is pending on each member that does not answer, or does not list it yet.
+pub async fn fetch_from_all(client: &Client, name: &str) -> Result<PoolStatus> {
+    let mut found = Vec::new();
+    for (member, pools) in client.list_pools_of_members().await? {
+        let own = pools.into_iter().flatten().find(|pool| pool.name == name);
+        found.push(own.unwrap_or_else(|| Pool {
+            name: name.to_owned(),
+            node_id: member.node_id,
+            pending: true,
+            ..Pool::default()
+        }));
+    }
+    find(merge(found)?, name)
+}
+
 /// Get a pool from one node, to change it. An error if it was not created with `snakepit pool add`.
 pub async fn fetch_changeable(client: &Client, name: &str) -> Result<PoolStatus> {
     let pool = find(merge(client.list_pools().await?.value)?, name)?;
@@ -242,9 +257,7 @@ impl Replacement {
                 continue;
             }
             let age = Duration::from_millis(worker.problem_age_ms);
-            // Nodes kill only workers that were ready, so this is no failed start.
-            let was_killed = is_kill_by_node(&worker.problem);
-            if !worker.problem.is_empty() && !was_killed && age < elapsed {
+            if is_start_failure(&worker.problem) && age < elapsed {
                 return Self::Failed(worker.problem.clone());
             }
             starting += 1;
@@ -279,6 +292,18 @@ impl Replacement {
             Self::Failed(reason) => Err(failed!("a new worker failed to start: {reason}")),
         }
     }
+}
+
+/// Whether a worker's problem is a failed start, and not the end of a worker that was ready. Nodes report only the text.
+fn is_start_failure(problem: &str) -> bool {
+    let exits = [
+        "exited with code ",
+        "killed by signal ",
+        "ended for an unknown reason",
+    ];
+    let is_crash = exits.iter().any(|exit| problem.starts_with(exit))
+        && !problem.contains(" before it was ready");
+    !problem.is_empty() && !is_crash && !is_kill_by_node(problem)
 }
 
 /// Whether a worker accepts calls. A tainted one does, although its predecessors crashed.
@@ -376,6 +401,17 @@ mod tests {
         assert_eq!(outcome("old", "ready", "", 0), Replacement::Starting(1));
         assert_eq!(outcome("new", "starting", "", 0), Replacement::Starting(1));
         assert_eq!(outcome("old", "busy", "x", 5_000), Replacement::Starting(1));
+        for crash in ["exited with code 1: E", "killed by signal 9 (SIGKILL)"] {
+            assert_eq!(
+                outcome("new", "starting", crash, 10),
+                Replacement::Starting(1)
+            );
+        }
+        let early = "exited with code 1 before it was ready";
+        assert_eq!(
+            outcome("old", "busy", early, 10),
+            Replacement::Failed(early.into())
+        );
         assert_eq!(
             outcome("old", "busy", "x", 10),
             Replacement::Failed("x".into())

@@ -24,9 +24,9 @@ _TOOLS = """
 import os, time
 from snakepit import Session, Transaction, tool
 NODE = os.environ["SNAKEPIT_NODE_ID"]
+time.sleep(float(os.environ.get("LOAD_S", 0)))
 class Tools:
     def __init__(self):
-        time.sleep(float(os.environ.get("LOAD_S", 0)))
         open(os.environ.get("MODEL", __file__)).close()
     @tool(version=NODE)
     def plain(self, session: Session):
@@ -42,6 +42,7 @@ class Tools:
     def crash(self, session: Session):
         session["x"] = NODE
         os._exit(1)
+class Other(Tools): ...
 """
 
 
@@ -198,9 +199,10 @@ def test_waiting_succeeds_only_with_ready_workers(
         queries = ("", "?pools", "?pools=q", "?pools=other")
         assert [probe(nodes, query) for query in queries] == [200, 503, 503, 503]
         cli.run("worker", "restart", "--pool", "q", "--wait", "200ms", code=1)
-        cli.run("pool", "set", "q", "env.LOAD_S=", "env.SNAKEPIT_RELEASE=0123456789ab", "--wait", "60s")
+        changes = ("env.LOAD_S=", "env.SNAKEPIT_RELEASE=0123456789ab", "adapter=mine.Other")
+        cli.run("pool", "set", "q", *changes, "--wait", "60s")
         assert [probe(nodes, query) for query in queries] == [200, 200, 200, 503]
-        assert set(codes(each, "q").values()) == {"0123456789ab"}
+        assert set(codes(each, "q").values()).isdisjoint({"", "0123456789ab"})
 
         with pool(cli, folder, "candidate") as warning:
             assert "the pools candidate and q have different code" in warning
@@ -209,3 +211,12 @@ def test_waiting_succeeds_only_with_ready_workers(
         assert "FileNotFoundError" in error
         assert "MODEL" not in cli.run("pool", "show", "q")[0]
         cli.run("pool", "set", "q", "env.LOAD_S=1000", "--wait", "200ms", code=1)
+
+
+def test_waiting_fails_while_a_member_does_not_answer(folder: Path) -> None:
+    with local_cluster(3, workers=0) as cluster:
+        cluster.kill(3)
+        cli = Commands(cluster.endpoints[:2])
+        add = ("pool", "add", "p", "--adapter", "mine.Tools", "--size", 0)
+        assert "on node 3" in cli.run(*add, "--wait", "1500ms", code=1)[1]
+        assert "still starting" in cli.run("pool", "set", "p", "journal=full", "--wait", "500ms", code=1)[1]

@@ -157,7 +157,8 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         client.pause_jobs()
         client.create_session("s").submit("atomic", name="a")
         deployer.ask("pool", "set", "app", "journal=full")
-        assert "its release decides" in fails(deployer.start("pool", "set", "app", "cwd=/opt"))
+        for setting in ("cwd=/opt", "adapter=other", "env.PYTHONPATH=/opt"):
+            assert "its release decides" in fails(deployer.start("pool", "set", "app", setting))
         renamed = V1 | {"app.py": str(V1["app.py"]).replace("def atomic", "def renamed")}
         _, warnings = deployer.begin(renamed).communicate(timeout=WAIT_S)
         assert "removes the tool atomic" in warnings

@@ -47,6 +47,9 @@ pub(crate) struct Globals {
     /// Whether the user has set --timeout. Then commands wait for a cluster that does not run yet.
     #[arg(skip)]
     pub is_timeout_given: bool,
+    /// Whether the command is `cluster join` with an explicit `--wait`.
+    #[arg(skip)]
+    pub is_join_wait_given: bool,
     /// Read consistency level; without a quorum, a node serves only `stale` reads
     #[arg(
         long,

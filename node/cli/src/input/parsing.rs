@@ -30,6 +30,11 @@ fn parse_words(words: &[OsString]) -> Result<Cli, clap::Error> {
         let mut cli = Cli::from_arg_matches(&matches)?;
         let source = matches.value_source("timeout");
         cli.globals.is_timeout_given = source != Some(ValueSource::DefaultValue);
+        let cluster = matches.subcommand().filter(|(name, _)| *name == "cluster");
+        if let Some(("join", join)) = cluster.and_then(|(_, cluster)| cluster.subcommand()) {
+            let source = join.value_source("wait");
+            cli.globals.is_join_wait_given = source != Some(ValueSource::DefaultValue);
+        }
         Ok(cli)
     });
     parsed.map_err(|error| {
@@ -241,6 +246,13 @@ mod tests {
             }
         }
         assert!(message("snakepit wasp_nest").contains("'wasp_nest'"));
+    }
+
+    #[test]
+    fn a_given_wait_of_a_join_is_noticed() {
+        let given = |line: &str| parse(line.split(' ')).unwrap().globals.is_join_wait_given;
+        assert!(given("snakepit cluster join x --wait 10m"));
+        assert!(!given("snakepit cluster join x"));
     }
 
     #[test]

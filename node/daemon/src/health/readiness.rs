@@ -124,6 +124,9 @@ impl ReadyChecks for Readiness {
 
     fn unready_pools(&self, names: &[&str]) -> String {
         let router = &self.0.router;
+        if router.cluster_pools.is_pending() {
+            return "the node has not applied the latest change of pools yet".into();
+        }
         let pools = router.pools.stats();
         let is_missing = |name: &&&str| pools.iter().all(|pool| pool.name != **name);
         let missing = names.iter().filter(is_missing);

@@ -84,6 +84,10 @@ impl NodeReleases {
     ) {
         let mut all = self.preparations.locked();
         let mut supplies = BTreeMap::new();
+        for settings in &mut wanted {
+            // Only the workers of a release may have its id.
+            settings.env.remove(RELEASE_VARIABLE);
+        }
         for name in row.pools.keys() {
             all.entry(name.clone()).or_default();
         }

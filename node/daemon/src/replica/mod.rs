@@ -98,6 +98,7 @@ pub(crate) use self::subjects::Subjects;
 pub(crate) use self::uploads::Uploads;
 use crate::config::Settings;
 use crate::failure::{Failure, request_id_reused};
+use crate::locks::Locked as _;
 use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
 use crate::shares::Shares;
@@ -140,6 +141,8 @@ pub struct Replica {
     confirmed_read: Mutex<Option<Instant>>,
     /// The highest log index of a write to a sealed session through this node.
     last_sealed_write: AtomicU64,
+    /// When this node last found that the cluster cannot record code identity yet.
+    code_unsupported_at: Mutex<Option<Instant>>,
 }
 
 impl std::fmt::Debug for Replica {
@@ -180,6 +183,7 @@ impl Replica {
             touches: Arc::default(),
             confirmed_read: Mutex::default(),
             last_sealed_write: AtomicU64::new(0),
+            code_unsupported_at: Mutex::new(None),
         })
     }
 
@@ -247,7 +251,9 @@ impl Replica {
         }
         let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
         let mut command = Command { origin, body };
-        if self.machine_version() < snakepit_machine::CODE_SINCE {
+        if self.machine_version() < snakepit_machine::CODE_SINCE
+            && !Box::pin(self.raise_version_for_code(context, &command)).await
+        {
             command.remove_code();
         }
         let mut copy = None;
@@ -319,6 +325,33 @@ impl Replica {
             log_request(context, &session, proposed.outcome.as_ref().err());
         }
         Ok((proposed.index, proposed.outcome?))
+    }
+
+    /// The version of the state machine rises only with a write, so make one before a command that names a worker. Returns
+    /// whether the cluster records code identity now. While older nodes remain, this tries only once a second.
+    async fn raise_version_for_code(&self, context: &RequestContext, command: &Command) -> bool {
+        let names_worker = !command.origin.worker.is_empty()
+            || matches!(command.body, Body::EndCall(_) | Body::RecordCalls(_));
+        let tried_at = *self.code_unsupported_at.locked();
+        if !names_worker || tried_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
+            return false;
+        }
+        // All releases know this command, and refuse it.
+        let touch = Command {
+            origin: Origin::default(),
+            body: Body::TouchSession(snakepit_machine::TouchSession {
+                session_id: String::new(),
+            }),
+        };
+        let Ok(proposed) = self.group.propose(touch, context.deadline).await else {
+            return false;
+        };
+        let _ = self.wait_until_applied(context, proposed.index).await;
+        let is_supported = self.machine_version() >= snakepit_machine::CODE_SINCE;
+        if !is_supported {
+            *self.code_unsupported_at.locked() = Some(Instant::now());
+        }
+        is_supported
     }
 
     /// Refuse requests while this node has no data of a cluster. Otherwise, it would answer that nothing exists.

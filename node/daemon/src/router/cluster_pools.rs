@@ -214,10 +214,13 @@ impl ClusterPools {
         let row = row.await?;
         let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
         let deployed = current.and_then(|it| parse(&pool.name, &it.definition_json).ok());
-        let origin = |it: &PoolSettings| (it.interpreter(), it.cwd.clone(), it.command.clone());
+        let origin = |it: &PoolSettings| {
+            let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
+            (code, it.interpreter(), it.cwd.clone(), it.command.clone())
+        };
         if deployed.is_some_and(|deployed| origin(&deployed) != origin(pool)) {
             return Err(Failure::Refused(format!(
-                "pool {} is deployed, so its release decides python, venv, cwd and command; hint: change them in pyproject.toml, and deploy",
+                "pool {} is deployed, so its release decides adapter, python, venv, cwd, command and env.PYTHONPATH; hint: change them in pyproject.toml, and deploy",
                 pool.name
             )));
         }

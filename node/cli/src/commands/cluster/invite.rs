@@ -6,8 +6,9 @@ use serde_json::{Value as Json, json};
 use snakepit_admin::tokens::new_access;
 use snakepit_client::{Pool, PutUserRequest};
 use snakepit_evidence::format::human_ms;
-use snakepit_local::POOL;
+use snakepit_local::{ADAPTER, POOL};
 
+use super::pool_args::WORKERS;
 use crate::input::{ClusterDir, duration, millis};
 use crate::{Context, Result, failed, note};
 
@@ -45,6 +46,7 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         note!("on each new machine, run this within {time}:");
     }
     let command = format!("snakepit cluster join '{connection_string}' {options}");
+    let command = command.trim_end().to_owned();
     let json = json!({ "connection_string": connection_string, "expires_ms": expires_ms, "command": command });
     context.done(&command, &json)
 }
@@ -58,8 +60,12 @@ fn pool_options(pools: &[Pool]) -> String {
     };
     let settings: Json = serde_json::from_str(&pool.definition_json).unwrap_or_default();
     let adapter = settings["adapter"].as_str().unwrap_or_default();
-    let adapter = adapter.replace('\'', r"'\''");
     let slots = settings["slots"].as_u64().filter(|slots| *slots > 1);
+    if adapter == ADAPTER && pool.desired == WORKERS && slots.is_none() {
+        // Without options, a machine that lacks the Python package joins without workers.
+        return String::new();
+    }
+    let adapter = adapter.replace('\'', r"'\''");
     let slots = slots.map_or_else(String::new, |slots| format!(" --slots {slots}"));
     format!("--adapter '{adapter}' --workers {}{slots}", pool.desired)
 }
@@ -74,16 +80,17 @@ mod tests {
             pool_options(&[Pool {
                 name: POOL.into(),
                 origin: origin.into(),
-                desired: 3,
+                desired: 2,
                 definition_json: settings.to_string(),
                 ..Pool::default()
             }])
         };
         let mine = json!({ "adapter": "it's $x", "slots": 8 });
-        let expected = r"--adapter 'it'\''s $x' --workers 3 --slots 8";
+        let expected = r"--adapter 'it'\''s $x' --workers 2 --slots 8";
         assert_eq!(options("file", mine.clone()), expected);
         assert_eq!(options("cluster", mine), "--workers 0");
+        assert_eq!(options("file", json!({ "adapter": ADAPTER })), "");
         let plain = json!({ "adapter": "a.b", "slots": 1 });
-        assert_eq!(options("file", plain), "--adapter 'a.b' --workers 3");
+        assert_eq!(options("file", plain), "--adapter 'a.b' --workers 2");
     }
 }

@@ -4,19 +4,21 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_admin::members::NewNode;
-use snakepit_admin::pools::{fetch, wait_for_workers};
+use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_workers};
 use snakepit_admin::{Connect as _, change};
 use snakepit_client::ConnectionString;
 use snakepit_local::{BASE_PORT, settings};
+use tokio::time::Instant;
 
 use super::pool_args::PoolArgs;
 use super::up::run_until_stopped;
 use super::workers::report_broken;
 use crate::input::signals::{stop_requested, stop_signals};
 use crate::input::{ClusterDir, duration};
-use crate::{Context, Error, Result};
+use crate::output::warn;
+use crate::{Context, Error, Result, failed};
 
-/// Maximum time to wait for the workers of the new node.
+/// Default time to wait for the workers of the new node.
 const WORKERS_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
@@ -39,7 +41,8 @@ pub(crate) struct Args {
     /// Return once the node has joined, and leave it running in the background
     #[arg(long)]
     detach: bool,
-    /// Maximum time to wait for the node to catch up
+    /// Maximum time to wait for the node to catch up. If you pass this option, the command also fails unless the node's
+    /// workers are ready by then
     #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
     wait: Duration,
     #[command(flatten)]
@@ -57,6 +60,7 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         address: args.address.clone(),
         base_port: args.base_port,
     };
+    let began = Instant::now();
     let members = context.members(args.wait);
     let joining = members
         .prepare_join(&layout, node, args.pool.spec(None))
@@ -74,11 +78,57 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     );
     context.done(&sentence, &json!({ "node": id, "client": address }))?;
     let client = context.client_of(&joining.record)?;
+    let running = joining.record.pool.as_ref().map(|pool| &pool.adapter);
+    if let Some(adapter) = &args.pool.adapter
+        && running != Some(adapter)
+        && args.pool.workers != Some(0)
+    {
+        warn(&failed!("this node had joined before, so it ignores --adapter {adapter}").hint(
+            "to change its adapter, use `snakepit cluster down` and then `snakepit cluster up --adapter …`",
+        ));
+    }
     // The adapter may be missing on this machine. The node has joined in any case.
-    let pools = wait_for_workers(|| fetch(&client, |_| {}), Some(WORKERS_WAIT), |_| {}).await;
-    report_broken(&pools.unwrap_or_default(), false);
+    let fetch_own = async || {
+        let mut pools = fetch(&client, |_| {}).await?;
+        for pool in &mut pools {
+            pool.nodes.retain(|it| it.node_id == id);
+        }
+        pools.retain(|pool| pool.nodes.iter().any(|it| it.placed || it.pending));
+        Ok(pools)
+    };
+    let must_work = context.globals.is_join_wait_given;
+    let time_limit = match must_work {
+        true => args.wait.saturating_sub(began.elapsed()),
+        false => WORKERS_WAIT,
+    };
+    let pools = wait_for_workers(fetch_own, Some(time_limit), |_| {}).await;
+    if must_work {
+        pools?.iter().try_for_each(check_ready)?;
+    } else {
+        let pools = pools.unwrap_or_default();
+        report_broken(&pools, false);
+        let is_broken = |pool: &PoolStatus| matches!(pool.readiness(), Readiness::Broken(_));
+        for pool in pools.iter().filter(|pool| !is_broken(pool)) {
+            if let Err(error) = check_ready(pool) {
+                warn(&error);
+            }
+        }
+    }
     if args.detach || was_running {
         return Ok(());
     }
     run_until_stopped(context, &layout, &client, stop).await
+}
+
+/// An error unless the pool has a ready worker.
+fn check_ready(pool: &PoolStatus) -> Result {
+    let name = &pool.name;
+    let remedy = "the node has joined and keeps running; check its workers with `snakepit pool ls`";
+    match pool.readiness() {
+        Readiness::Ready => Ok(()),
+        Readiness::Broken(reason) => Err(broken_pool(name, &reason, remedy)),
+        Readiness::Starting(_) | Readiness::NotPlaced => {
+            Err(failed!("the workers of pool {name} are still starting").hint(remedy))
+        }
+    }
 }

@@ -6,7 +6,7 @@ use snakepit_local::{ADAPTER, PoolSpec};
 use crate::{Result, note};
 
 /// Default number of workers on each node.
-const WORKERS: u32 = 2;
+pub(super) const WORKERS: u32 = 2;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PoolArgs {
@@ -18,7 +18,7 @@ pub(super) struct PoolArgs {
     slots: Option<u32>,
     /// Adapter (Python module or class with tools) for the workers to load [default: snakepit.demo.showcase]
     #[arg(long, value_name = "PKG.MOD[.CLASS]")]
-    adapter: Option<String>,
+    pub adapter: Option<String>,
     /// Python interpreter for the workers [default: SNAKEPIT_PYTHON, the virtual environment that snakepit is installed
     /// in, or python3]
     #[arg(long, value_name = "PROGRAM")]

@@ -153,6 +153,7 @@ mod tests {
                 principal: None,
                 timeout: std::time::Duration::from_secs(1),
                 is_timeout_given: true,
+                is_join_wait_given: false,
                 consistency: crate::input::ConsistencyArg::Linearizable,
                 output: Format::Json,
                 wide: false,

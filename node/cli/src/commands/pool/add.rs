@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value as Json, json};
 use snakepit_admin::overlaps::{REMEDY, overlaps};
-use snakepit_admin::pools::{PoolStatus, Readiness, broken_pool, fetch, wait_for_workers};
+use snakepit_admin::pools::{
+    PoolStatus, Readiness, broken_pool, fetch, fetch_from_all, wait_for_workers,
+};
 
 use super::settings::{Assignment, apply, assignment};
 use super::{NOT_PLACED, folder, secrets};
@@ -72,6 +74,9 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let mut pool = None;
     if !wait.is_zero() {
         let fetch_pool = || async {
+            if must_work {
+                return fetch_from_all(&client, &name).await.map(|pool| vec![pool]);
+            }
             let mut pools = fetch(&client, |_| {}).await?;
             pools.retain(|pool| pool.name == name);
             Ok(pools)
@@ -88,6 +93,8 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let workers = pool.as_ref().map(PoolStatus::readiness_json);
     let json = json!({ "name": name, "version": version, "workers": workers });
     context.done(&format!("added {name}"), &json)?;
+    let mut nodes = pool.iter().flat_map(|pool| &pool.nodes);
+    let pending = nodes.find(|it| it.pending).map(|it| it.node_id);
     let error = match pool.map(|pool| pool.readiness()) {
         Some(Readiness::Broken(reason)) => {
             let remedy = format!(
@@ -97,6 +104,11 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         }
         Some(Readiness::Starting(time)) => {
             failed!("its workers are still starting ({time} so far)")
+                .hint("check them with `snakepit pool ls`")
+        }
+        Some(_) if pending.is_some() => {
+            let node = pending.unwrap_or_default();
+            failed!("its workers are still starting on node {node}, or that node does not answer")
                 .hint("check them with `snakepit pool ls`")
         }
         Some(Readiness::NotPlaced) => failed!("{NOT_PLACED}"),

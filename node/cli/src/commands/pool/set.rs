@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_admin::pools::{PoolStatus, Readiness, Replacement, fetch, find, wait_for_workers};
+use snakepit_admin::pools::{PoolStatus, Readiness, Replacement, fetch_from_all, wait_for_workers};
 use tokio::time::Instant;
 
 use super::NOT_PLACED;
@@ -39,7 +39,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let client = context.client()?;
     let (mut pool, mut silent) = (PoolStatus::default(), Vec::new());
     let fetch_outcome = async || {
-        pool = find(fetch(&client, |_| {}).await?, name)?;
+        pool = fetch_from_all(&client, name).await?;
         let mut workers = Vec::new();
         for (member, listed) in client.list_workers_of_members().await? {
             match listed {

@@ -23,10 +23,12 @@ class Attempt(Protocol):
 class StopRequest:
     """Whether a job was asked to stop. To wait for that, first add a listener, and then check `is_set`."""
 
-    __slots__ = ("is_set", "listeners")
+    __slots__ = ("cuts", "is_set", "listeners")
 
     def __init__(self) -> None:
         self.is_set = False
+        # How many loops over `until_stopped` have ended since the request.
+        self.cuts = 0
         # They are called on another thread, maybe more than once.
         self.listeners: list[Callable[[], object]] = []
 

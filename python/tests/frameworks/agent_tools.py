@@ -1,5 +1,6 @@
 """Agents that run as jobs. No integration is told where its cluster is."""
 
+import os
 from typing import Any
 
 from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
@@ -9,8 +10,13 @@ from langgraph.prebuilt import ToolNode
 from langgraph.types import Send
 
 from snakepit import durable, errors
+from snakepit._transport import _targets
 from snakepit.integrations.langgraph import SnakepitSaver, aturn_input, turn_input
 from tests.jobs.outside import Outside
+
+if "SNAKEPIT_NODE_ID" in os.environ:
+    # A request that escapes the worker's connection must fail, and not reach a cluster on this machine.
+    vars(_targets)["_LOCAL_CLUSTER"] = f"unix:{os.environ['HOME']}/none.sock"
 
 
 def model(state: MessagesState, config: RunnableConfig) -> dict[str, Any]:
@@ -84,3 +90,13 @@ async def other_frameworks() -> list[Any]:
     service = SnakepitSessionService()
     await service.create_session(app_name="job", user_id="ann", session_id="s")
     return [session.id for session in (await service.list_sessions(app_name="job")).sessions]
+
+
+@durable
+async def write_chat(user: str) -> list[str]:
+    """Returns the users whose chats it can list."""
+    from snakepit.integrations.google_adk import SnakepitSessionService
+
+    service = SnakepitSessionService()
+    await service.create_session(app_name="teams", user_id=user, session_id="s")
+    return [session.user_id for session in (await service.list_sessions(app_name="teams")).sessions]

@@ -9,13 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from snakepit import Client, Job
+from snakepit import Client, Job, connect, errors
+from snakepit.integrations import _fenced
 from snakepit.integrations.langgraph import SnakepitSaver
 from tests.frameworks import agent_tools, common  # noqa: F401
 from tests.jobs.nodes import Nodes, running
 from tests.jobs.outside import Outside
+from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import FOREVER_MS, wait_until
+from tests.support.waiting import FOREVER_MS, WAIT_S, wait_until
 
 pytestmark = needs_nodes
 INTERRUPTED = "The tool call was interrupted. It may or may not have taken effect."
@@ -23,13 +25,14 @@ INTERRUPTED = "The tool call was interrupted. It may or may not have taken effec
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    # A request that escapes the worker's connection must fail, and not reach a cluster on this machine.
+    # It has no login, which would name a cluster.
     home = tmp_path_factory.mktemp("home")
-    (home / ".config/snakepit").mkdir(parents=True)
-    (home / ".config/snakepit/endpoints").write_text(f"unix:{home}/none.sock")
     # A cancelled turn keeps running, as it does in a busy pool.
     pool = {"concurrency": "thread", "slots": 4, "cancel_grace_ms": FOREVER_MS, "env": {"HOME": str(home)}}
-    with running(1, agent_tools, 1, None, **pool) as nodes:
+    # Users need a node key.
+    key = str(home / "node.key")
+    snakepit("cluster", "keygen", key)
+    with running(1, agent_tools, 1, {"SNAKEPIT_NODE__KEY": key}, **pool) as nodes:
         yield nodes
 
 
@@ -93,3 +96,20 @@ def test_other_frameworks_write_as_the_attempt(client: Client) -> None:
     assert client.call("other_frameworks").value == ["s"]
     for session in ("openai-agents/job", "adk/job/ann/s"):
         assert {event.cause.call_id[:4] for event in client.log(session=session)} == {"job:"}
+
+
+def test_a_job_reaches_only_the_chats_of_its_user(nodes: Nodes, client: Client) -> None:
+    client.call("write_chat", user="bob")
+    line = nodes.command("user", "add", "eve", "--sessions", "adk/teams/eve/*").split()[-1]
+    with connect(line, timeout_s=WAIT_S) as eve:
+        assert eve.call("write_chat", user="eve").value == ["eve"]
+        with pytest.raises(errors.ToolError, match="eve may not use session"):
+            eve.call("write_chat", user="tom")
+
+
+def test_a_principal_keeps_its_own_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("SNAKEPIT_ENDPOINTS", raising=False)
+    monkeypatch.setattr("snakepit._transport._targets._LOCAL_CLUSTER", f"unix:{tmp_path}/none.sock")
+    with SnakepitSaver(principal="reports") as saver:
+        assert not isinstance(saver._client._sender.transport, _fenced._Transport)

@@ -1,14 +1,24 @@
 """Tools with rate limits, postponements and steps."""
 
+import asyncio
 import fcntl
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
-from snakepit import AsyncTransaction, RetryLater, Transaction, current_job, durable, step, tool
+from snakepit import (
+    AsyncTransaction,
+    RetryLater,
+    Transaction,
+    current_job,
+    durable,
+    step,
+    tool,
+    until_stopped,
+)
 from tests.jobs.outside import Outside
 
 
@@ -125,3 +135,47 @@ def crash_once(outside: str) -> str:
 @durable(retries=3)
 def too_large() -> None:
     step(lambda: "x" * (5 << 20), name="large")()
+
+
+@durable(rate="1000000/m")
+def late_conflict(session: Transaction, outside: str) -> None:
+    if current_job().attempt <= 20:
+        raise RetryLater(0)
+    session["n"] += 1
+    # Twenty conflicts of this length would be too many.
+    time.sleep(0.3)
+    Outside(outside).hold("run")
+
+
+async def model(messages: list[dict[str, str]]) -> AsyncIterator[str]:
+    """The question is the folder of an `Outside`. Each token waits for a file with its name."""
+    outside = messages[-1]["content"]
+    Outside(outside).note("asked")
+    for token in "ab":
+        while not await asyncio.to_thread(Path(outside, token).exists):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        if token == "b" and outside.endswith("later") and current_job().attempt == 1:
+            raise RetryLater(0)
+        yield token
+
+
+@durable(serial=True, retries=3, timeout_s=120, rate="600/m")
+async def answer(session: AsyncTransaction, text: str):
+    question, reply = {"role": "user", "content": text}, ""
+    history = await session.last("chat", 20)
+    async for token in until_stopped(model([*history, question])):
+        reply += token
+        yield token
+    session.extend("chat", [question, {"role": "assistant", "content": reply}])
+
+
+@step
+async def whole_answer(outside: str) -> str:
+    return "".join([token async for token in until_stopped(model([{"content": outside}]))])
+
+
+@durable
+async def essay(outside: str) -> str:
+    if (text := await whole_answer(outside)) != "ab":
+        raise ValueError(text)
+    return text

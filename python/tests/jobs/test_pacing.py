@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from snakepit import Client, Session, errors
+from snakepit import Client, JobStatus, Session, errors
 from tests.jobs import pacing_tools
 from tests.jobs.nodes import Nodes, running, state_at_end
 from tests.jobs.outside import Outside
@@ -42,8 +43,9 @@ def test_a_retry_waits_for_the_rate_limit_without_a_slot(nodes: Nodes, client: C
     assert client.submit("ping").result() == "pong"
     with pytest.raises(errors.Unknown, match="continues and is ready"):
         client.call("hourly", timeout_s=0.2)
-    with pytest.raises(errors.SnakepitError):
-        list(client.stream("hourly", timeout_s=0.2))
+    with client.stream("hourly") as stream:
+        assert next(stream.events()).kind == "job"
+        wait_until(lambda: client.job(stream.job_id).status().reason == reason)
     assert sum(status.attempt for status in client.jobs(tool="hourly")) == 1
 
 
@@ -66,6 +68,67 @@ def test_a_conflict_keeps_the_order_of_turns(session: Session, outside: Outside)
     outside.open()
     jobs[1].result()
     assert (outside.texts(), session["chat"]) == (["a", "a", "b"], ["edit", "a", "b"])
+
+
+def test_postponements_do_not_count_as_conflicts(client: Client, session: Session, outside: Outside) -> None:
+    session["n"] = 0
+    job = session.submit("late_conflict", outside=outside.path)
+    wait_until(outside.texts)
+    session["n"] = 10
+    outside.open()
+    assert state_at_end(job) == "succeeded"
+    assert "lost" not in {it.fields["why"] for it in client.log(session=session, events=["JobPostponed"])}
+
+
+@pytest.mark.parametrize("subject", ["", "bob"])
+def test_a_chat_streams_stops_and_restarts(client: Client, outside: Outside, subject: str) -> None:
+    session = client.create_session("sealed:chat" if subject else "chat", subject=subject)
+
+    def turn(name: str, first: str, *actions: str) -> tuple[list[str], JobStatus]:
+        """The events of a turn. The actions happen after the model has sent `first`."""
+        place = outside.beside(name)
+        stream = client.stream("answer", session, text=place.path)
+        events = stream.events()
+        assert next(events).kind == "job"
+        job = client.job(stream.job_id)
+        wait_until(place.texts)
+        if first:
+            Path(place.path, first).touch()
+            assert next(events).value == first
+        for action in actions:
+            if action == "stop":
+                job.stop()
+            elif action == "edit":
+                session.append("chat", {"content": "edit"})
+            else:
+                Path(place.path, action).touch()
+        seen: list[str] = []
+        with contextlib.suppress(errors.SnakepitError):
+            seen.extend(event.value if event.kind == "item" else event.kind for event in events)
+        return seen, job.status()
+
+    assert turn("early", "", "stop")[0] == []
+    assert turn("middle", "a", "stop")[0] == []
+    assert turn("conflict", "a", "edit", "b")[0][-3:] == ["restart", "a", "b"]
+    assert turn("later", "a", "b")[0] == ["restart", "a", "b"]
+    status = turn("both", "a", "edit", "stop")[1]
+    texts = [Path(message["content"]).name for message in session["chat"]]
+    assert texts == ["early", "", "middle", "a", "edit", "conflict", "ab", "later", "ab", "edit"]
+    assert status.state == "cancelled"
+    assert status.reason.startswith("it was stopped")
+    assert status.reason.endswith(
+        "another caller changed what the tool had read, so its changes were discarded"
+    )
+
+
+def test_a_step_that_a_stop_has_cut_short_is_not_stored(client: Client, outside: Outside) -> None:
+    job = client.submit("essay", outside=outside.path)
+    wait_until(outside.texts)
+    job.stop()
+    assert state_at_end(job) == "failed"
+    for token in "ab":
+        Path(outside.path, token).touch()
+    assert job.retry().result() == "ab"
 
 
 def test_a_postponement_uses_no_retry_and_is_bounded(client: Client, session: Session) -> None:

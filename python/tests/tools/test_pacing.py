@@ -43,6 +43,12 @@ def test_steps_survive_a_retry(tool: str, tmp_path: Path) -> None:
         assert pacing_tools.paid(str(tmp_path)) == ["a", "b"]
 
 
+def test_the_stream_of_a_tool_with_a_rate_is_a_job() -> None:
+    with testing.connect(pacing_tools) as client:
+        stream = client.stream("hourly")
+        assert (next(stream), bool(stream.job_id)) == (1, True)
+
+
 def test_the_key_of_a_step_has_its_name_and_the_values_of_its_arguments() -> None:
     runs: list[Any] = []
 
@@ -72,7 +78,16 @@ def test_mistakes_with_steps_are_explained() -> None:
     def wrong(value: Any) -> int:
         return "text"  # type: ignore[return-value]
 
+    class Model:
+        def ask(self) -> int:
+            return id(self)
+
+    model = Model()
+    assert step(model.ask, name="gpt")() == id(model)
     for mistake, text in [
+        (lambda: step(Model.ask), "is a method"),
+        (lambda: step(Model.ask, name="ask"), "is a method"),
+        (lambda: step(model.ask), "is a method"),
         (lambda: step(lambda: 1), "has no name"),
         (lambda: step("name"), "not a function"),  # type: ignore[call-overload]
         (lambda: step(items), "is a generator"),

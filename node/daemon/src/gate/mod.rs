@@ -182,7 +182,7 @@ impl Gate {
             ));
         }
         // The node's own workers run as its user, so they could use any session through a client. Other workers cannot.
-        let wants_all = request.headers().contains_key(headers::SESSIONS);
+        let wants_all = wants_all_sessions(request.headers());
         if wants_all && !self.tools_only {
             let reason = format!(
                 "only workers that the node has started can send {}; hint: connect as a client",
@@ -196,6 +196,12 @@ impl Gate {
                 "a tool may only read and write its session and call tools, so it may not call {path}"
             );
             return Err(denied(Code::PermissionDenied, reason));
+        }
+        // Workers get this service only to list sessions. Its other methods show the settings of all pools, for example.
+        if self.tools_only && !lists_all && path.starts_with("/snakepit.cluster.v1.Cluster/") {
+            return Err(Status::unimplemented(format!(
+                "this address does not serve {path}; hint: connect to the node's client address"
+            )));
         }
         Ok(permission)
     }
@@ -227,6 +233,11 @@ impl Gate {
         self.refusals.report(path, &status);
         status.into_http()
     }
+}
+
+/// Whether a request asks to use other sessions than that of its call.
+pub(crate) fn wants_all_sessions(request: &HeaderMap) -> bool {
+    request.get(headers::SESSIONS).is_some_and(|it| it == "all")
 }
 
 /// Whether a user may run any program on the nodes.

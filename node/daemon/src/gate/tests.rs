@@ -52,6 +52,21 @@ fn only_own_workers_can_ask_for_all_sessions() {
         with_header(&workers, "/snakepit.cluster.v1.Cluster/ListCalls"),
         denied
     );
+    let pools = "/snakepit.cluster.v1.Cluster/ListPools";
+    assert_eq!(with_header(&workers, pools), Err(Code::Unimplemented));
+    assert_eq!(
+        check(&workers, pools, Some("1-2")),
+        Err(Code::Unimplemented)
+    );
+    let other_value = Request::builder()
+        .uri(list)
+        .header(headers::CALL_TOKEN, "1-2")
+        .header(headers::SESSIONS, "some");
+    assert!(
+        workers
+            .check(&other_value.body(()).unwrap(), false)
+            .is_err()
+    );
     // This method needs no known caller, so only the header is to blame.
     assert_eq!(
         with_header(

@@ -15,7 +15,7 @@ use snakepit_raft::Consistency;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, check_length};
-use crate::gate::roles_keep_to_own_jobs;
+use crate::gate::{roles_keep_to_own_jobs, wants_all_sessions};
 use crate::telemetry::correlation;
 use crate::telemetry::trace::TraceContext;
 
@@ -175,7 +175,7 @@ pub(crate) struct RequestOptions {
     pub call_token: String,
     /// Whether a read shall not extend the life of its session.
     pub is_no_use: bool,
-    /// Whether a job asks to use any session. The gate has checked that its worker may.
+    /// Whether a job asks to use all sessions of its user. The gate has checked that its worker may.
     pub wants_all_sessions: bool,
     /// The name that the caller declares; may be empty.
     pub principal: String,
@@ -212,7 +212,7 @@ impl RequestOptions {
                 .unwrap_or_default()
                 .into_owned(),
             is_no_use: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
-            wants_all_sessions: headers.get(headers::SESSIONS).is_some_and(|it| it == "all"),
+            wants_all_sessions: wants_all_sessions(headers),
             principal: id_header(headers, headers::PRINCIPAL)?,
             request_id: id_header(headers, headers::REQUEST_ID)?,
             is_repeat: matches!(repeat.as_deref(), Some("yes" | "job")),

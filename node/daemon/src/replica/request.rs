@@ -55,7 +55,7 @@ pub struct RequestContext {
     pub(crate) call_token: String,
     /// The caller's session for jobs without one, once this request about jobs may use it.
     pub(super) own_jobs: OnceLock<String>,
-    /// Whether a job may use other sessions than that of its call.
+    /// Whether a job may use other sessions than that of its call. Then `user` is that of the job, and limits them.
     pub(super) has_all_sessions: bool,
     /// Whether a read extends the life of its session.
     pub(crate) is_use: bool,
@@ -84,7 +84,11 @@ impl Replica {
     /// The context of a request. It holds a permit, unless a tool call sent the request.
     pub(crate) fn context(&self, options: RequestOptions) -> Result<RequestContext, Failure> {
         self.check_in_service()?;
+        let wants_all_sessions = options.wants_all_sessions;
         let mut context = self.context_in_any_state(options);
+        if wants_all_sessions {
+            context.user = self.user_of_job(&context.origin.call_id)?.map(Arc::new);
+        }
         if context.call.is_none() {
             let Some(permit) = self.request_permits.take(context.user_name()) else {
                 let message = format!(

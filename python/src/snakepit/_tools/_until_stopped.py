@@ -76,6 +76,7 @@ async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
             yield item
     finally:
         request.listeners.remove(listener)
+        request.cuts += request.is_set
         for part in (stream,) if items is stream else (items, stream):
             # A stream that fails to close must not cost the job its result.
             with contextlib.suppress(Exception):
@@ -126,6 +127,7 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
                 return
     finally:
         request.listeners.remove(listener)
+        request.cuts += request.is_set
         wanted.put(False)
         if result is None:
             # The reader may be blocked. Closing its connection can end that, but can also block.

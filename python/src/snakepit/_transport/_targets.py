@@ -48,6 +48,12 @@ def find_cluster(endpoints: str | Sequence[str]) -> tuple[list[str], Tls | None]
     return _parse(parts, shown=True)
 
 
+def is_named(endpoints: str | Sequence[str]) -> bool:
+    """Whether the user has chosen a cluster, so that `find_cluster` does not fall back to the local one."""
+    has_login = os.path.exists(os.path.expanduser(_LOGIN))
+    return bool(endpoints or os.environ.get("SNAKEPIT_ENDPOINTS")) or has_login
+
+
 def _parse(parts: Sequence[str], *, shown: bool) -> tuple[list[str], Tls | None]:
     # A program may have split a connection string at its commas.
     text = ",".join(parts).strip()

@@ -7,7 +7,6 @@ each request, because programs create their checkpointer once, when the adapter 
 from __future__ import annotations
 
 import functools
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from snakepit._client._sender import AsyncSender, Sender
 from snakepit._running import PACING_SINCE, current
 from snakepit._transport._methods import Method
+from snakepit._transport._targets import is_named
 
 if TYPE_CHECKING:
     from snakepit.worker._invocation import Invocation
@@ -27,7 +27,7 @@ def fence(
     sender: Sender | AsyncSender, endpoints: str | Sequence[str], timeout_s: float | None = None
 ) -> None:
     """Use the worker's connection in jobs, unless the user has named a cluster, which may be another one."""
-    if not endpoints and not os.environ.get("SNAKEPIT_ENDPOINTS"):
+    if not is_named(endpoints):
         transport = _Transport(sender.transport, timeout_s, is_async=isinstance(sender, AsyncSender))
         sender.transport = cast(Any, transport)
 
@@ -59,7 +59,8 @@ class _Transport:
     def unary(self, method: Method[Any, Any], request: Any, *, timeout_s: float | None = None) -> Any:
         """Send a request."""
         call = cast("Invocation | None", current.get())
-        job = None if call is None else call.job
+        # A task that the job has left running in the background is not part of the attempt.
+        job = None if call is None or call.has_finished else call.job
         if call is None or job is None or job.node_version < PACING_SINCE or not call.callbacks.is_own_worker:
             return self._outside.unary(method, request, timeout_s=timeout_s)
         session = call.callbacks.async_session(call) if self._is_async else call.callbacks.session(call)

@@ -46,8 +46,10 @@ class _Clients:
     def _connect(self, endpoints: str | Sequence[str], principal: str, timeout_s: float | None) -> None:
         self._client = Client(endpoints, principal=principal, timeout_s=timeout_s)
         self._async_client = AsyncClient(endpoints, principal=principal, timeout_s=timeout_s)
-        fence(self._client._sender, endpoints, timeout_s)
-        fence(self._async_client._sender, endpoints, timeout_s)
+        # The worker's connection acts as the job's principal.
+        if not principal:
+            fence(self._client._sender, endpoints, timeout_s)
+            fence(self._async_client._sender, endpoints, timeout_s)
         self._run = self._client._sender.run
         self._run_async = self._async_client._sender.run
 

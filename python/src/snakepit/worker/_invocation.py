@@ -55,6 +55,7 @@ class Invocation:
         "entry",
         "error",
         "executor",
+        "has_finished",
         "has_timed_out",
         "item_count",
         "output",
@@ -94,6 +95,8 @@ class Invocation:
         # Its exception, until that is logged.
         self.error: BaseException | None = None
         self.has_timed_out = False
+        # Whether the tool of a job has returned undisturbed, and no conflict can make it run again.
+        self.has_finished = False
         # How many items the generator of a job has yielded.
         self.item_count = 0
         # Whether its error is in the arguments, so that the tool did not start.

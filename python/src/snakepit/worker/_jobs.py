@@ -175,6 +175,13 @@ def add_item_count(result: Result, invocation: Invocation) -> None:
         result.metadata[ITEM_COUNT] = str(invocation.item_count)
 
 
+def has_finished(result: Result, invocation: Invocation) -> bool:
+    """Whether an attempt has succeeded, as far as its worker can know. Only the node sees conflicts."""
+    request = invocation.stop_request
+    is_stopped = invocation.stop_reason or invocation.requested_stop or (request and request.is_set)
+    return result.success and not is_stopped and invocation.draft is None
+
+
 def mark_final(error: BaseException) -> None:
     """Note that another attempt would raise the same exception."""
     vars(error)["retry"] = False

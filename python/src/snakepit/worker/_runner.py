@@ -374,6 +374,7 @@ class Runner:
         invocation.sent = None
         if invocation.job is not None:
             _jobs.add_item_count(result, invocation)
+            invocation.has_finished = _jobs.has_finished(result, invocation)
         if invocation.output is not None:
             invocation.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)
         if self._telemetry.on:

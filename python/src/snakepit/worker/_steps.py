@@ -37,9 +37,10 @@ def step(*, name: str = "") -> Callable[[F], F]: ...
 def step(function: Any = None, /, *, name: str = "") -> Any:
     """Store the results of a sync or async function in the current job, so that later attempts skip it.
 
-    A result is keyed by the function's arguments, except `self` and `cls`, and by `name`, which defaults to
-    the function's module and qualified name. Exceptions are not stored. Outside a job, the function always
-    runs.
+    A result is keyed by the function's arguments and by `name`, which defaults to the function's module and
+    qualified name. An object can't be part of the key, so a method must be bound and have a name, as in
+    ``step(gpt.ask, name="gpt")``. Exceptions are not stored, and neither is a result if a stop has ended
+    `until_stopped` meanwhile. Outside a job, the function always runs.
 
     The result is encoded like that of a tool and converted to the function's return type, also on the first
     run, so every attempt sees the same value. Without an annotation, you get plain lists and dicts.
@@ -55,9 +56,10 @@ def step(function: Any = None, /, *, name: str = "") -> Any:
             return stored.read(stored.encode(function(*positional, **named)))
         send = call.callbacks.session(call)._sender.send
         if (result := send(_get(digest))) is None:
+            cuts = _cuts(call)
             result = stored.encode(function(*positional, **named))
             try:
-                if send(stored.put(digest, result)):
+                if cuts == _cuts(call) and send(stored.put(digest, result)):
                     result = send(_get(digest)) or result
             except Invalid as error:
                 raise _final(error) from None
@@ -70,9 +72,10 @@ def step(function: Any = None, /, *, name: str = "") -> Any:
             return stored.read(stored.encode(await function(*positional, **named)))
         send = call.callbacks.async_session(call)._sender.send
         if (result := await send(_get(digest))) is None:
+            cuts = _cuts(call)
             result = stored.encode(await function(*positional, **named))
             try:
-                if await send(stored.put(digest, result)):
+                if cuts == _cuts(call) and await send(stored.put(digest, result)):
                     result = await send(_get(digest)) or result
             except Invalid as error:
                 raise _final(error) from None
@@ -102,6 +105,11 @@ class _Step:
         if inspect.isgeneratorfunction(plain) or inspect.isasyncgenfunction(plain):
             raise Invalid(f"the step {self._name} is a generator", hint="return its items as a list")
         self._parameters = inspect.signature(function)
+        if next(iter(self._parameters.parameters), "") in BOUND or (inspect.ismethod(function) and not name):
+            raise Invalid(
+                f"the step {self._name} is a method, so different objects would share its results",
+                hint='use a function, or name the step of each object: step(gpt.ask, name="gpt")',
+            )
 
     @functools.cached_property
     def _reader(self) -> Reader:
@@ -117,9 +125,8 @@ class _Step:
             # A return type that cannot be read must fail before the function has cost anything.
             _ = self._reader
             for name, value in self._parameters.bind(*positional, **named).arguments.items():
-                if name not in BOUND:
-                    text = _encoding.encode_json(value, name=f"argument {name} of the step {self._name}")
-                    parts[name] = json.loads(text)
+                text = _encoding.encode_json(value, name=f"argument {name} of the step {self._name}")
+                parts[name] = json.loads(text)
         except MisfitError as error:
             raise self._misfit(error) from None
         except Invalid as error:
@@ -164,6 +171,11 @@ def _get(digest: bytes) -> Call[pb.StepResult | None]:
 def _job_call() -> Invocation | None:
     call = current.get()
     return None if call is None or call.job is None else cast("Invocation", call)
+
+
+def _cuts(call: Invocation) -> int:
+    """If this grows during a step, a stop may have cut its result short."""
+    return 0 if call.stop_request is None else call.stop_request.cuts
 
 
 def _final(error: Invalid) -> Invalid:

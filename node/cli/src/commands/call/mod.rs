@@ -99,7 +99,10 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     };
     let mut request = request(args, tool.as_ref())?;
     request.is_limited_by_pool = !context.globals.is_timeout_given;
-    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(ToolSpec::is_serial) {
+    let is_job = |spec: &ToolSpec| {
+        spec.is_serial() || spec.durable.as_ref().is_some_and(|it| it.rate_runs > 0)
+    };
+    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_job) {
         let id = client.submit_call(request).await.map_err(failure)?;
         let followed = job_stream::follow(context, &id, "");
         let Some(limit) = limit else {

@@ -1,12 +1,12 @@
 //! Whose a job is, who sees its values, and whether it may still run.
 
-use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _};
+use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Origin, RowsExt as _, attempt_of};
 
 use super::Jobs;
 use crate::failure::{Failure, check_length};
 use crate::gate::{roles_may_audit, roles_may_call};
-use crate::replica::RequestContext;
 use crate::replica::options::{JOBS_PREFIX, VerifiedUser, has_jobs_mark, jobs_session};
+use crate::replica::{Replica, RequestContext};
 
 impl Jobs {
     /// The user for whom a request acts; empty if its caller has had no token.
@@ -121,6 +121,34 @@ impl Jobs {
         Ok(Some(format!(
             "its user {name} {problem}; hint: an administrator can retry the job"
         )))
+    }
+}
+
+impl Replica {
+    /// The user who limits the sessions of a job that asks for all of them; `None` if the job has none.
+    pub(crate) fn user_of_job(&self, call_id: &str) -> Result<Option<VerifiedUser>, Failure> {
+        if attempt_of(call_id).is_none() {
+            return Err(Failure::denied(
+                "only a job can use other sessions than that of its call; hint: connect to a node as a client".into(),
+            ));
+        }
+        let rows = self.state.rows();
+        let Some(job) = rows.job_of_call(call_id)? else {
+            return Err(Failure::Refused(
+                "the attempt that made this request has ended; hint: finish all requests before the tool returns".into(),
+            ));
+        };
+        let name = job.user.as_str();
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let users = rows.users()?;
+        let Some(row) = users.get(name) else {
+            return Err(Failure::denied(format!(
+                "the job's user {name} was removed; hint: an administrator can retry the job"
+            )));
+        };
+        Ok(Some(VerifiedUser::of_row(name, row).in_store(&self.state)))
     }
 }
 

@@ -229,13 +229,13 @@ impl DurableCalls {
         Some(tools.is_marked_serial(tool, &call.pool)? || tools.rate(tool, &call.pool).is_some())
     }
 
-    /// Refuses the stream of a serial tool for a caller that cannot follow jobs. It would not notice a restart.
+    /// Refuses a stream that is a job for a caller that cannot follow jobs. It would not notice a restart.
     pub(in crate::router) fn check_may_stream(&self, call: &ToolCall) -> Result<(), Failure> {
         if self.is_serial(call) != Some(true) {
             return Ok(());
         }
         Err(Failure::Refused(format!(
-            "tool {} is serial, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
+            "tool {} is serial or has a rate limit, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
             call.tool()
         )))
     }

@@ -11,16 +11,19 @@ use prost::Message as _;
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
     Commit, CommitJobs, CommittedCall, EndAttempt, EndCall, ISOLATION_SINCE, JobRow, PACING_SINCE,
-    Rejection, RejectionKind,
+    Payload, Postponement, Rejection, RejectionKind,
 };
 use snakepit_pool::{CallError, Provider, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::CommitRequest;
 use snakepit_raft::{Attempt, Ending, Stop};
+use snakepit_storage::StateStore;
 
 use super::JobAttempts;
 use crate::failure::Failure;
 use crate::messages::requests;
+use crate::replica::Replica;
+use crate::replica::history::event_at;
 use crate::router::atomic::{JobTurn, lasting_refusal, pause_after_conflict, refused};
 use crate::router::journal::{LoggedOutcome, end_command, end_id, ending_with_result, label_of};
 
@@ -34,6 +37,9 @@ const JITTER: f64 = 0.1;
 const POSTPONEMENTS_MAX: u32 = 1_000;
 /// The longest pause of a postponed job.
 const POSTPONED_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// Tells postponements after a conflict from those that the tool wanted. It also ends the reason of a stopped job.
+const CONFLICT_REASON: &str =
+    "another caller changed what the tool had read, so its changes were discarded";
 
 /// What one run of a tool has produced.
 pub(super) struct End {
@@ -104,8 +110,8 @@ impl End {
 
     /// Replaces the result with an error that asks for another attempt at once.
     fn postpone_after_conflict(&mut self) {
-        let reason = "another caller changed what the tool had read, so it runs again";
-        self.refuse(&Rejection::new(RejectionKind::Conflict, reason), reason);
+        let rejection = Rejection::new(RejectionKind::Conflict, CONFLICT_REASON);
+        self.refuse(&rejection, CONFLICT_REASON);
         self.is_outdated = false;
         if let Ok(response) = &mut self.result
             && let Some(error) = &mut response.error
@@ -165,7 +171,7 @@ impl JobAttempts {
 
     async fn write_end(&self, attempt: &Attempt, end: &mut End) -> Ending {
         if end.is_outdated
-            && let Some(ending) = after_conflict(attempt, end).await
+            && let Some(ending) = after_conflict(&self.replica, attempt, end).await
         {
             return ending;
         }
@@ -189,7 +195,7 @@ impl JobAttempts {
             match rejection.kind {
                 RejectionKind::Fenced => return Ending::Done,
                 RejectionKind::Conflict | RejectionKind::Outdated if !end.changes.is_empty() => {
-                    match after_conflict(attempt, end).await {
+                    match after_conflict(&self.replica, attempt, end).await {
                         Some(ending) => return ending,
                         None => continue,
                     }
@@ -339,14 +345,38 @@ fn postponements(row: &JobRow) -> u32 {
     row.attempts.saturating_sub(row.failures + row.losses + 1)
 }
 
+/// How many runs in a row were postponed after a conflict, before the running attempt of a job.
+async fn earlier_conflicts(replica: &Replica, row: &JobRow) -> u32 {
+    let mut position = row.last_event;
+    let count = move |state: &StateStore| {
+        let mut conflicts = 0_u32;
+        loop {
+            position = match event_at(state, position).map(|event| event.payload) {
+                Ok(Payload::JobStarted(started)) => started.previous,
+                Ok(Payload::JobDue(due)) => due.previous,
+                Ok(Payload::JobPostponed(it)) if it.why == Postponement::Returned.name() => {
+                    it.previous
+                }
+                Ok(Payload::JobPostponed(it)) if it.reason == CONFLICT_REASON => {
+                    conflicts += 1;
+                    it.previous
+                }
+                _ => break,
+            };
+        }
+        Ok(conflicts)
+    };
+    replica.read_blocking(count).await.unwrap_or(0)
+}
+
 /// The tool runs again as it does in a call. A conflict that remains counts as a loss.
 ///
 /// With a rate limit, each run needs a claim, and the job must wait for it without a slot. So this returns `None`, and the
 /// caller writes the changed end.
-async fn after_conflict(attempt: &Attempt, end: &mut End) -> Option<Ending> {
+async fn after_conflict(replica: &Replica, attempt: &Attempt, end: &mut End) -> Option<Ending> {
     let (row, is_paced) = (&attempt.job.row, attempt.job.rate.is_some());
     let runs = match is_paced {
-        true => postponements(row) / (row.losses + 1) + 1,
+        true => earlier_conflicts(replica, row).await + 1,
         false => attempt.runs + 1,
     };
     let last_us = end.result.as_ref().map_or(0, |last| last.execution_time_us);

@@ -61,6 +61,13 @@ groups:
         annotations:
           summary: "The oldest event of {{ $labels.job }} that is not uploaded is {{ $value | humanizeDuration }} old"
           runbook: docs/operations/operating.md#back-up
+      - alert: SnakepitUploadsFailing
+        expr: max by (job) (snakepit_archive_failing) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The uploads of {{ $labels.job }} keep failing; `snakepit cluster status` shows the cause"
+          runbook: docs/operations/operating.md#back-up
 
       # Will the disk fill up?
       - alert: SnakepitDiskFillsUp

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -80,8 +82,11 @@ impl FileStore for LocalFolder {
         created.map_err(file_error("create folder", &self.0))?;
         let (path, mut options) = (self.0.join(name), File::options());
         let file = options.write(true).create_new(true).mode(0o600).open(&path);
+        let file = file.map_err(file_error("create", &path))?;
+        // Some shares cannot change owners. A node that then cannot read the file says what to do.
+        let _ = give_to_owner(&file, &self.0);
         Ok(Box::new(LocalFile {
-            out: BufWriter::new(file.map_err(file_error("create", &path))?),
+            out: BufWriter::new(file),
             path,
             is_finished: false,
         }))
@@ -119,6 +124,26 @@ impl FileStore for LocalFolder {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             result => result.map_err(file_error("delete", &path)),
         }
+    }
+}
+
+/// Give a file of root to the owner of its folder, if that user has events there too, and so needs to read it. Otherwise
+/// root's backups stay private.
+fn give_to_owner(file: &File, dir: &Path) -> io::Result<()> {
+    let folder = fs::metadata(dir)?;
+    if file.metadata()?.uid() != 0 || folder.uid() == 0 {
+        return Ok(());
+    }
+    let mut events = fs::read_dir(dir)?
+        .flatten()
+        .filter(|entry| entry.path().extension().is_some_and(|end| end == "segment"));
+    match events.any(|entry| {
+        entry
+            .metadata()
+            .is_ok_and(|other| other.uid() == folder.uid())
+    }) {
+        true => fchown(file, Some(folder.uid()), Some(folder.gid())),
+        false => Ok(()),
     }
 }
 
@@ -161,5 +186,29 @@ impl Drop for LocalFile {
         if !self.is_finished {
             let _ = fs::remove_file(&self.path);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::chown;
+
+    use super::*;
+
+    #[test]
+    fn root_gives_new_files_to_an_owner_who_has_events_in_the_folder() {
+        let dir = tempfile::tempdir().unwrap();
+        // Only root can run this test.
+        if fs::metadata(dir.path()).unwrap().uid() != 0 || chown(dir.path(), Some(7), None).is_err()
+        {
+            return;
+        }
+        let owner_of_new = |name: &str| {
+            local(dir.path()).create(name).unwrap().finish().unwrap();
+            fs::metadata(dir.path().join(name)).unwrap().uid()
+        };
+        assert_eq!(owner_of_new("a.segment"), 0);
+        chown(dir.path().join("a.segment"), Some(7), None).unwrap();
+        assert_eq!(owner_of_new("b.json"), 7);
     }
 }

@@ -63,6 +63,7 @@ async fn a_new_leader_continues_the_uploads_and_a_restored_cluster_too() {
         notes.contains(&format!("continuous backup, which ends with event {last}")),
         "{notes}"
     );
+    assert!(notes.contains("will take over the archive"), "{notes}");
     cluster.node(1).start();
     cluster.succeed(&["var", "set", "x", "2", "-s", "s"]);
     let last = uploaded(&cluster).await;
@@ -87,7 +88,8 @@ async fn problems_and_uncopied_keys_are_reported_and_tails_are_merged() {
     eventually("the missing folder is reported", || async {
         let lag = cluster.metric(1, "snakepit_archive_lag_seconds").await?;
         let (_, notes) = cluster.succeed(&["cluster", "status"]);
-        let is_reported = lag > 0.0 && notes.contains("is not a directory");
+        let failing = cluster.metric(1, "snakepit_archive_failing").await?;
+        let is_reported = lag > 0.0 && failing > 0.0 && notes.contains("is not a directory");
         is_reported.then_some(()).ok_or(notes)
     })
     .await;

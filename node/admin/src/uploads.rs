@@ -23,6 +23,9 @@ pub fn progress(nodes: &[NodeStatus]) -> Option<String> {
     let archive = of_leader(nodes)?;
     let (url, position) = (&archive.url, archive.position?);
     Some(match archive.lag_ms {
+        _ if !archive.problem.is_empty() => {
+            format!("the archive in {url} ended with event {position} when it was last read")
+        }
         0 => format!("the archive in {url} is up to date, and ends with event {position}"),
         lag_ms => {
             let age = human_ms(lag_ms);
@@ -65,7 +68,19 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
 /// A warning if the archive has sealed values that no backup of keys could decrypt.
 pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Option<Warning> {
     let archive = of_leader(nodes).filter(|archive| archive.position.is_some())?;
-    let mut subjects = client.list_subjects().await.ok()?;
+    let mut subjects = match client.list_subjects().await {
+        Ok(subjects) => subjects,
+        Err(error) => {
+            let error = error.to_string();
+            let (cause, hint) = split_hint(&error);
+            return Some(Warning {
+                problem: format!("cannot check whether all keys have a backup: {cause}"),
+                hint: hint
+                    .unwrap_or("check that `snakepit subject ls` works")
+                    .to_owned(),
+            });
+        }
+    };
     subjects.retain(|one| one.erased_ms == 0 && one.created_ms > archive.keys_copied_ms);
     (!subjects.is_empty()).then(|| Warning {
         problem: format!(
@@ -77,4 +92,33 @@ pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Opti
             archive.url
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_client::StatusResponse;
+
+    use super::*;
+
+    #[test]
+    fn an_archive_with_a_problem_is_not_up_to_date() {
+        for problem in ["", "the bucket does not exist"] {
+            let archive = ArchiveStatus {
+                position: Some(7),
+                problem: problem.into(),
+                ..ArchiveStatus::default()
+            };
+            let status = StatusResponse {
+                role: "leader".into(),
+                archive: Some(archive),
+                ..StatusResponse::default()
+            };
+            let node = NodeStatus {
+                status: Some(status),
+                ..NodeStatus::default()
+            };
+            let text = progress(&[node]).unwrap();
+            assert_eq!(text.contains("up to date"), problem.is_empty(), "{text}");
+        }
+    }
 }

@@ -157,3 +157,13 @@ def test_late_uploads_replace_the_alert_about_nightly_backups(check: Check) -> N
     }
     late, missing = (alert(name, "warning", job="a") for name in ("UploadsLate", "BackupMissing"))
     check(series, {15: [], 18: [late], 21: [], 38: [missing]})
+
+
+def test_uploads_that_keep_failing_are_reported_without_a_lag(check: Check) -> None:
+    labels = 'job="a",instance="a1"'
+    series = running("a", 40) | {
+        f"snakepit_archive_interval_seconds{{{labels}}}": "60+0x40",
+        f"snakepit_archive_lag_seconds{{{labels}}}": "0+0x40",
+        f"snakepit_archive_failing{{{labels}}}": "1+0x4 0+0x4 1+0x14 0+0x15",
+    }
+    check(series, {15: [], 22: [alert("UploadsFailing", "warning", job="a")], 27: []})

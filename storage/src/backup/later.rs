@@ -8,9 +8,13 @@ use snakepit_proto::hex;
 
 use super::manifest::{End, Manifest, position_in_name};
 use super::{Backup, Folder};
+use crate::file_store::is_outage;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
+
+/// Maximum number of searches while the leader is changing the folder.
+const SEARCHES_MAX: usize = 8;
 
 /// Where an event of a folder belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,12 +25,15 @@ pub(crate) enum Branch {
     Other,
 }
 
+/// Why some events could not be read.
+type Unread = Vec<(Branch, String)>;
+
 /// The names of the files by the end and the start of their events.
 type Pieces = BTreeMap<End, BTreeMap<End, BTreeSet<String>>>;
 
 impl Folder {
     /// All files that a manifest names, or whose own index can be read.
-    fn pieces(&self) -> Pieces {
+    fn pieces(&self) -> io::Result<Pieces> {
         let mut pieces = Pieces::new();
         let mut add = |start, end, name: &String| {
             let starts: &mut BTreeMap<_, BTreeSet<_>> = pieces.entry(end).or_default();
@@ -38,13 +45,13 @@ impl Folder {
             named.insert(&manifest.file);
         }
         for name in self.segments().filter(|name| !named.contains(name)) {
-            if let Ok(file) = self.segment(name) {
+            if let Ok(file) = unless_outage(self.segment(name))? {
                 let ((first, last), (previous, hash)) = (file.range(), file.hashes());
                 let start = (first.saturating_sub(1), hex(&previous));
                 add(start, (last, hex(&hash)), name);
             }
         }
-        pieces
+        Ok(pieces)
     }
 
     /// Visit the events after a position in the first of these files that can be read.
@@ -54,7 +61,7 @@ impl Folder {
         mut after: u64,
         mut visit: impl FnMut(&StoredEvent) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut read = |name: &String| {
+        let mut read = |name: &String| -> io::Result<()> {
             let file = self.segment(name)?;
             while after < file.range().1 {
                 for event in file.events(after + 1, READ_EVENTS, READ_BYTES)? {
@@ -67,11 +74,19 @@ impl Folder {
         let mut result = Ok(());
         for name in names {
             result = read(name);
-            if result.is_ok() {
+            if result.as_ref().err().is_none_or(is_outage) {
                 break;
             }
         }
         result
+    }
+}
+
+/// Separates an outage, which says nothing about a file, from damage.
+fn unless_outage<T>(result: io::Result<T>) -> io::Result<io::Result<T>> {
+    match result {
+        Err(error) if is_outage(&error) => Err(error),
+        result => Ok(result),
     }
 }
 
@@ -127,7 +142,10 @@ impl Backup {
 
     /// What the folder holds beyond this backup, as sentences.
     pub fn left_out(&self) -> Vec<String> {
-        let (folder, pieces) = (&self.folder, self.folder.pieces());
+        let (folder, pieces) = match self.folder.pieces() {
+            Ok(pieces) => (&self.folder, pieces),
+            Err(error) => return vec![error.to_string()],
+        };
         let continued: BTreeSet<_> = folder
             .manifests()
             .map(|manifest| manifest.start())
@@ -179,15 +197,46 @@ impl Backup {
         self.folder.damaged.iter().filter(is_later)
     }
 
+    /// [`Self::visit_later`] with the present files. If the leader has deleted some meanwhile, the search begins again with
+    /// another copy of `start`.
+    pub(crate) fn search_later<T: Clone>(
+        &self,
+        position: u64,
+        hash: &Hash,
+        start: &T,
+        visit: impl Fn(&mut T, Branch, &StoredEvent) -> io::Result<()>,
+    ) -> io::Result<(T, Unread)> {
+        let (mut backup, mut before) = (self.listed_again()?, Unread::new());
+        for _ in 0..SEARCHES_MAX {
+            let mut found = start.clone();
+            let unread = backup.visit_later(position, hash, |branch, event| {
+                visit(&mut found, branch, event)
+            })?;
+            // Real damage stays the same, however many files the leader adds.
+            if unread.is_empty() || unread == before {
+                return Ok((found, unread));
+            }
+            let again = backup.listed_again()?;
+            if again.folder.files == backup.folder.files {
+                return Ok((found, unread));
+            }
+            (backup, before) = (again, unread);
+        }
+        Err(io::Error::other(format!(
+            "{} kept changing during the search for later erasures; hint: try again, or restore from a copy of it",
+            self.folder.store.locate("")
+        )))
+    }
+
     /// Visit what the folder knows beyond one event of this backup. If the latest backup lacks this event, all its events
-    /// are visited. Returns why some events could not be read.
-    pub(crate) fn visit_later(
+    /// are visited. Fails only on an outage.
+    pub(super) fn visit_later(
         &self,
         position: u64,
         hash: &Hash,
         mut visit: impl FnMut(Branch, &StoredEvent) -> io::Result<()>,
-    ) -> Vec<(Branch, String)> {
-        let (folder, pieces) = (&self.folder, self.folder.pieces());
+    ) -> io::Result<Unread> {
+        let (folder, pieces) = (&self.folder, self.folder.pieces()?);
         let latest = folder.latest().unwrap_or(self.manifest());
         // A cluster that was founded again with the same id knows nothing about the users and subjects of this one.
         let founding = |backup: &Self| {
@@ -224,7 +273,7 @@ impl Backup {
             let result = folder.visit(&pieces[end][start], done, |event| {
                 visit(Branch::Latest, event)
             });
-            unread.extend(result.err().map(|error| error.to_string()));
+            unread.extend(unless_outage(result)?.err().map(|error| error.to_string()));
             done = end.0;
         }
         let beyond = pieces
@@ -256,10 +305,11 @@ impl Backup {
             if !is_foreign && !is_read {
                 for names in starts.values() {
                     let result = folder.visit(names, 0, |event| visit(Branch::Other, event));
-                    unread.extend(result.err().map(|error| (Branch::Other, error.to_string())));
+                    let damage = unless_outage(result)?.err();
+                    unread.extend(damage.map(|error| (Branch::Other, error.to_string())));
                 }
             }
         }
-        unread
+        Ok(unread)
     }
 }

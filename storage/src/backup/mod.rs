@@ -48,7 +48,7 @@ fn unreadable(path: &str) -> impl FnOnce(io::Error) -> io::Error {
         _ if is_outage(&error) => error,
         io::ErrorKind::PermissionDenied => {
             let message = format!(
-                "cannot read {path}: {error}; hint: run this as the user who made the backup, or as root"
+                "cannot read {path}: {error}; hint: run this as the user who made the backup, or as root; for a node, give the folder to its user with `chown -R`"
             );
             io::Error::new(error.kind(), message)
         }

@@ -277,10 +277,12 @@ fn later_events_are_found_behind_lost_files() {
     let later = || {
         let backup = Backup::open(&dir.path().join(&first.name)).unwrap();
         let mut count = 0;
-        let unread = backup.visit_later(10, &first.head().unwrap().chain_hash, |branch, _| {
-            count += usize::from(branch == Branch::Latest);
-            Ok(())
-        });
+        let unread = backup
+            .visit_later(10, &first.head().unwrap().chain_hash, |branch, _| {
+                count += usize::from(branch == Branch::Latest);
+                Ok(())
+            })
+            .unwrap();
         (
             count,
             Vec::from_iter(unread.into_iter().map(|(_, reason)| reason)),

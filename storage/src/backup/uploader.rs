@@ -15,6 +15,7 @@ use snakepit_proto::hex;
 
 use super::{BackupRun, BackupWriter, Folder, Manifest, Original, Rereading, Run};
 use crate::file_store::Store;
+use crate::history::History;
 use crate::identity::now_ms;
 
 /// The node that uploads.
@@ -23,6 +24,8 @@ pub trait Leader: Original {
     fn confirmed_end(&self) -> io::Result<u64>;
     /// Whether the events after a position are a reason for an upload.
     fn has_news(&self, after: u64) -> io::Result<bool>;
+    /// If a restore began this history: the position at which its source ended when the restore read it.
+    fn source_end(&self) -> io::Result<Option<u64>>;
 }
 
 /// Tails are merged when they reach one of these limits.
@@ -51,8 +54,10 @@ pub struct Round {
     pub position: Option<u64>,
     /// See [`Folder::keys_copied_ms`].
     pub keys_copied_ms: u64,
-    /// Whether a new segment ends at `position`.
-    pub has_new_segment: bool,
+    /// Whether a new segment ends at `position`, and no older events are left to upload.
+    pub has_final_segment: bool,
+    /// Whether the round failed while it was writing a file or reading it back.
+    pub has_wasted_file: bool,
     /// Whether the file was too small for all new events, so that the next round should follow at once.
     pub is_behind: bool,
 }
@@ -86,7 +91,7 @@ impl Uploader {
             origin,
             bytes: 0,
         };
-        let (mut segment, mut last) = resume(&mut run, end)?;
+        let (mut segment, mut last) = resume(&mut run, leader, end, round)?;
         let held = last.as_ref().map_or(0, |last| last.position);
         (round.position, round.keys_copied_ms) = (Some(held), run.folder.keys_copied_ms());
         let origin = BackupRun {
@@ -101,6 +106,7 @@ impl Uploader {
             let bytes_max = self.merging.bytes;
             let is_full =
                 |writer: &BackupWriter<'_>| writer.position() > held && writer.bytes() >= bytes_max;
+            round.has_wasted_file = true;
             let (writer, own) = run.fill(before, end, is_full)?;
             let is_behind = writer.position() < end;
             let is_tail = before.is_some_and(|before| before.is_tail) || !(merges || is_behind);
@@ -110,9 +116,10 @@ impl Uploader {
                 is_tail,
                 ..origin
             })?;
+            round.has_wasted_file = false;
             run.folder.add_written(&manifest);
             round.position = Some(manifest.position);
-            (round.has_new_segment, round.is_behind) = (!is_tail, is_behind);
+            (round.has_final_segment, round.is_behind) = (!is_tail && !is_behind, is_behind);
             if !is_tail {
                 segment = Some(manifest.clone());
             }
@@ -144,7 +151,12 @@ impl Merging {
 }
 
 /// Check and repair the folder. Returns its last segment with events of the cluster, and the file to continue.
-fn resume(run: &mut Run<'_>, end: u64) -> io::Result<(Option<Manifest>, Option<Manifest>)> {
+fn resume(
+    run: &mut Run<'_>,
+    leader: &dyn Leader,
+    end: u64,
+    round: &mut Round,
+) -> io::Result<(Option<Manifest>, Option<Manifest>)> {
     run.check_owner(end)?;
     if run.has_rival() {
         return Err(io::Error::other(format!(
@@ -152,10 +164,13 @@ fn resume(run: &mut Run<'_>, end: u64) -> io::Result<(Option<Manifest>, Option<M
             run.folder.store.locate("")
         )));
     }
+    check_takeover(run, leader)?;
     let segment = run.last_segment(end)?;
     if let Some(segment) = &segment {
         let report = |problem: &str| tracing::warn!(problem, "the archive was repaired");
-        run.repair(segment, &mut Rereading::default(), report)?;
+        let repaired = run.repair(segment, &mut Rereading::default(), report);
+        round.has_wasted_file = repaired.is_err();
+        repaired?;
     }
     let merged = segment.as_ref().map_or(0, |segment| segment.position);
     let whole = run.folder.whole();
@@ -163,6 +178,26 @@ fn resume(run: &mut Run<'_>, end: u64) -> io::Result<(Option<Manifest>, Option<M
         file.position > merged && is_own_tail(run, file) && whole.contains_key(&file.end())
     })?;
     Ok((segment.clone(), tail.or(segment)))
+}
+
+/// Refuse the first upload of a restored cluster if the folder has later events than the restore saw. Then the old cluster
+/// may still run, and a file of this history would lock it out.
+fn check_takeover(run: &Run<'_>, leader: &dyn Leader) -> io::Result<()> {
+    let own = run.origin.history.as_ref().map(History::id);
+    if run.folder.histories().any(|other| Some(other.id()) == own) {
+        return Ok(());
+    }
+    let Some(latest) = run.folder.latest() else {
+        return Ok(());
+    };
+    match leader.source_end()? {
+        Some(seen) if seen < latest.position => Err(io::Error::other(format!(
+            "{} has events up to {}, but this cluster was restored from a source that ended with event {seen}, so the old cluster may still be running; hint: give this cluster its own archive.url, or, if the old cluster is gone, take over this one with `snakepit backup URL`",
+            run.folder.store.locate(""),
+            latest.position
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn is_own_tail(run: &Run<'_>, file: &Manifest) -> bool {

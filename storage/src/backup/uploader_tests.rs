@@ -139,6 +139,7 @@ struct Node {
     store: Option<Memory>,
     origin: BackupRun,
     merges: bool,
+    source_end: Option<u64>,
 }
 
 impl Node {
@@ -155,6 +156,7 @@ impl Node {
             store: None,
             origin,
             merges: false,
+            source_end: None,
         };
         node.of("first", "first", 0)
     }
@@ -224,6 +226,10 @@ impl Leader for Node {
     fn has_news(&self, _: u64) -> io::Result<bool> {
         Ok(true)
     }
+
+    fn source_end(&self) -> io::Result<Option<u64>> {
+        Ok(self.source_end)
+    }
 }
 
 /// A segment up to event 4, and tails up to 6 and 8.
@@ -260,6 +266,20 @@ fn read_all(backup: &Backup) -> u64 {
     events.len() as u64
 }
 
+/// The positions that a restore up to event 5 finds afterwards, and why it misses some.
+fn search_after_5(backup: &Backup) -> io::Result<(Vec<u64>, Vec<String>)> {
+    let hash = Node::with(5).events[4].hash;
+    let (later, unread) =
+        backup.search_later(5, &hash, &Vec::new(), |later: &mut Vec<u64>, _, event| {
+            later.push(event.position);
+            Ok(())
+        })?;
+    Ok((
+        later,
+        unread.into_iter().map(|(_, reason)| reason).collect(),
+    ))
+}
+
 fn restorable(memory: &Memory) -> u64 {
     read_all(&Backup::open_in(&memory.store(), None).unwrap())
 }
@@ -268,7 +288,7 @@ fn restorable(memory: &Memory) -> u64 {
 fn tails_are_merged_and_deleted_and_a_round_without_events_writes_nothing() {
     let memory = with_tails();
     let round = Node::with(9).merging(true).upload(&memory).unwrap();
-    assert_eq!((round.position, round.has_new_segment), (Some(9), true));
+    assert_eq!((round.position, round.has_final_segment), (Some(9), true));
     assert_eq!(files(&memory), [(1, 4, false), (5, 9, false)]);
     let names = memory.names();
     Node::with(9).merging(true).upload(&memory).unwrap();
@@ -290,7 +310,7 @@ fn a_long_history_is_uploaded_in_several_segments() {
         uploader
             .upload(&memory.store(), &node, origin, &mut round)
             .unwrap();
-        assert_eq!(round.has_new_segment, round.is_behind);
+        assert!(!round.has_final_segment);
     }
     assert!(files(&memory).len() > 1);
     assert_eq!(restorable(&memory), 9_000);
@@ -354,16 +374,8 @@ fn a_reader_survives_a_merge_before_any_request() {
             break;
         }
         // A restore up to event 5 must see the later ones, which may erase subjects.
-        let mut later = Vec::new();
-        let hash = Node::with(5).events[4].hash;
-        let unread = backup
-            .listed_again()
-            .unwrap()
-            .visit_later(5, &hash, |_, event| {
-                later.push(event.position);
-                Ok(())
-            });
-        assert_eq!((later, unread), (vec![6, 7, 8, 9, 10], vec![]), "{steps}");
+        let (later, unread) = search_after_5(&backup).unwrap();
+        assert_eq!((later, unread.len()), (vec![6, 7, 8, 9, 10], 0), "{steps}");
     }
 }
 
@@ -401,4 +413,68 @@ fn only_the_owner_or_its_replacement_uploads() {
     let old = Backup::open_in(&memory.store(), Some(&old.manifest().name)).unwrap();
     assert_eq!((read_all(&old), restorable(&memory)), (8, 9));
     assert!(refusal(Node::with(12)).contains("has replaced this one"));
+}
+
+#[test]
+fn the_search_for_later_events_survives_a_merge_and_fails_on_an_outage() {
+    for is_outage in [false, true] {
+        for steps in 0.. {
+            let memory = with_tails();
+            let shared = memory.clone();
+            let reader = memory.after(usize::MAX, move || match is_outage {
+                true => Err(io::Error::other("down")),
+                false => Node::with(10).merging(true).upload(&shared).map(drop),
+            });
+            let backup = Backup::open_in(&reader.store(), None).unwrap();
+            reader.plan.lock().unwrap().0 = steps;
+            let result = search_after_5(&backup);
+            if !reader.has_acted() {
+                break;
+            }
+            if is_outage {
+                assert_eq!(result.unwrap_err().kind(), ErrorKind::NotConnected);
+            } else {
+                let (later, unread) = result.unwrap();
+                assert!(later.starts_with(&[6, 7, 8]), "{steps} {later:?}");
+                assert!(unread.is_empty(), "{steps} {unread:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_round_has_wasted_a_file_only_if_it_fails_between_the_listing_and_the_manifest() {
+    let mut wasted = Vec::new();
+    for steps in 0.. {
+        let failing = with_tails().after(steps, || Err(io::Error::other("down")));
+        let (node, mut uploader, mut round) =
+            (Node::with(10), Uploader::default(), Round::default());
+        uploader.merging.age_ms = 0;
+        let result = uploader.upload(&failing.store(), &node, node.origin.clone(), &mut round);
+        wasted.push(round.has_wasted_file);
+        if result.is_ok() {
+            break;
+        }
+        // A key that may not delete must not slow down the uploads.
+        assert!(!(round.has_wasted_file && round.position == Some(10)));
+    }
+    wasted.dedup();
+    assert_eq!(wasted, [false, true, false]);
+}
+
+#[test]
+fn a_restored_cluster_leaves_the_archive_to_a_source_that_has_uploaded_since() {
+    let memory = with_tails();
+    let restored = |count, source_end| Node {
+        source_end: Some(source_end),
+        ..Node::with(count).of("restored", "first", 1)
+    };
+    let error = restored(7, 6).upload(&memory).unwrap_err().to_string();
+    assert!(error.contains("may still be running"), "{error}");
+    Node::with(9).upload(&memory).unwrap();
+    // Only the first upload is checked.
+    for count in [10, 11, 12] {
+        restored(count, 9).upload(&memory).unwrap();
+    }
+    assert_eq!(restorable(&memory), 12);
 }

@@ -19,7 +19,7 @@ use crate::state_store::StateStore;
 use crate::stored_event::StoredEvent;
 
 /// The subjects and users at the end of the source.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Later {
     /// The ids of the keys of subjects that were created after the restored moment, by name.
     created: BTreeMap<String, String>,
@@ -49,18 +49,23 @@ impl Later {
         let head = state.head();
         match source {
             RestoreSource::Backup(backup) => {
-                let (own_users, mut is_other_history) = (this.users.clone(), false);
-                // The replay took a while, and a leader may have merged the later files meanwhile.
-                let backup = backup.listed_again()?;
-                let unread =
-                    backup.visit_later(head.position, &head.chain_head, |branch, event| {
+                let start = (this, false);
+                let (found, unread) = backup.search_later(
+                    head.position,
+                    &head.chain_head,
+                    &start,
+                    |found: &mut (Self, bool), branch, event| {
+                        let (later, is_other_history) = found;
                         // The latest backup has another history, and is read from its beginning.
                         if branch == Branch::Latest && event.position == 1 {
-                            this.users.clear();
-                            is_other_history = true;
+                            later.users.clear();
+                            *is_other_history = true;
                         }
-                        this.note(branch, event)
-                    });
+                        later.note(branch, event)
+                    },
+                )?;
+                let (own_users, is_other_history) = (start.0.users, found.1);
+                this = found.0;
                 // A part of another history may be older than what the restored events know.
                 if is_other_history && unread.iter().any(|(branch, _)| *branch == Branch::Latest) {
                     this.users = own_users;

@@ -107,11 +107,18 @@ impl RestorePlan {
             );
         }
         let is_backup = source.moment.is_some();
+        let archive = settings.archive.url.clone();
         let work = tokio::task::spawn_blocking(move || {
             self.run_blocking(source, &settings, options, notes)
         });
         let restored = work.await.map_err(Error::failed)??;
         report(&restored, is_backup, notes);
+        if restored.replaces && !archive.is_empty() {
+            tell!(
+                notes,
+                "warning: the restored cluster will take over the archive in {archive}, and the old one can then no longer upload there\nhint: if this is a drill, don't start the node; delete the new data directory, and restore again with --copy"
+            );
+        }
         Ok(restored)
     }
 

@@ -24,8 +24,10 @@ use crate::replica::Replica;
 
 /// Time between two looks at this node's role, and between two updates of the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time until a failed round is repeated.
+/// Maximum time until a failed round is repeated, unless it has wasted a file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The limit of the backoff after rounds that have. Each may cost the transfer of a whole segment.
+const BACKOFF_MAX: Duration = Duration::from_secs(900);
 /// Without new events, the leader only lists the files this often, to notice if some are gone.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Time in which a quorum must confirm that this node leads.
@@ -67,7 +69,15 @@ impl Uploads {
                 .read_blocking(move |state| oldest_news(state, held));
             let now_ms = jiff::Timestamp::now().as_millisecond();
             let now_ms = (now_ms - self.replica.group.status().clock_offset_ms).unsigned_abs();
-            let oldest_ms = oldest.await.ok().flatten();
+            let oldest_ms = oldest.await.unwrap_or_else(|_| {
+                if status.problem.is_empty() {
+                    status.problem =
+                        "the leader cannot read the next event; hint: run `snakepit log verify`"
+                            .into();
+                }
+                // It is at least as old as the last one.
+                Some(self.replica.state.head().time_ms)
+            });
             status.lag_ms =
                 oldest_ms.map_or(0, |oldest_ms| now_ms.saturating_sub(oldest_ms).max(1));
         }
@@ -82,6 +92,8 @@ impl Uploads {
                 let lag_s = status.lag_ms as f64 / 1_000.0;
                 metrics::gauge!("snakepit_archive_lag_seconds").set(lag_s);
                 metrics::gauge!("snakepit_archive_interval_seconds").set(status.interval_s as f64);
+                let is_failing = !status.problem.is_empty();
+                metrics::gauge!("snakepit_archive_failing").set(f64::from(u8::from(is_failing)));
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -107,6 +119,7 @@ impl Uploads {
         // The last event before the last round that has left nothing to do, and when it began.
         let mut settled: Option<(u64, Instant)> = None;
         let mut next = Instant::now();
+        let mut backoff = Backoff::default();
         while leading_term(&self.replica) == Some(term) {
             let (position, now) = (self.replica.state.head().position, Instant::now());
             let is_idle = settled
@@ -137,8 +150,11 @@ impl Uploads {
             next = match &result {
                 Ok(()) if round.is_behind => now,
                 Ok(()) => now + interval,
-                Err(_) => Instant::now() + interval.min(RETRY_INTERVAL),
+                Err(_) => Instant::now() + backoff.after_failure(round, interval),
             };
+            if result.is_ok() {
+                backoff = Backoff::default();
+            }
             if leading_term(&self.replica) == Some(term) {
                 self.record(round, result).await;
             }
@@ -161,7 +177,7 @@ impl Uploads {
                 (found.position, found.keys_copied_ms) = (round.position, round.keys_copied_ms);
             }
         }
-        if let Some(position) = round.position.filter(|_| round.has_new_segment) {
+        if let Some(position) = round.position.filter(|_| round.has_final_segment) {
             let (nobody, body) = (
                 Principal::default(),
                 Body::LogBackup(LogBackup { position }),
@@ -170,6 +186,23 @@ impl Uploads {
                 tracing::debug!(?failure, "cannot record the upload in the log");
             }
         }
+    }
+}
+
+/// The delays after the failed rounds since the last successful one.
+#[derive(Default)]
+struct Backoff {
+    last: Duration,
+}
+
+impl Backoff {
+    fn after_failure(&mut self, round: Round, interval: Duration) -> Duration {
+        let shortest = interval.min(RETRY_INTERVAL);
+        if !round.has_wasted_file {
+            return shortest;
+        }
+        self.last = (self.last * 2).clamp(shortest, BACKOFF_MAX);
+        self.last
     }
 }
 
@@ -280,6 +313,20 @@ impl Leader for LeadingNode {
     fn has_news(&self, after: u64) -> io::Result<bool> {
         Ok(oldest_news(self.state()?, after)?.is_some())
     }
+
+    fn source_end(&self) -> io::Result<Option<u64>> {
+        let state = self.state()?;
+        let history = state.history()?;
+        let first = history.and_then(|history| history.beginnings.last().map(|last| last.position));
+        let Some(position) = first else {
+            return Ok(None);
+        };
+        let event = snakepit_proto::events::decode(&state.event(position)?.bytes);
+        Ok(match event.map_err(invalid_data)?.payload {
+            Payload::ClusterRestored(body) => Some(body.position + body.left_out),
+            _ => None,
+        })
+    }
 }
 
 impl Original for LeadingNode {
@@ -320,5 +367,27 @@ impl Original for LeadingNode {
 
     fn time(&self, time_ms: u64) -> String {
         time(time_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rounds_that_waste_a_file_back_off() {
+        let mut backoff = Backoff::default();
+        let mut delay_s = |has_wasted_file| {
+            let round = Round {
+                has_wasted_file,
+                ..Round::default()
+            };
+            backoff
+                .after_failure(round, Duration::from_secs(60))
+                .as_secs()
+        };
+        let delays = [true; 9].map(&mut delay_s);
+        assert_eq!(delays, [10, 20, 40, 80, 160, 320, 640, 900, 900]);
+        assert_eq!([false, true].map(delay_s), [10, 900]);
     }
 }

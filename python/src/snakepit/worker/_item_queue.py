@@ -14,32 +14,48 @@ _OVERHEAD_BYTES: Final = 128
 
 
 class ItemQueue:
-    """Generators never wait for it. If they outrun the connection, it drops the oldest items.
+    """Generators never wait for it. If they outrun the connection, the call with most bytes loses its oldest.
 
     Items have numbers, so their readers are told. Any thread can add items.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._items: deque[tuple[Progress, int]] = deque()
+        # Both have only the calls whose items wait.
+        self._items: dict[int, deque[tuple[Progress, int]]] = {}
+        self._sizes: dict[int, int] = {}
         self._bytes = 0
-        # Whether items wait or are being written. Results must not overtake them.
+        # Whether items wait or are being written.
         self.is_busy = False
 
     def add(self, item: Progress, value_bytes: int) -> None:
         """Add an item whose values have this size."""
-        size = value_bytes + _OVERHEAD_BYTES
+        size, sequence = value_bytes + _OVERHEAD_BYTES, item.sequence
         with self._lock:
-            self._items.append((item, size))
+            self._items.setdefault(sequence, deque()).append((item, size))
+            self._sizes[sequence] = self._sizes.get(sequence, 0) + size
             self._bytes += size
             self.is_busy = True
             while self._bytes > _BYTES_MAX:
-                self._bytes -= self._items.popleft()[1]
+                self._pop(max(self._sizes, key=self._sizes.__getitem__))
+
+    def has(self, sequence: int) -> bool:
+        """Whether items of a call wait. Its result must not overtake them."""
+        return sequence in self._items
 
     def take(self, message_bytes_max: int) -> list[list[Progress]]:
-        """Remove all items, grouped into messages. Call `written` afterwards."""
+        """Remove each call's share of a message, or at least one item. Call `written` afterwards.
+
+        Returns them grouped into messages. Calls with few bytes come first.
+        """
+        items: list[tuple[Progress, int]] = []
         with self._lock:
-            items, self._items, self._bytes = self._items, deque(), 0
+            share = message_bytes_max // max(len(self._sizes), 1)
+            for sequence in sorted(self._sizes, key=self._sizes.__getitem__):
+                rest = max(self._sizes[sequence] - share, 0)
+                items.append(self._pop(sequence))
+                while self._sizes.get(sequence, 0) > rest:
+                    items.append(self._pop(sequence))
         messages: list[list[Progress]] = []
         room = 0
         for item, size in items:
@@ -54,3 +70,11 @@ class ItemQueue:
         """Note that the items that were taken are written, or lost."""
         with self._lock:
             self.is_busy = bool(self._items)
+
+    def _pop(self, sequence: int) -> tuple[Progress, int]:
+        item, size = self._items[sequence].popleft()
+        self._sizes[sequence] -= size
+        self._bytes -= size
+        if not self._items[sequence]:
+            del self._items[sequence], self._sizes[sequence]
+        return item, size

@@ -157,12 +157,10 @@ class Outbox:
             if self._control:
                 await write(self._control.popleft())
             elif self._ready or self._items.is_busy:
-                # The items of these results are in the queue by now. Those of later results may not be.
-                count = len(self._ready)
                 if self._items.is_busy:
                     await self._write_items(write)
-                if count:
-                    await self._write_batch(write, count)
+                if self._ready:
+                    await self._write_batch(write)
             elif self._due_progress:
                 if (progress := self._progress.pop(self._due_progress.popleft(), None)) is not None:
                     await write(FromWorker(results=Results(progress=[progress])))
@@ -184,9 +182,11 @@ class Outbox:
         # A generator can keep this busy, and writing need not suspend it.
         await asyncio.sleep(0)
 
-    async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]], count: int) -> None:
+    async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
         has_chunks = bool(self._unacknowledged)
-        batch = self._batch(count)
+        batch = self._batch()
+        if not batch.results and not batch.chunks:
+            return
         try:
             await write(FromWorker(results=batch))
         except ConnectionError:
@@ -259,15 +259,20 @@ class Outbox:
             pass
         return items
 
-    def _batch(self, count_max: int) -> Results:
+    def _batch(self) -> Results:
         batch = Results()
         ready = self._ready
-        size = 0
-        for count in range(min(len(ready), count_max)):
+        size = count = 0
+        held: list[Result | Chunk] = []
+        while ready:
+            if self._items.is_busy and self._items.has(ready[0].sequence):
+                held.append(ready.popleft())
+                continue
             size += ready[0].ByteSize()
             if count and (count >= BATCH_MAX or size > self._batch_bytes_max):
                 break
             item = ready.popleft()
+            count += 1
             if isinstance(item, Result):
                 batch.results.append(item)
                 if self._unacknowledged:
@@ -275,6 +280,7 @@ class Outbox:
             else:
                 batch.chunks.append(item)
                 self._unacknowledged[item.sequence] = self._unacknowledged.get(item.sequence, 0) + 1
+        ready.extendleft(reversed(held))
         return batch
 
 

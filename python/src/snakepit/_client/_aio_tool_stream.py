@@ -8,9 +8,11 @@ from dataclasses import replace
 from typing import Any, Generic, Self
 
 from snakepit._client._job_reader import JobReader, StreamEvent
+from snakepit._client._ops import tools
 from snakepit._client._ops.tools import CallOptions, ToolChunk, value_of
 from snakepit._client._result_type import T_co
 from snakepit._client._scope import Call
+from snakepit._client._sender import AsyncSender
 from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -182,6 +184,9 @@ class AsyncToolStream(Generic[T_co]):
         return self._stream
 
     async def _reset(self, error: SnakepitError) -> float:
+        # This comes first, so that a read after its cancellation does not send the call again.
+        if not (self._has_key or self.job_id) and self.number < 0:
+            self._has_key = await self._has_key_of_serial_tool(error)
         if self._stream is not None:
             await self._stream.aclose()
         self._stream, self._request_id = None, ""
@@ -191,3 +196,14 @@ class AsyncToolStream(Generic[T_co]):
         except SnakepitError:
             self._ended = True
             raise
+
+    async def _has_key_of_serial_tool(self, error: SnakepitError) -> bool:
+        """Whether a call that has lost its node has a key as an argument. Other tools would run twice."""
+        call = self._state.call
+        if not tools.may_have_lost_turn(call, error):
+            return False
+        lookup = AsyncSender(self._endpoints, min(tools.LOOKUP_TIMEOUT_S, self._state.remaining_s()))
+        try:
+            return await lookup.run(tools.is_serial(call.request.tool_name))
+        except SnakepitError:
+            return False

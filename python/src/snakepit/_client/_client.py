@@ -202,12 +202,12 @@ class Client:
             return ToolStream(self._endpoints, call, options, convert, convert_item=typed.convert)
         if positional:
             raise _typed_calls.positional_error(tool)
-        job_key = arguments.get("idempotency_key") if options is DEFAULT_OPTIONS else None
+        job_key = tools.job_key(arguments) if options is DEFAULT_OPTIONS else ""
         options, arguments = tools.separate_options(options, arguments, stream=True)
         options = tools.for_user_of(_scope_of(session), options)
         call = tools.stream(tool, arguments, _id_of(session), options)
         # Only the node knows whether the tool is serial. For other tools, this is an ordinary argument.
-        call.request.job_key = job_key if isinstance(job_key, str) else ""
+        call.request.job_key = job_key
         return ToolStream(self._endpoints, call, options)
 
     def stream_with(

@@ -9,9 +9,11 @@ from dataclasses import replace
 from typing import Any, Generic, Self
 
 from snakepit._client._job_reader import JobReader, StreamEvent
+from snakepit._client._ops import tools
 from snakepit._client._ops.tools import CallOptions, ToolChunk, value_of
 from snakepit._client._result_type import T_co
 from snakepit._client._scope import Call
+from snakepit._client._sender import Sender
 from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
@@ -183,6 +185,9 @@ class ToolStream(Generic[T_co]):
         return self._stream
 
     def _reset(self, error: SnakepitError) -> float:
+        # This comes first, so that a read after its cancellation does not send the call again.
+        if not (self._has_key or self.job_id) and self.number < 0:
+            self._has_key = self._has_key_of_serial_tool(error)
         if self._stream is not None:
             self._stream.close()
         self._stream, self._request_id = None, ""
@@ -192,3 +197,14 @@ class ToolStream(Generic[T_co]):
         except SnakepitError:
             self._ended = True
             raise
+
+    def _has_key_of_serial_tool(self, error: SnakepitError) -> bool:
+        """Whether a call that has lost its node has a key as an argument. Other tools would run twice."""
+        call = self._state.call
+        if not tools.may_have_lost_turn(call, error):
+            return False
+        lookup = Sender(self._endpoints, min(tools.LOOKUP_TIMEOUT_S, self._state.remaining_s()))
+        try:
+            return lookup.run(tools.is_serial(call.request.tool_name))
+        except SnakepitError:
+            return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Generic, TypedDict, cast
@@ -205,11 +206,37 @@ def may_have_lost_job(call: Call[CallResult], error: SnakepitError) -> bool:
     return is_unanswered and not call.method.repeatable and not error.job_id
 
 
+def may_have_lost_turn(call: Call[ToolChunk | None], error: SnakepitError) -> bool:
+    """Whether a stream has lost its node, and may be sent again if its tool is serial."""
+    is_unanswered = _status.is_resumable(error) and not _status.is_definitive(error)
+    return is_unanswered and not _status.is_busy(error) and bool(call.request.job_key)
+
+
+def is_serial(tool: str) -> Steps[bool]:
+    """Ask a node whether a tool is serial in all pools that have it."""
+    specs = yield from _specs_of(tool)
+    return bool(specs) and all(spec.durable.serial for spec in specs)
+
+
 def is_durable(tool: str) -> Steps[bool]:
     """Ask a node whether a tool is durable."""
+    specs = yield from _specs_of(tool)
+    return any(spec.HasField("durable") for spec in specs)
+
+
+def _specs_of(tool: str) -> Steps[list[pb.ToolSpec]]:
     pages = Scope().pages(_methods.LIST_TOOLS, ListToolsRequest(), lambda page: list(page.tools))
     listed = yield from all_items(pages)
-    return any(each.spec.name == tool and each.spec.HasField("durable") for each in listed)
+    return [each.spec for each in listed if each.spec.name == tool]
+
+
+def job_key(arguments: Mapping[str, Any]) -> str:
+    """The key that the argument `idempotency_key` stands for if the tool is serial."""
+    if "idempotency_key" not in arguments:
+        return ""
+    key = arguments["idempotency_key"]
+    # An unset key is no argument either.
+    return ("" if key is None else str(key)) or uuid.uuid4().hex
 
 
 def resuming(method: Method[Q, A]) -> Method[Q, A]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
-from snakepit import AsyncTransaction, Transaction, current_job, durable, tool
+from snakepit import AsyncTransaction, RetryLater, Transaction, current_job, durable, tool
 
 
 async def model(messages: list[dict[str, str]]) -> AsyncIterator[str]:
@@ -44,6 +45,19 @@ def mixed(session: Transaction) -> Iterator[str | int]:
 @durable(serial=True)
 def plain_spell(text: str) -> Iterator[str]:
     yield from text
+
+
+@durable(serial=True)
+def postponed(path: str) -> Iterator[str]:
+    yield "void"
+    while not Path(path).exists():
+        time.sleep(0.01)
+    raise RetryLater(3600)
+
+
+@tool
+def keyed(idempotency_key: str) -> Iterator[str]:
+    yield idempotency_key
 
 
 @tool

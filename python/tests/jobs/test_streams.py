@@ -10,9 +10,12 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
+import grpc
 import pytest
 
 from snakepit import CallOptions, LocalCluster, StreamEvent, connect, errors, testing
+from snakepit._transport._endpoints import Stream
+from snakepit._transport._http2.failure import Failure
 from tests.api.client import Api
 from tests.jobs import chat_tools
 from tests.jobs.nodes import NODE_TIMEOUT, Nodes, running
@@ -122,6 +125,59 @@ def test_only_the_strings_of_atomic_generators_are_joined(client: Any, session: 
     assert (list(stream), stream.result) == ([], 1)
     with pytest.raises(errors.Invalid, match="not serial"):
         list(client.stream("numbers", options=CallOptions(idempotency_key="k"), to=1))
+
+
+def test_a_postponed_attempt_is_void_at_once(session: Any, gate: Gate) -> None:
+    job = session.submit("postponed", path=gate.path)
+    with contextlib.closing(job.stream()) as stream:
+        events = iter(stream.events())
+        assert shown([next(events), next(events)]) == ["job", "void"]
+        gate.open()
+        assert next(events).kind == "restart"
+        job.cancel()
+
+
+def test_a_key_need_not_be_a_string(client: Any, session: Any) -> None:
+    key = uuid.uuid4()
+    for given in (key, key, None, None):
+        assert list(client.stream("spell", session, text="a", idempotency_key=given)) == ["a"]
+    assert session.get("spelled") == ["a"] * 3
+
+
+@on_a_node
+def test_a_replaced_job_restarts_its_stream(session: Any) -> None:
+    job = session.submit("spell", text="a", delay_s=3600)
+    events = job.stream().events()
+    assert next(events).kind == "job"
+    session.submit("spell", job_name=job.name, replace_job=True, text="b")
+    assert shown(events) == ["restart", "b"]
+
+
+@on_a_node
+def test_only_a_serial_tool_is_sent_again_with_its_key(
+    client: Any, session: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = Stream.__next__
+
+    def lose_the_node(stream: Any) -> Any:
+        monkeypatch.undo()
+        read(stream)
+        failure = Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed")
+        raise stream._failure(failure) from failure
+
+    monkeypatch.setattr(Stream, "__next__", lose_the_node)
+    assert list(client.stream("spell", session, text="a", idempotency_key="lost")) == ["a"]
+    assert session["spelled"] == ["a"]
+    monkeypatch.setattr(Stream, "__next__", lose_the_node)
+    with pytest.raises(errors.SnakepitError, match="Socket closed"):
+        list(client.stream("keyed", session, idempotency_key="lost"))
+
+
+@on_a_node
+def test_a_serial_stream_needs_its_session(client: Any, session: Any) -> None:
+    session.delete_session()
+    with pytest.raises(errors.SessionNotFoundError):
+        list(client.stream("spell", session.id, text="a"))
 
 
 @on_a_node

@@ -10,7 +10,7 @@ use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, check_length};
 use crate::json::READS_JSON;
-use crate::replica::RequestContext;
+use crate::replica::{RequestContext, is_sealed};
 use crate::router::Router;
 use crate::telemetry::correlation;
 use crate::telemetry::trace::{
@@ -25,11 +25,37 @@ pub(super) const POOL: &str = "pool";
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency_key";
 
 impl Router {
-    /// Accepts the call of a client. Its session, if any, must exist.
+    /// Whether the stream of a caller that can follow jobs can be accepted without a barrier. Its tool is serial, and this
+    /// node's state passes all checks of its session. The submit notices if the session has gone since.
+    pub(crate) async fn may_submit_at_once(
+        &self,
+        context: &mut RequestContext,
+        request: &ExecuteToolRequest,
+    ) -> bool {
+        let pool = request.metadata.get(POOL).map_or("", String::as_str);
+        // A sealed session may have been created again with another subject.
+        if !request.resume_call_id.is_empty()
+            || request.session_id.is_empty()
+            || is_sealed(&request.session_id)
+            || self.job_tools.is_marked_serial(&request.tool_name, pool) != Some(true)
+        {
+            return false;
+        }
+        let consistency = std::mem::replace(&mut context.consistency, Consistency::Stale);
+        let (replica, id) = (&self.replica, &request.session_id);
+        let passes = Box::pin(replica.read_rows(context, id, |_, _, _| Ok(())))
+            .await
+            .is_ok();
+        context.consistency = consistency;
+        passes
+    }
+
+    /// Accepts the call of a client. Its session, if any, must exist. `is_checked`: see [`Self::may_submit_at_once`].
     pub(crate) async fn accept(
         &self,
         context: &RequestContext,
         mut request: ExecuteToolRequest,
+        is_checked: bool,
     ) -> Result<ToolCall, Failure> {
         let correlation_id = correlation::of_call(&mut request, &context.correlation_id)?;
         trace::set(keys::TOOL, || request.tool_name.clone());
@@ -41,7 +67,7 @@ impl Router {
             )));
         }
         let mut read_index = 0;
-        if !request.session_id.is_empty() {
+        if !is_checked && !request.session_id.is_empty() {
             let session_id = &request.session_id;
             let read = self
                 .replica

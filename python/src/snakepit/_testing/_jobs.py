@@ -393,6 +393,8 @@ class Jobs:
             with self._lock:
                 if job.is_open:
                     self._record(job, response)
+                if job.is_open:
+                    job.items.begin_run()
             return True
 
     def _record(self, job: Stored, response: pb.ExecuteToolResponse) -> None:

@@ -24,6 +24,8 @@ pub(crate) struct FollowedJob {
     /// The time of the last barrier.
     now_ms: u64,
     next_barrier: Instant,
+    /// The log index that takes the place of the first barrier.
+    submit_index: Option<u64>,
 }
 
 impl FollowedJob {
@@ -47,7 +49,14 @@ impl FollowedJob {
             waiter,
             now_ms: 0,
             next_barrier: Instant::now(),
+            submit_index: None,
         }
+    }
+
+    /// For a job that this request has submitted at this log index.
+    pub(crate) fn submitted_at(mut self, index: u64) -> Self {
+        self.submit_index = Some(index);
+        self
     }
 
     /// `NAME@SESSION`.
@@ -59,14 +68,20 @@ impl FollowedJob {
     pub(crate) async fn read(&mut self) -> Result<Job, Failure> {
         let (jobs, now) = (&self.jobs, Instant::now());
         self.context.deadline = now + BARRIER_INTERVAL;
-        if now >= self.next_barrier {
+        let elsewhere = |failure: Failure| {
+            let message = failure.to_string();
+            let cause = without_hint(&message);
+            Failure::Unavailable(format!("{cause}; hint: continue on another node"))
+        };
+        if let Some(index) = self.submit_index.take() {
+            let applied = jobs.replica.wait_until_applied(&self.context, index);
+            applied.await.map_err(elsewhere)?;
+            self.now_ms = jobs.now_ms(&self.context).await.map_err(elsewhere)?;
+            self.next_barrier = self.context.deadline;
+        } else if now >= self.next_barrier {
             let group = &jobs.replica.group;
             let barrier = group.barrier(Consistency::Linearizable, self.context.deadline);
-            let barrier = barrier.await.map_err(|error| {
-                let message = Failure::from(error).to_string();
-                let cause = without_hint(&message);
-                Failure::Unavailable(format!("{cause}; hint: continue on another node"))
-            })?;
+            let barrier = barrier.await.map_err(Failure::from).map_err(elsewhere)?;
             (self.now_ms, self.next_barrier) = (barrier.time_ms, self.context.deadline);
         }
         let (context, request) = (&self.context, &self.request);

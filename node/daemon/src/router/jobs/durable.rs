@@ -37,6 +37,8 @@ pub(in crate::router) struct DurableCalls {
 pub(in crate::router) struct SubmittedCall {
     pub session_id: String,
     pub name: String,
+    /// The log index of the submit.
+    pub index: u64,
     /// Whether an earlier call may have submitted it.
     may_exist: bool,
 }
@@ -93,6 +95,7 @@ impl DurableCalls {
             session_id,
             name,
             may_exist,
+            ..
         } = self.submit_call(&mut call, context).await?;
         let request_id = start_id(&call.call_id);
         // Waiting calls must not use up the permits of the requests that would let their jobs end.
@@ -144,18 +147,20 @@ impl DurableCalls {
             .job_tools
             .mark_unchecked(vec![submit], !session_id.is_empty());
         let submits = submits.await?;
-        let session_id = match self.jobs.submit_jobs(context, &session_id, submits).await {
+        let submitted = self.jobs.submit_jobs(context, &session_id, submits).await;
+        let (index, session_id) = match submitted {
             Err(Failure::Rejected(rejection))
                 if rejection.kind == RejectionKind::AlreadyExists
                     && !call.idempotency_key.is_empty() =>
             {
                 return Err(key_reused());
             }
-            submitted => submitted?.1,
+            submitted => submitted?,
         };
         Ok(SubmittedCall {
             session_id,
             name,
+            index,
             may_exist,
         })
     }
@@ -195,7 +200,15 @@ impl DurableCalls {
         }
         canonical::rewrite(same.parameters.values_mut());
         canonical::rewrite(same.parameters_if_declared.values_mut());
-        name_of(&same).await.map(Some)
+        let by_value = name_of(&same).await?;
+        // The call may have been accepted without a barrier.
+        if by_value != by_text && call.read_index == 0 && !session_id.is_empty() {
+            self.replica.barrier(context).await?;
+            if self.has_job(call, session_id, &by_text)? {
+                return Ok(Some(by_text));
+            }
+        }
+        Ok(Some(by_value))
     }
 
     /// Runs a call with an idempotency key whose tool may be durable. It does not wait for the tool first, because the log

@@ -32,7 +32,7 @@ use snakepit_pool::Pools;
 use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::durable::DurableCalls;
+pub(super) use self::durable::{DurableCalls, SubmittedCall};
 use self::end::End;
 use self::guesses::Guesses;
 use self::items::ItemBuffers;

@@ -161,7 +161,7 @@ impl JobTools {
     }
 
     /// Whether any pool that can get a call marks its tool as serial. `None` if no pool has the tool now.
-    pub(super) fn is_marked_serial(&self, tool: &str, pool: &str) -> Option<bool> {
+    pub(in crate::router) fn is_marked_serial(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_serial = |provider: Provider<'_>| provider.durable().is_some_and(|it| it.serial);
         let marks = self.catalog.read_providers(tool, pool, is_serial);
         marks.reduce(|one, other| one || other)

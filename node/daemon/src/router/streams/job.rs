@@ -22,6 +22,7 @@ use crate::peers::Peers;
 use crate::replica::{FollowedJob, Jobs, Replica, RequestContext, response_of};
 use crate::router::attempts::Dispatcher;
 use crate::router::catalog::Catalog;
+use crate::router::jobs::SubmittedCall;
 use crate::router::jobs::items::{ItemBuffers, yielded};
 use crate::shares::Share;
 
@@ -73,11 +74,12 @@ impl JobStreams {
         self: &Arc<Self>,
         context: RequestContext,
         permit: Share,
-        key: (String, String),
+        submitted: SubmittedCall,
         deadline: Option<std::time::Instant>,
     ) -> ResponseStream<JobUpdate> {
         let (arrays, deadline) = (context.arrays, deadline.map(Instant::from_std));
-        let job = FollowedJob::new(self.jobs.clone(), context, key);
+        let key = (submitted.session_id, submitted.name);
+        let job = FollowedJob::new(self.jobs.clone(), context, key).submitted_at(submitted.index);
         self.start(job, permit, arrays, Offset::default(), deadline)
     }
 
@@ -127,15 +129,25 @@ impl Reader {
         // The ids of the attempt that `batches` reads, and of the last one that was read to its end.
         let (mut running, mut finished) = (String::new(), String::new());
         let mut batches = stream::empty().boxed();
+        let mut position = None;
         loop {
             let mut job = self.job.read().await?;
+            // Another job has taken the name. This concerns even a client without items.
+            let earlier = position.replace(job.position);
+            if earlier.is_some_and(|earlier| earlier != job.position) {
+                self.offset = Offset::default();
+                self.send(|update| update.restart = true).await;
+            }
             let state = JobState::from_name(&job.state);
             let is_open = state.is_some_and(JobState::is_open);
             if state != Some(JobState::Running) {
                 batches = stream::empty().boxed();
                 // Before a retry, the rest of the failed attempt is of no use.
                 let is_over = !is_open || (!job.cron.is_empty() && job.attempt == 0);
-                if is_over && !job.call_id.is_empty() && job.call_id != finished {
+                if !is_over || (job.call_id.is_empty() && job.cron.is_empty()) {
+                    // The items so far are void, and the next attempt may be hours away or never come.
+                    self.enter(0, 0).await;
+                } else if !job.call_id.is_empty() && job.call_id != finished {
                     self.finish(&job).await?;
                     finished.clone_from(&job.call_id);
                 }

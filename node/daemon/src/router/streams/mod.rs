@@ -59,6 +59,11 @@ impl Streams {
         let mut is_serial = Some(false);
         if call.request.resume_call_id.is_empty() {
             self.intake.wait_for_pool_of(call).await?;
+            // That does not wait with a key. But only a job that exists can do without its tool.
+            if has_key && !self.durable.is_job(call, false).await? {
+                let (tool, pool) = (call.tool(), &call.pool);
+                Box::pin(self.catalog.wait_for_tool(tool, pool, call.deadline)).await?;
+            }
             is_serial = self.durable.is_serial(call);
         }
         match is_serial {
@@ -88,12 +93,9 @@ impl Streams {
         context.check_may_wait()?;
         let permit = self.replica.watch_permit(&context)?;
         let job = self.durable.submit_call(&mut call, &mut context).await?;
-        let updates = self.job_streams.follow_submitted(
-            context,
-            permit,
-            (job.session_id, job.name),
-            call.deadline,
-        );
+        let updates = self
+            .job_streams
+            .follow_submitted(context, permit, job, call.deadline);
         Ok(Box::pin(updates.map_ok(|update| ToolChunk {
             job_update: update.encode_to_vec().into(),
             ..ToolChunk::default()

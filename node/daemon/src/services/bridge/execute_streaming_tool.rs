@@ -7,7 +7,7 @@ use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn handle(
-    scope: Scope,
+    mut scope: Scope,
     mut request: ExecuteToolRequest,
 ) -> Reply<ResponseStream<ToolChunk>> {
     // The log records whether a call returns a stream.
@@ -16,7 +16,11 @@ pub(crate) async fn handle(
     let with_job = std::mem::take(&mut request.with_job);
     let job_key = std::mem::take(&mut request.job_key);
     let router = &scope.node.router;
-    let call = router.accept(&scope.context, request).await?;
+    let is_checked = with_job
+        && router
+            .may_submit_at_once(&mut scope.context, &request)
+            .await;
+    let call = router.accept(&scope.context, request, is_checked).await?;
     if with_job && router.streams.is_job(&call).await? {
         let chunks = router.streams.stream_as_job(call, job_key, scope.context);
         return Ok((0, Box::pin(chunks).await?));

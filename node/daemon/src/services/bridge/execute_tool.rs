@@ -10,7 +10,7 @@ pub(crate) async fn handle(
     // The log records whether a call returns a stream.
     request.stream = false;
     let router = &scope.node.router;
-    let call = router.accept(&scope.context, request).await?;
+    let call = router.accept(&scope.context, request, false).await?;
     let response = router.execute(call, &mut scope.context).await?;
     let response = router
         .dispatcher

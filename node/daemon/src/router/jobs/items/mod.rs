@@ -25,8 +25,6 @@ pub(super) const RUN: &str = "run";
 
 const RUN_BYTES_MAX: usize = 4 << 20;
 const NODE_BYTES_MAX: usize = 32 << 20;
-/// If the node is full, larger runs lose their oldest items first. So a few jobs cannot displace all others.
-const LARGE_BYTES: usize = 256 << 10;
 /// How long items stay after their run, and for how many runs.
 const KEEP: Duration = Duration::from_secs(300);
 const FINISHED_MAX: usize = 20_000;
@@ -109,11 +107,12 @@ impl Buffers {
         }
     }
 
+    /// A full node drops finished runs first, because running ones have readers that are up to date.
     fn make_room(&mut self) {
         while let Some((largest, id)) = self.sizes.last()
             && (*largest > RUN_BYTES_MAX || self.bytes > NODE_BYTES_MAX)
         {
-            if *largest > LARGE_BYTES || self.finished.is_empty() {
+            if *largest > RUN_BYTES_MAX || self.finished.is_empty() {
                 let (id, number) = (id.clone(), self.runs[id].number);
                 self.change(&id, number, Run::drop_page);
             } else {

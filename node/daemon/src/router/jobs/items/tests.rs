@@ -63,7 +63,8 @@ fn a_reader_sees_missing_numbers_and_new_runs() {
 #[test]
 fn large_runs_lose_their_oldest_items_before_small_ones_are_dropped() {
     let buffers = Arc::<ItemBuffers>::default();
-    push(&begin(&buffers, "small", 0), 1, "kept");
+    let small = begin(&buffers, "small", 0);
+    push(&small, 1, "kept");
     let text = "x".repeat(512 << 10);
     let large = (0..10).map(|id| begin(&buffers, &id.to_string(), 0));
     for run in &large.collect::<Vec<_>>() {
@@ -74,6 +75,20 @@ fn large_runs_lose_their_oldest_items_before_small_ones_are_dropped() {
     assert_eq!(reader(&buffers, "small")(), [(0, 0, "kept".into())]);
     let numbers = Vec::from_iter(reader(&buffers, "0")().into_iter().map(|batch| batch.1));
     assert!(numbers[0] > 0 && numbers == Vec::from_iter(numbers[0]..10));
+}
+
+#[test]
+fn a_full_node_drops_finished_runs_before_it_trims_a_running_one() {
+    let buffers = Arc::<ItemBuffers>::default();
+    let text = "x".repeat(128 << 10);
+    for id in 0..NODE_BYTES_MAX / text.len() {
+        push(&begin(&buffers, &id.to_string(), 0), 1, &text);
+    }
+    let running = begin(&buffers, "running", 0);
+    (1..=10).for_each(|number| push(&running, number, &text));
+    assert!(buffers.0.locked().bytes <= NODE_BYTES_MAX);
+    let batches = reader(&buffers, "running")();
+    assert!(batches.iter().map(|batch| batch.1).eq(0..10));
 }
 
 #[test]

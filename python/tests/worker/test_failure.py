@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+from importlib.metadata import PackageNotFoundError
 from pathlib import Path
 
 import pytest
@@ -113,6 +114,18 @@ def test_other_errors_name_no_file(node: FakeNode, tmp_path: Path) -> None:
     (tmp_path / "helpers.py").write_text("x = 1\n")
     lines = _output_lines(node, tmp_path, "import helpers\nhelpers.y")
     assert lines[-1].endswith("AttributeError: module 'helpers' has no attribute 'y'")
+
+
+def test_missing_metadata_is_not_a_missing_adapter(node: FakeNode, tmp_path: Path) -> None:
+    lines = _output_lines(node, tmp_path, "from importlib import metadata\nmetadata.version('broken')")
+    assert any('broken.py", line 2' in line for line in lines)
+    assert "PackageNotFoundError: No package metadata was found for broken" in lines[-1]
+
+
+def test_hints_in_a_release_name_the_project(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SNAKEPIT_RELEASE", "0123456789ab")
+    assert "deploy --dry-run" in _failure.suggest_hint(ModuleNotFoundError("x"))
+    assert "static `version`" in _failure.suggest_hint(PackageNotFoundError("x"))
 
 
 def test_missing_module_has_a_hint(node: FakeNode, tmp_path: Path) -> None:

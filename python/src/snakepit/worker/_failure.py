@@ -6,6 +6,7 @@ Does not import protobuf or grpc, because they may be the cause.
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import sys
 from typing import Final
@@ -13,6 +14,7 @@ from typing import Final
 from snakepit import _hidden_modules
 from snakepit._values._redaction import redact
 from snakepit.errors import SnakepitError
+from snakepit.worker._code import RELEASE
 from snakepit.worker._tracebacks import format_error
 
 # The node searches for the last line that begins with this text; see node/pool/src/problem.rs.
@@ -55,6 +57,13 @@ def suggest_hint(error: BaseException) -> str:
     pip = f"{sys.executable} -m pip install"
     if type(error).__module__.startswith("google.protobuf"):
         return f"{pip} '{_protobuf()}'"
+    if isinstance(error, ModuleNotFoundError) and os.environ.get(RELEASE):
+        if type(error).__name__ == "PackageNotFoundError":
+            return "add the dependency to pyproject.toml, or a static `version` if it is the project itself"
+        return (
+            "add the dependency to pyproject.toml, "
+            "or check `snakepit deploy --dry-run` for a file that was left out"
+        )
     if isinstance(error, ModuleNotFoundError):
         return f"install the package that has it with `{pip} …`, or correct the import"
     return ""

@@ -188,7 +188,8 @@ def _module(path: str) -> ModuleType | None:
         with importing(path):
             return importlib.import_module(path)
     except ModuleNotFoundError as error:
-        if error.name is not None and f"{path}.".startswith(f"{error.name}."):
+        # The name in a subclass may be something else, such as a distribution in `PackageNotFoundError`.
+        if type(error) is ModuleNotFoundError and f"{path}.".startswith(f"{error.name}."):
             return None
         raise
 

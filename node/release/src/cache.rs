@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! releases/DIGEST/source           the workers' directory
+//! releases/DIGEST/metadata         the name and version of the project, for `importlib.metadata`
 //! releases/DIGEST/installed.json   written last
 //! environments/KEY.RANDOM          an environment; it cannot move, because its scripts contain its path
 //! environments/KEY                 a link to it, created last
@@ -22,7 +23,7 @@ use snakepit_proto::files::{self, Readers};
 use snakepit_proto::hex;
 use tokio::sync::{Mutex as Claim, RwLock};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, File, MANIFEST};
 use crate::environment::{self, Plan};
 use crate::{Digest, Runtime, digest, disk, fingerprint, lock};
 
@@ -31,6 +32,7 @@ const ENVIRONMENTS: &str = "environments";
 const DOWNLOADS: &str = "downloads";
 const RECORD: &str = "installed.json";
 const SOURCE: &str = "source";
+const METADATA: &str = "metadata";
 /// Maximum size of the downloads that no environment uses.
 const DOWNLOADS_BYTES_MAX: u64 = 1 << 30;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -53,8 +55,10 @@ pub struct Installed {
 struct Record {
     /// The key of the environment.
     environment: String,
-    /// The rest of `PYTHONPATH`, if the adapter is in the folder `src`.
-    after_src: Option<String>,
+    /// Whether the adapter is in the folder `src`.
+    has_src: bool,
+    /// `PYTHONPATH` in the pool's settings.
+    python_path: String,
     files: Vec<String>,
     /// Shows whether a tool has changed one of the files.
     stamp: String,
@@ -116,6 +120,7 @@ impl Cache {
                 environment::link_runtime(&venv, &runtime).map_err(Error::file("write", &venv))?;
             }
             write_source(&archive, &release, reserve)?;
+            write_metadata(&archive, &release)?;
             let record = Record::new(&archive, &release, plan.key);
             record
                 .write(&release)
@@ -249,12 +254,12 @@ impl Record {
         let module = adapter.split(['.', ':']).next().unwrap_or_default();
         let paths = [format!("src/{module}"), format!("src/{module}.py")];
         let is_packed = |path: &String| lock::files_in(&archive.source, path).next().is_some();
-        let rest = settings["env"]["PYTHONPATH"].as_str();
-        let rest = rest.map_or(String::new(), |rest| format!(":{rest}"));
+        let python_path = settings["env"]["PYTHONPATH"].as_str();
         let files: Vec<_> = archive.source.keys().cloned().collect();
         Self {
             environment,
-            after_src: paths.iter().any(is_packed).then_some(rest),
+            has_src: paths.iter().any(is_packed),
+            python_path: python_path.unwrap_or_default().to_owned(),
             stamp: stamp(release, &files),
             files,
         }
@@ -272,13 +277,11 @@ impl Record {
 
     fn installed(self, release: &Path, venv: PathBuf) -> Installed {
         let source = release.join(SOURCE);
-        let path = |rest| {
-            (
-                "PYTHONPATH".into(),
-                format!("{}/src{rest}", source.display()),
-            )
-        };
-        let env = self.after_src.map(path).into_iter().collect();
+        let src = self.has_src.then(|| format!("{}/src", source.display()));
+        let metadata = release.join(METADATA).display().to_string();
+        let mut paths = vec![src.unwrap_or_default(), self.python_path, metadata];
+        paths.retain(|path| !path.is_empty());
+        let env = BTreeMap::from([("PYTHONPATH".to_owned(), paths.join(":"))]);
         Installed { source, venv, env }
     }
 }
@@ -306,6 +309,33 @@ fn write_source(archive: &Archive, parent: &Path, reserve: u64) -> Result {
         }
     }
     Ok(())
+}
+
+/// Describe the project as if it were installed. Releases share environments, and the source must stay exact.
+fn write_metadata(archive: &Archive, release: &Path) -> Result {
+    let normal = |name: &str| {
+        name.to_ascii_lowercase()
+            .replace(|it: char| !it.is_ascii_alphanumeric(), "_")
+    };
+    let manifest = lock::table(&archive.source, MANIFEST);
+    let project = &manifest["project"];
+    let (Some(name), Some(version)) = (project["name"].as_str(), project["version"].as_str())
+    else {
+        return Ok(());
+    };
+    // It would hide the metadata of a dependency with the same name.
+    let mut pins = lock::packages(&archive.contents.lock).filter_map(lock::Package::pin);
+    if pins.any(|(other, _)| normal(other) == normal(name)) {
+        return Ok(());
+    }
+    let file = File {
+        bytes: format!("Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n").into_bytes(),
+        is_executable: false,
+    };
+    file.write(
+        release,
+        &format!("{METADATA}/{}.dist-info/METADATA", normal(name)),
+    )
 }
 
 fn stamp(release: &Path, files: &[String]) -> String {

@@ -96,7 +96,9 @@ fn check(lock: &str, source: &Files, target: &Target) -> Result {
             return Err(failed!(
                 "the project locks {name} {version}, but Snakepit's workers need {required}"
             )
-            .hint(format!("run `uv add '{required}'`")));
+            .hint(format!(
+                "run `uv add '{required}'`; if another package pins {name}, upgrade or replace that one, which `uv tree --invert --package {name}` finds"
+            )));
         }
     }
     Ok(())
@@ -141,6 +143,20 @@ impl<'a> Project<'a> {
         strings(&self.manifest["project"]["dynamic"]).any(|field| field == "dependencies")
     }
 
+    /// Whether a packed `requirements.txt` names packages that nodes lack, or includes a file.
+    fn has_requirements(&self) -> bool {
+        let text = self.lists.get(REQUIREMENTS).map_or("", String::as_str);
+        let mut names = without_byte_order_mark(text)
+            .lines()
+            .map(|it| split_name(it.trim()).0);
+        self.source.contains_key(REQUIREMENTS)
+            && names.any(|name| {
+                let is_package =
+                    name.starts_with(char::is_alphanumeric) && !OWN_NAMES.contains(&name);
+                is_package || name == "-r" || name == "--requirement"
+            })
+    }
+
     /// A fingerprint of everything that the lock depends on, except for the indexes.
     fn inputs(&self, target: &Target) -> String {
         let mut manifest = self.manifest.clone();
@@ -166,6 +182,12 @@ impl<'a> Project<'a> {
         let project = &self.manifest["project"];
         let is_declared = project["dependencies"].get(0).is_some() || self.is_dynamic();
         let input = if self.lists.contains_key(UV_LOCK) {
+            if !is_declared && self.has_requirements() {
+                return Err(failed!(
+                    "{REQUIREMENTS} would be ignored, because {UV_LOCK} exists, and {MANIFEST} declares no dependencies"
+                )
+                .hint("run `uv add -r requirements.txt`, or delete one of uv.lock and requirements.txt"));
+            }
             return self.export().await;
         } else if is_declared {
             MANIFEST

@@ -1,16 +1,16 @@
 //! Decides which files of a project are packed. The log keeps them forever, so secrets must stay out.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use snakepit_evidence::{Error, Result, failed};
 
 use crate::archive::{FILES_MAX, File, Files, MANIFEST, OWN_FOLDER, SOURCE_BYTES_MAX};
-use crate::credentials;
+use crate::{credentials, programs};
 
 /// Names that are left out without a word.
 const CLUTTER: [&str; 7] = [
@@ -26,7 +26,28 @@ const CLUTTER: [&str; 7] = [
 const CACHE_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 /// The entries that identify a local cluster, and a node's data directory.
 const CLUSTER_MARKERS: [[&str; 2]; 2] = [["cluster.json", "lock"], ["identity.json", "state"]];
-const CREDENTIALS: [&str; 5] = [".ssh", ".aws", ".netrc", ".pypirc", ".git-credentials"];
+/// Ignored folders whose Python files nobody misses.
+const BUILD_FOLDERS: [&str; 6] = ["build", "_build", "dist", "site-packages", ".tox", ".eggs"];
+/// Limits for the search of each ignored folder, which may be a large data set.
+const IGNORED_SEARCHED_MAX: usize = 2_000;
+const IGNORED_SHOWN_MAX: usize = 10;
+/// The last parts of paths.
+const CREDENTIALS: [&str; 14] = [
+    ".ssh",
+    ".aws",
+    ".gnupg",
+    ".netrc",
+    ".npmrc",
+    ".pgpass",
+    ".pypirc",
+    ".git-credentials",
+    ".kube/config",
+    ".docker/config.json",
+    "secrets.toml",
+    "secrets.yaml",
+    "secrets.yml",
+    "secrets.json",
+];
 const KEY_ENDINGS: [&str; 5] = [".key", ".p12", ".pfx", ".jks", ".ppk"];
 const EXAMPLE_ENDINGS: [&str; 3] = ["example", "sample", "template"];
 /// Larger files are not searched for private keys.
@@ -38,7 +59,7 @@ const LARGEST_SHOWN: usize = 5;
 pub struct Listing {
     /// The files, and their sizes in bytes.
     pub files: Vec<(String, u64)>,
-    /// What was left out although `.gitignore` doesn't name it, and why. Caches and the like are not listed.
+    /// What was left out but may be missed, and why.
     pub left_out: Vec<(String, &'static str)>,
 }
 
@@ -56,23 +77,32 @@ impl Listing {
 /// The files that would be packed. Fails if one of them has a URL with credentials for a dependency.
 pub fn list(dir: &Path) -> Result<Listing> {
     let dir = &dir.canonicalize().map_err(Error::file("read", dir))?;
-    // The `.gitignore` files of parent folders only count up to the root of a repository.
-    let is_in_git = dir.ancestors().any(|folder| folder.join(".git").exists());
+    let (tracked, unignored) = (tracked(dir), unignored(dir));
     let mut walk = ignore::WalkBuilder::new(dir);
-    walk.hidden(false).ignore(false).git_global(false);
-    walk.require_git(is_in_git).parents(is_in_git);
-    let secrets = Arc::new(Mutex::new(Vec::new()));
-    let found = secrets.clone();
+    walk.standard_filters(false);
+    let skipped = Arc::new(Mutex::new(Vec::new()));
+    let found = skipped.clone();
     walk.filter_entry(move |entry| {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy());
+        let note = |path: &Path, reason: &'static str| {
+            if let Ok(mut found) = found.lock() {
+                found.push((path.to_owned(), reason));
+            }
+        };
         if is_clutter(path, &name) {
-            return false;
+            if tracked.contains(path) {
+                note(path, "is generated, although Git tracks it");
+            }
+        } else if !tracked.contains(path) && !unignored.contains(path) {
+            for module in modules(path) {
+                note(&module, "is ignored by Git");
+            }
+        } else if let Some(reason) = secrecy(path, &name.to_ascii_lowercase()) {
+            note(path, reason);
+        } else {
+            return true;
         }
-        let reason = secrecy(path, &name.to_ascii_lowercase());
-        if let (Some(reason), Ok(mut found)) = (reason, found.lock()) {
-            found.push((path.to_owned(), reason));
-        }
-        reason.is_none()
+        false
     });
     let (mut files, mut links, mut left_out) = (BTreeMap::new(), Vec::new(), Vec::new());
     for entry in walk.build() {
@@ -103,12 +133,61 @@ pub fn list(dir: &Path) -> Result<Listing> {
         }
     }
     files.extend(copies);
-    for (path, reason) in secrets.lock().map_err(Error::failed)?.iter() {
+    for (path, reason) in skipped.lock().map_err(Error::failed)?.iter() {
         left_out.push((relative(dir, path)?, *reason));
     }
     left_out.sort();
     let files = files.into_iter().collect();
     Ok(Listing { files, left_out })
+}
+
+/// The files that Git tracks, and their folders. Ignore rules don't apply to them.
+fn tracked(dir: &Path) -> BTreeSet<PathBuf> {
+    let mut git = programs::command("git");
+    git.current_dir(dir)
+        .args(["ls-files", "-z", "--recurse-submodules"]);
+    let output = git
+        .as_std_mut()
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
+    let names = String::from_utf8_lossy(&output);
+    let paths = names
+        .split_terminator('\0')
+        .flat_map(|name| Path::new(name).ancestors());
+    paths.map(|path| dir.join(path)).collect()
+}
+
+/// The files and folders that no ignore rule matches.
+fn unignored(dir: &Path) -> BTreeSet<PathBuf> {
+    // The `.gitignore` files of parent folders only count up to the root of a repository.
+    let is_in_git = dir.ancestors().any(|folder| folder.join(".git").exists());
+    let mut walk = ignore::WalkBuilder::new(dir);
+    walk.hidden(false).ignore(false).git_global(false);
+    walk.require_git(is_in_git).parents(is_in_git);
+    walk.filter_entry(|it| !is_clutter(it.path(), &it.file_name().to_string_lossy()));
+    walk.build()
+        .flatten()
+        .map(ignore::DirEntry::into_path)
+        .collect()
+}
+
+/// The first Python files at or below an ignored path, outside environments and build folders.
+fn modules(path: &Path) -> Vec<PathBuf> {
+    fn is_source(path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        !BUILD_FOLDERS.contains(&&*name) && !is_clutter(path, &name)
+    }
+    if path.is_symlink() || !is_source(path) {
+        return Vec::new();
+    }
+    let mut walk = ignore::WalkBuilder::new(path);
+    walk.standard_filters(false)
+        .filter_entry(|it| is_source(it.path()));
+    let entries = walk.build().take(IGNORED_SEARCHED_MAX).flatten();
+    let paths = entries.map(ignore::DirEntry::into_path);
+    let modules = paths.filter(|it| it.to_str().is_some_and(|it| it.ends_with(".py")));
+    modules.take(IGNORED_SHOWN_MAX).collect()
 }
 
 /// Read the listed files.
@@ -153,7 +232,11 @@ fn secrecy(path: &Path, name: &str) -> Option<&'static str> {
     let is_events = name.starts_with("events-") && name.ends_with(".segment");
     if (name.starts_with(".env") || name.ends_with(".env")) && !ends_with(&EXAMPLE_ENDINGS) {
         Some("may contain secrets")
-    } else if CREDENTIALS.contains(&name) {
+    } else if CREDENTIALS
+        .iter()
+        .any(|it| path.with_file_name(name).ends_with(it))
+        || (name == "credentials.json" && has_secret_field(path))
+    {
         Some("contains credentials")
     } else if ends_with(&KEY_ENDINGS) || has_private_key(path) {
         Some("contains a private key")
@@ -162,6 +245,13 @@ fn secrecy(path: &Path, name: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+fn has_secret_field(path: &Path) -> bool {
+    let text = path
+        .is_file()
+        .then(|| fs::read_to_string(path).unwrap_or_default());
+    text.is_some_and(|it| it.contains("\"private_key\"") || it.contains("\"client_secret\""))
 }
 
 /// Finds keys in PEM format, also inside JSON or code. A header without a key doesn't count.

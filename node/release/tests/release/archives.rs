@@ -35,6 +35,46 @@ fn secrets_and_clutter_are_left_out() {
 }
 
 #[test]
+fn well_known_secret_files_are_left_out() {
+    let project = Project::new();
+    let secrets =
+        ".docker/config.json .kube/config .npmrc .streamlit/secrets.toml a/credentials.json";
+    for name in secrets.split(' ').chain(["config.json"]) {
+        project.write(name, r#"{"client_secret": "x"}"#);
+    }
+    project.write("credentials.json", "{}");
+    let left_out = list(&project.dir).unwrap().left_out;
+    let left_out: Vec<_> = left_out.into_iter().map(|it| it.0).collect();
+    assert_eq!(left_out.join(" "), secrets);
+}
+
+#[test]
+fn tracked_files_are_packed_and_ignored_modules_are_named() {
+    let project = Project::new();
+    project.write(".gitignore", "log*\n*_pb2.py\nbuild\nenv\n.env");
+    let tracked = "logic.py logs/a.txt .env";
+    let others = "a_pb2.py logs/b.txt login/c.py build/d.py env/pyvenv.cfg env/e.py";
+    for name in tracked.split(' ').chain(others.split(' ')) {
+        project.write(name, "");
+    }
+    for words in ["init".to_owned(), format!("add -f {tracked}")] {
+        output(
+            Command::new("git")
+                .current_dir(&project.dir)
+                .args(words.split(' ')),
+        );
+    }
+    let listing = list(&project.dir).unwrap();
+    let files: Vec<_> = listing.files.into_iter().map(|it| it.0).collect();
+    assert_eq!(
+        files.join(" "),
+        ".gitignore logic.py logs/a.txt pyproject.toml"
+    );
+    let left_out: Vec<_> = listing.left_out.into_iter().map(|it| it.0).collect();
+    assert_eq!(left_out.join(" "), ".env a_pb2.py login/c.py");
+}
+
+#[test]
 fn urls_with_credentials_are_rejected() {
     for (name, url, is_secret) in [
         ("pyproject.toml", "https://ann:s3cret@a.invalid", true),

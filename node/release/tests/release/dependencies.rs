@@ -158,6 +158,15 @@ async fn the_runtime_limits_the_versions_of_its_dependencies() {
     assert_fails(project.pack(None).await, "workers need hpack<5,>=4.1");
     uv_lock(&project);
     assert_fails(project.pack(None).await, "locks hpack 3");
+    assert_fails(project.pack(None).await, "--invert --package hpack");
+}
+
+#[tokio::test]
+async fn uv_lock_does_not_hide_the_only_list_of_dependencies() {
+    let project = Project::new();
+    project.write("uv.lock", "");
+    project.write("requirements.txt", "# Needed:\na==1");
+    assert_fails(project.pack(None).await, "would be ignored");
 }
 
 #[tokio::test]

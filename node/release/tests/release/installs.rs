@@ -66,3 +66,21 @@ async fn an_upgraded_runtime_replaces_the_old_one_in_the_same_environment() {
     assert_eq!(project.install(&bundle, &new).await, before);
     assert_eq!(run(&before, "import added"), "added");
 }
+
+#[tokio::test]
+async fn releases_that_share_an_environment_have_their_own_version() {
+    let (project, runtime) = (Project::new(), runtime().await);
+    let mut releases = Vec::new();
+    for version in ["1", "2"] {
+        project.write(
+            "pyproject.toml",
+            format!("project = {{name = 'My-Shop', version = '{version}'}}"),
+        );
+        let bundle = project.pack(None).await.unwrap();
+        releases.push(project.install(&bundle, &runtime).await);
+    }
+    assert_eq!(releases[0].venv, releases[1].venv);
+    let code = "import os, importlib.metadata as m; print(m.version('my-shop'), *os.listdir())";
+    assert_eq!(run(&releases[0], code), "1 pyproject.toml");
+    assert_eq!(run(&releases[1], code), "2 pyproject.toml");
+}

@@ -81,7 +81,12 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
                 checks.warn("tools", overlap, REMEDY);
             }
             super::tools::check(&mut checks, &client).await;
-            super::packages::check(&mut checks, &client).await;
+            // Other checks report nodes that do not answer.
+            let members = client.list_workers_of_members().await.unwrap_or_default();
+            let workers = members.into_iter().filter_map(|(_, workers)| workers.ok());
+            let workers: Vec<_> = workers.flatten().collect();
+            super::crashes::check(&mut checks, &workers);
+            super::packages::check_workers(&mut checks, workers.into_iter());
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }

@@ -1,6 +1,7 @@
 //! Checks an installation, and says how to correct problems. Each group of checks has its own file.
 
 mod cluster;
+mod crashes;
 mod disk;
 mod failures;
 mod jobs;

@@ -2,21 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use snakepit_client::Client;
 use snakepit_local::check::Checks;
 use snakepit_proto::cluster::Worker;
 
 /// The first release that does not take a long list for a missing variable.
 const KEEPS_LONG_LISTS: &str = "0.3.0";
 
-pub(super) async fn check(checks: &mut Checks, client: &Client) {
-    // Other checks report nodes that do not answer.
-    let members = client.list_workers_of_members().await.unwrap_or_default();
-    let workers = members.into_iter().filter_map(|(_, workers)| workers.ok());
-    check_workers(checks, workers.flatten());
-}
-
-fn check_workers(checks: &mut Checks, workers: impl Iterator<Item = Worker>) {
+pub(super) fn check_workers(checks: &mut Checks, workers: impl Iterator<Item = Worker>) {
     let own = env!("CARGO_PKG_VERSION");
     // Workers in other languages have versions of their own.
     let older = workers

@@ -143,11 +143,14 @@ impl From<ClientError> for Error {
     }
 }
 
-/// Change the first letter to lower case, unless the message begins with an acronym such as `TLS`.
+/// Change the first letter to lower case, unless the message begins with a name such as `TLS` or `KeyError`, or with a
+/// traceback.
 fn lower_first(text: &str) -> String {
     let mut letters = text.chars();
+    let mut word = text.chars().skip(1).take_while(|it| it.is_alphanumeric());
+    let is_name = word.any(char::is_uppercase) || text.starts_with("Traceback (");
     match (letters.next(), letters.next()) {
-        (Some(first), Some(second)) if first.is_uppercase() && !second.is_uppercase() => {
+        (Some(first), Some(_)) if first.is_uppercase() && !is_name => {
             first.to_lowercase().chain(text.chars().skip(1)).collect()
         }
         _ => text.to_owned(),
@@ -166,6 +169,9 @@ mod tests {
             "error: unknown type: x\nhint: use one of float"
         );
         assert_eq!(Error::failed("TLS is off").to_string(), "error: TLS is off");
+        for text in ["KeyError: 'a'", "Traceback (most recent call last):"] {
+            assert_eq!(Error::failed(text).message, text);
+        }
     }
 
     #[test]

@@ -176,6 +176,24 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
             assert cause in fails(deployer.start("deploy"))
 
 
+def test_pools_without_workers(deployer: Deployer, tmp_path: Path) -> None:
+    with running(deployer, 1):
+        broken = version("v2", imports="import missing")
+        manifest = str(broken["pyproject.toml"]).replace('"app"', '"idle"').replace("size = 1", "size = 0")
+        _, warnings = deployer.begin(broken | {"pyproject.toml": manifest}).communicate(timeout=WAIT_S)
+        assert "no worker has tested" in warnings
+
+        first = deployer.deploy(V1)
+        deployer.ask("pool", "resize", "app", "0")
+        assert f"app keeps release {first}, but has no workers" in fails(deployer.begin(broken))
+        deployer.ask("release", "rollback", first)
+        wait_for(deployer, first, 1)
+
+        assert "several pools" in deployer.start("release", "rollback").communicate(timeout=WAIT_S)[1]
+        (tmp_path / "pyproject.toml").write_text(manifest)
+        assert "idle has no previous release" in fails(deployer.start("release", "rollback"))
+
+
 def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
     with running(deployer, 3) as cluster, cluster.connect() as client:
         releases = {"v1": deployer.deploy(V1)}

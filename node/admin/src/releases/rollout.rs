@@ -80,6 +80,11 @@ impl<'a> Rollout<'a> {
         }
     }
 
+    /// Whether the release starts no workers, so that nothing imports its code.
+    pub fn is_untested(&self) -> bool {
+        has_size_0(&self.release.definition_json)
+    }
+
     async fn state(&self, rollout: &str) -> Result<(PoolReleases, Vec<RolloutProgress>)> {
         let response = self
             .client
@@ -210,7 +215,21 @@ impl<'a> Rollout<'a> {
 
     /// Why the rollout is neither the candidate nor the current release.
     async fn why_ended(&self, releases: &PoolReleases, nodes: &[RolloutProgress]) -> Result<Error> {
+        let pools = self
+            .client
+            .list_pools()
+            .await
+            .map(|it| it.value)
+            .unwrap_or_default();
+        let is_stopped = pools
+            .iter()
+            .any(|it| it.name == self.pool && has_size_0(&it.definition_json));
         let in_force = match &releases.current {
+            Some(current) if is_stopped => format!(
+                "{0} keeps release {1}, but has no workers; start them with `snakepit pool resize {0} SIZE`",
+                self.pool,
+                release_id(&current.digest)
+            ),
             Some(current) => format!("{} runs release {}", self.pool, release_id(&current.digest)),
             None => "nothing was deployed".into(),
         };
@@ -243,6 +262,11 @@ impl<'a> Rollout<'a> {
         }
         Ok(failed!("the log does not have the rollout"))
     }
+}
+
+fn has_size_0(definition_json: &str) -> bool {
+    serde_json::from_str::<serde_json::Value>(definition_json)
+        .is_ok_and(|it| it["size"].as_u64() == Some(0))
 }
 
 fn node_error(node: &RolloutProgress) -> Error {

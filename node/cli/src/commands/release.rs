@@ -1,12 +1,13 @@
 //! `snakepit release`: lists, shows, unpacks and restores deployed releases.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value as Json, json};
 use snakepit_admin::releases::{History, Record, Rollout};
 use snakepit_client::Client;
 use snakepit_evidence::failed;
 use snakepit_evidence::format::human_bytes;
+use snakepit_local::project::Project;
 use snakepit_proto::cluster::PoolReleases;
 use snakepit_proto::{hex, release_id};
 
@@ -178,7 +179,13 @@ async fn cancel(
     )
 }
 
+/// The pool of the project in the current directory, or else the only one.
 fn only_pool(mut pools: Vec<PoolReleases>) -> Result<PoolReleases> {
+    if let Ok(project) = Project::read(Path::new("."))
+        && let Some(index) = pools.iter().position(|it| it.pool == project.name)
+    {
+        return Ok(pools.swap_remove(index));
+    }
     if pools.len() > 1 {
         let names: Vec<_> = pools.iter().map(|it| it.pool.as_str()).collect();
         return Err(Error::usage("several pools are deployed")

@@ -38,5 +38,9 @@ pub(crate) async fn follow(
         "pending_nodes": deployed.pending,
     });
     let nodes = counted(deployed.serving.len() as u64, "node");
+    if rollout.is_untested() {
+        note!("warning: the release has size = 0, so no worker has tested its code");
+        return context.done(&format!("{pool} has release {id} on {nodes}"), &json);
+    }
     context.done(&format!("{pool} runs release {id} on {nodes}"), &json)
 }

@@ -20,6 +20,7 @@ use snakepit_raft::{Attempt, Ending, Stop};
 use snakepit_storage::StateStore;
 
 use super::JobAttempts;
+use super::items::COUNT;
 use crate::failure::Failure;
 use crate::messages::requests;
 use crate::replica::Replica;
@@ -37,6 +38,8 @@ const JITTER: f64 = 0.1;
 const POSTPONEMENTS_MAX: u32 = 1_000;
 /// The longest pause of a postponed job.
 const POSTPONED_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// After this many conflicts in a row, a generator uses a retry. Each of its runs is likely to pay for a model call.
+const GENERATOR_RUNS_MAX: u32 = 3;
 /// Tells postponements after a conflict from those that the tool wanted. It also ends the reason of a stopped job.
 const CONFLICT_REASON: &str =
     "another caller changed what the tool had read, so its changes were discarded";
@@ -118,6 +121,18 @@ impl End {
         {
             (error.postpone, error.retry_after_ms) = (true, Some(0));
         }
+    }
+
+    fn is_of_generator(&self) -> bool {
+        let response = self.result.as_ref();
+        response.is_ok_and(|it| it.metadata.contains_key(COUNT))
+    }
+
+    /// Replaces the result with an error that uses a retry.
+    fn fail_after_conflicts(&mut self) {
+        let reason = "another caller kept changing what the tool had read, so its changes were discarded; hint: while the job runs, don't write or append to the variables that it reads; submit such writes as serial jobs";
+        self.refuse(&Rejection::new(RejectionKind::Conflict, reason), reason);
+        self.is_outdated = false;
     }
 
     fn wants_postponement(&self) -> bool {
@@ -372,7 +387,7 @@ async fn earlier_conflicts(replica: &Replica, row: &JobRow) -> u32 {
 /// The tool runs again as it does in a call. A conflict that remains counts as a loss.
 ///
 /// With a rate limit, each run needs a claim, and the job must wait for it without a slot. So this returns `None`, and the
-/// caller writes the changed end.
+/// caller writes the changed end. The same goes for a generator whose conflict remains, which counts as a failure.
 async fn after_conflict(replica: &Replica, attempt: &Attempt, end: &mut End) -> Option<Ending> {
     let (row, is_paced) = (&attempt.job.row, attempt.job.rate.is_some());
     let runs = match is_paced {
@@ -383,7 +398,9 @@ async fn after_conflict(replica: &Replica, attempt: &Attempt, end: &mut End) -> 
     // Even the quickest tool takes some time, so its runs end too.
     let last = Duration::from_micros(last_us).max(Duration::from_millis(10));
     let has_time = last * (runs + 1) <= Duration::from_millis(attempt.rules.timeout_ms);
-    let pause = pause_after_conflict(&end.call, runs, last * runs).filter(|_| has_time);
+    let is_generator = end.is_of_generator();
+    let may_run = has_time && (!is_generator || runs < GENERATOR_RUNS_MAX);
+    let pause = pause_after_conflict(&end.call, runs, last * runs).filter(|_| may_run);
     end.has_conflict = pause.is_some();
     Some(match pause {
         Some(_) if is_paced => {
@@ -395,6 +412,10 @@ async fn after_conflict(replica: &Replica, attempt: &Attempt, end: &mut End) -> 
         Some(pause) => {
             tokio::time::sleep(pause).await;
             Ending::RunAgain
+        }
+        None if is_generator => {
+            end.fail_after_conflicts();
+            return None;
         }
         None => Ending::Stop(Stop::Lost(format!(
             "the tool ran {runs} times, and each time another caller had changed what it had read; hint: use add, append or peek, or make the tools of this session serial"
@@ -465,6 +486,22 @@ mod tests {
         assert_eq!(after(false, None), Some(0));
         assert_eq!(after(false, Some(7)), Some(7));
         assert_eq!(after(true, Some(7)), None);
+    }
+
+    #[test]
+    fn the_lasting_conflict_of_a_generator_uses_a_retry() {
+        let mut response = ExecuteToolResponse {
+            success: true,
+            commit: vec![1].into(),
+            ..ExecuteToolResponse::default()
+        };
+        assert!(!End::of_response(ToolCall::default(), response.clone()).is_of_generator());
+        response.metadata.insert(COUNT.into(), "1".into());
+        let mut end = End::of_response(ToolCall::default(), response);
+        assert!(end.is_of_generator());
+        end.fail_after_conflicts();
+        assert!(end.changes.is_empty() && !end.wants_postponement());
+        assert_eq!(end.retry_after_ms(0, 0), Some(0));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final, Literal, Protocol
@@ -27,7 +28,7 @@ class StopRequest:
 
     def __init__(self) -> None:
         self.is_set = False
-        # How many loops over `until_stopped` have ended since the request.
+        # How often the tool has noticed the request, through `until_stopped` or `CurrentJob.stopped`.
         self.cuts = 0
         # They are called on another thread, maybe more than once.
         self.listeners: list[Callable[[], object]] = []
@@ -76,5 +77,7 @@ class Running(Protocol):
         ...
 
 
+# Set once this process has begun a job.
+runs_jobs: Final = threading.Event()
 # The runtime sets it for each call. Tasks and `asyncio.to_thread` inherit it, other threads do not.
 current: Final[ContextVar[Running | None]] = ContextVar("snakepit_call", default=None)

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import pickle
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
-from snakepit import durable, errors, step, testing
+from snakepit import RetryLater, current_job, durable, errors, step, testing
+from snakepit.worker import _steps
 from tests.jobs import pacing_tools
 
 
@@ -93,6 +99,96 @@ def test_mistakes_with_steps_are_explained() -> None:
         (lambda: step(items), "is a generator"),
         (lambda: step(wrong)(object()), "argument value of the step"),
         (lambda: step(wrong)(1), "the result of the step"),
+        (lambda: step(lambda items: items.append(1), name="grow")([]), "changed while it ran"),
     ]:
         with pytest.raises(errors.Invalid, match=text):
             mistake()
+
+
+def test_defaults_are_part_of_the_key_of_a_step() -> None:
+    runs: list[int] = []
+    missing = object()
+
+    @step
+    def note(d: dict[str, int], x: int = 1, client: Any = missing) -> None:
+        runs.append(x)
+
+    def run() -> None:
+        note({"a": 1, "b": 2})
+        note(x=1, d={"b": 2, "a": 1}, client=missing)
+        note({"a": 1, "b": 2}, 2)
+
+    with testing.connect([run]) as client:
+        client.submit("run").result()
+    assert runs == [1, 2]
+
+
+def test_a_step_that_changes_its_arguments_fails_the_job_and_stores_nothing() -> None:
+    @step
+    async def grow(messages: list[str]) -> None:
+        messages.append("answer")
+
+    async def run() -> None:
+        await grow([])
+
+    with testing.connect([run]) as client:
+        job = client.submit("run", retries=3)
+        for _ in range(2):
+            assert client.run_jobs(advance_s=100) == 1
+            with pytest.raises(errors.SnakepitError, match="changed while it ran"):
+                job.result()
+            job.retry()
+
+
+def test_a_step_in_a_thread_without_the_job_warns_once(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_steps, "_warning", threading.Lock())
+    same = step(lambda value: value, name="same")
+
+    def run() -> None:
+        with ThreadPoolExecutor() as executor:
+            executor.submit(copy_context().run, same, 0).result()
+            assert not caplog.text
+            list(executor.map(same, [1, 2]))
+
+    with testing.connect([run]) as client:
+        client.submit("run").result()
+    assert caplog.text.count("asyncio.to_thread") == 1
+
+
+def test_a_tool_sees_a_stop_and_a_step_that_saw_it_is_not_stored() -> None:
+    @step
+    def look() -> bool:
+        seen.append(current_job().stopped)
+        return seen[-1]
+
+    def run() -> None:
+        mine = current_job()
+        seen.append(mine.stopped)
+        with ThreadPoolExecutor() as executor:
+            executor.submit(job.stop).result()
+            seen.append(executor.submit(lambda: mine.stopped).result())
+        assert look() == look()
+        assert pickle.loads(pickle.dumps(mine)) == mine
+
+    seen: list[bool] = []
+    with testing.connect([run]) as client:
+        job = client.submit("run")
+        job.result()
+    assert seen == [False, True, True, True]
+
+
+@pytest.mark.parametrize(("other", "runs"), [(RetryLater(2), [1, 0, 1]), (ValueError(), [1, 0, 0])])
+def test_a_group_of_postponements_waits_for_the_longest(other: Exception, runs: list[int]) -> None:
+    async def fail(error: Exception) -> None:
+        raise error
+
+    async def run() -> None:
+        async with asyncio.TaskGroup() as group:
+            for error in (RetryLater(), ExceptionGroup("inner", [RetryLater("30")]), other):
+                group.create_task(fail(error))
+
+    with testing.connect([run]) as client:
+        client.submit("run")
+        assert [client.run_jobs(advance_s=seconds) for seconds in (0, 29, 1)] == runs

@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar, overload
 
-from snakepit._running import current
+from snakepit._running import StopRequest, current
 from snakepit._tools._tool import F, ToolMetadata, attach, describe, metadata_of, refuse_second_mark
 from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Invalid, Refused
@@ -140,8 +140,14 @@ class RetryLater(Exception):
         return "try again later" if after is None else f"try again later (retry after: {after})"
 
 
+class _Stoppable:
+    """Holds the stop request outside the fields of `CurrentJob`, which are pickled and compared."""
+
+    __slots__ = ("_stop_request",)
+
+
 @dataclass(frozen=True, slots=True)
-class CurrentJob:
+class CurrentJob(_Stoppable):
     """The job that the current tool is running in. `attempt` starts at 1; `due_at` is when it became due.
 
     Pass `idempotency_key` to external systems so that they can deduplicate side effects. The key is stable
@@ -152,6 +158,15 @@ class CurrentJob:
     attempt: int
     due_at: datetime
     idempotency_key: str
+
+    @property
+    def stopped(self) -> bool:
+        """Whether `Job.stop` has been called by now. Check it before you start more work."""
+        request: StopRequest | None = getattr(self, "_stop_request", None)
+        if request is None or not request.is_set:
+            return False
+        request.cuts += 1
+        return True
 
 
 @overload
@@ -165,9 +180,11 @@ def current_job(default: Any = _NO_DEFAULT) -> Any:
     """
     call = current.get()
     job = None if call is None else call.job
-    if job is not None:
+    if call is not None and job is not None:
         due_at = datetime.fromtimestamp(job.due_ms / 1000, UTC)
-        return CurrentJob(job.id, job.attempt, due_at, job.idempotency_key)
+        found = CurrentJob(job.id, job.attempt, due_at, job.idempotency_key)
+        object.__setattr__(found, "_stop_request", call.stop_request)
+        return found
     if default is not _NO_DEFAULT:
         return default
     if call is None:

@@ -192,7 +192,20 @@ def add_wishes(message: ToolError, error: BaseException, invocation: Invocation)
     entry = invocation.entry
     needs_session = entry.session_parameter is not None and not entry.accepts_no_session
     message.no_retry = isinstance(error, Invalid) and needs_session and not invocation.call.session_id
-    message.postpone = isinstance(error, RetryLater)
+    causes = _leaves(error)
+    message.postpone = all(isinstance(cause, RetryLater) for cause in causes)
+    for cause in causes if message.postpone else [error]:
+        _add_attributes(message, cause)
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """The exceptions in a group, such as that of a `TaskGroup`, or else the exception itself."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for member in error.exceptions for leaf in _leaves(member)]
+    return [error]
+
+
+def _add_attributes(message: ToolError, error: BaseException) -> None:
     # The attributes can be properties that raise, or mean something else.
     with contextlib.suppress(Exception):
         message.no_retry |= getattr(error, "retry", None) is False
@@ -204,7 +217,7 @@ def add_wishes(message: ToolError, error: BaseException, invocation: Invocation)
             after_s = _seconds_in_header(after_s)
         # For an open circuit, 0 means that the time is not known.
         if after_s is not None and (after_s or not isinstance(error, CircuitOpen)):
-            message.retry_after_ms = to_ms("retry_after_s", after_s)
+            message.retry_after_ms = max(message.retry_after_ms, to_ms("retry_after_s", after_s))
 
 
 def _seconds_in_header(text: str) -> float:

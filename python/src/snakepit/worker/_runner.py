@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Chunk, Result
-from snakepit._running import current
+from snakepit._running import current, runs_jobs
 from snakepit._tools._callables import take_places
 from snakepit._transport import _trace_context
 from snakepit._values import _encoding, _tool_errors
@@ -340,6 +340,8 @@ class Runner:
         invocation.telemetry = self._telemetry
         if self._telemetry.on:
             self._telemetry.call_started(invocation)
+        if invocation.stop_request is not None:
+            runs_jobs.set()
         # Every call has its own context, so the variables need not be reset.
         current.set(invocation)
         _trace_context.make_current(invocation.call)

@@ -6,12 +6,14 @@ import functools
 import hashlib
 import inspect
 import json
+import logging
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from snakepit._client._scope import CLUSTER_SCOPE, Call
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._running import current
+from snakepit._running import current, runs_jobs
 from snakepit._tools import _ambiguity, _results
 from snakepit._tools._callables import BOUND
 from snakepit._tools._conversion import Reader
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 NAME_BYTES_MAX = 256
+# Whoever acquires it logs the only warning about a thread without its job.
+_warning = threading.Lock()
 
 
 @overload
@@ -39,8 +43,8 @@ def step(function: Any = None, /, *, name: str = "") -> Any:
 
     A result is keyed by the function's arguments and by `name`, which defaults to the function's module and
     qualified name. An object can't be part of the key, so a method must be bound and have a name, as in
-    ``step(gpt.ask, name="gpt")``. Exceptions are not stored, and neither is a result if a stop has ended
-    `until_stopped` meanwhile. Outside a job, the function always runs.
+    ``step(gpt.ask, name="gpt")``. Exceptions are not stored, and neither is a result if the tool has
+    noticed a stop meanwhile. The function must not change its arguments. Outside a job, it always runs.
 
     The result is encoded like that of a tool and converted to the function's return type, also on the first
     run, so every attempt sees the same value. Without an annotation, you get plain lists and dicts.
@@ -51,13 +55,13 @@ def step(function: Any = None, /, *, name: str = "") -> Any:
 
     @functools.wraps(function)
     def run(*positional: Any, **named: Any) -> Any:
-        call, digest = _job_call(), stored.digest(positional, named)
+        call, digest = stored.job_call(), stored.digest(positional, named)
         if call is None:
-            return stored.read(stored.encode(function(*positional, **named)))
+            return stored.read(stored.encode(function(*positional, **named), digest, positional, named))
         send = call.callbacks.session(call)._sender.send
         if (result := send(_get(digest))) is None:
             cuts = _cuts(call)
-            result = stored.encode(function(*positional, **named))
+            result = stored.encode(function(*positional, **named), digest, positional, named)
             try:
                 if cuts == _cuts(call) and send(stored.put(digest, result)):
                     result = send(_get(digest)) or result
@@ -67,13 +71,14 @@ def step(function: Any = None, /, *, name: str = "") -> Any:
 
     @functools.wraps(function)
     async def run_async(*positional: Any, **named: Any) -> Any:
-        call, digest = _job_call(), stored.digest(positional, named)
+        call, digest = stored.job_call(), stored.digest(positional, named)
         if call is None:
-            return stored.read(stored.encode(await function(*positional, **named)))
+            value = await function(*positional, **named)
+            return stored.read(stored.encode(value, digest, positional, named))
         send = call.callbacks.async_session(call)._sender.send
         if (result := await send(_get(digest))) is None:
             cuts = _cuts(call)
-            result = stored.encode(await function(*positional, **named))
+            result = stored.encode(await function(*positional, **named), digest, positional, named)
             try:
                 if cuts == _cuts(call) and await send(stored.put(digest, result)):
                     result = await send(_get(digest)) or result
@@ -118,23 +123,47 @@ class _Step:
         _ambiguity.refuse(parsed)
         return strict_reader(parsed)
 
+    def job_call(self) -> Invocation | None:
+        """The running call, if it is a job."""
+        call = current.get()
+        in_thread = call is None and threading.current_thread() is not threading.main_thread()
+        if in_thread and runs_jobs.is_set() and _warning.acquire(blocking=False):
+            logging.getLogger("snakepit.worker").warning(
+                "the step %s stores no result, because its thread has no job; hint: in a job, run it with "
+                "asyncio.to_thread, or with executor.submit(contextvars.copy_context().run, function, ...)",
+                self._name,
+            )
+        return None if call is None or call.job is None else cast("Invocation", call)
+
     def digest(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """The key of a call. It is the same for arguments by position or name, and for maps in any order."""
+        """The key of a call. Arguments may come by position, name or default, and maps in any order."""
         parts = {}
         try:
             # A return type that cannot be read must fail before the function has cost anything.
             _ = self._reader
-            for name, value in self._parameters.bind(*positional, **named).arguments.items():
-                text = _encoding.encode_json(value, name=f"argument {name} of the step {self._name}")
-                parts[name] = json.loads(text)
+            bound = self._parameters.bind(*positional, **named)
+            bound.apply_defaults()
+            for name, value in bound.arguments.items():
+                try:
+                    text = _encoding.encode_json(value, name=f"argument {name} of the step {self._name}")
+                    parts[name] = json.loads(text)
+                except Invalid:
+                    # A default such as a client or a sentinel is left out, like a global.
+                    if value is not self._parameters.parameters[name].default:
+                        raise
         except MisfitError as error:
             raise self._misfit(error) from None
         except Invalid as error:
             raise _final(error) from None
         return hashlib.sha256(json.dumps([self._name, parts], sort_keys=True).encode()).digest()
 
-    def encode(self, value: Any) -> pb.StepResult:
-        """A result that can be stored, and read again."""
+    def encode(
+        self, value: Any, digest: bytes, positional: tuple[Any, ...], named: dict[str, Any]
+    ) -> pb.StepResult:
+        """A result that can be stored, and read again. `digest` is the key from before the function ran."""
+        if self.digest(positional, named) != digest:
+            message = f"an argument of the step {self._name} changed while it ran, which a replay would skip"
+            raise _final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
         try:
             name = f"the result of the step {self._name}"
             encoded, payload = _tool_values.encode(value, name=name, hook=_encoding.mark_array)
@@ -166,11 +195,6 @@ def _get(digest: bytes) -> Call[pb.StepResult | None]:
     return CLUSTER_SCOPE.call(
         _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
     )
-
-
-def _job_call() -> Invocation | None:
-    call = current.get()
-    return None if call is None or call.job is None else cast("Invocation", call)
 
 
 def _cuts(call: Invocation) -> int:

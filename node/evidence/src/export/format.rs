@@ -131,7 +131,7 @@ mod tests {
         let digests = FORMATS.map(|(_, text)| snakepit_proto::hex(&Sha256::digest(text)[..8]));
         assert_eq!(
             digests,
-            ["5d7731d8a52d21fb", "cb79dcc809a7d52c", "cb79dcc809a7d52c"],
+            ["5d7731d8a52d21fb", "cb79dcc809a7d52c", "507f3b5fdb6ebb22"],
             "{ADVICE}"
         );
     }

@@ -65,7 +65,7 @@ nav:
       - Agent frameworks: docs/guides/frameworks.md
       - HTTP API: docs/guides/http.md
       - MCP: docs/guides/mcp.md
-      - Example agent: python/examples/agent/README.md
+      - Example chat: python/examples/agent/README.md
       - External workers: docs/guides/offers.md
       - Web console: docs/guides/console.md
   - Operations:

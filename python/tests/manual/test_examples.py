@@ -20,7 +20,7 @@ NOT_RUN = [
         "it describes a format; test_verify.py tests it",
     ),
     ("docs/operations/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
-    ("python/examples/agent/README.md", "pip install transformers", "it downloads a language model"),
+    ("python/examples/agent/README.md", "pip install torch", "it downloads a language model"),
 ]
 
 

@@ -121,7 +121,8 @@ def test_readme(user: User, tmp_path: Path) -> None:
     write_script(tmp_path / "scripts/test")
     output = user.follow(README, Path(sys.executable))
     assert "all checks passed" in output
-    assert "Your order: pizza, salad, tea" in output
+    assert "['Your order:', ' pizza', ' salad']" in output
+    assert '"result":"Your order: pizza salad tea"' in output
     assert len(re.findall(r" ok$", output.rpartition("VERDICT")[2], re.MULTILINE)) == 3
 
 

@@ -5,6 +5,8 @@ use std::fs;
 
 use serde_json::json;
 use snakepit_client::WorkerAction;
+use snakepit_cluster_tests::command::text;
+use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Spec, eventually, programs, tools};
 
 /// The names of all metrics in a text.
@@ -25,7 +27,9 @@ async fn wait_for(cluster: &Cluster, id: u64, metric: &str, expected: f64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_serve_the_metrics_of_alerts_and_dashboard() {
-    let cluster = Cluster::start(Spec::nodes(3).workers_on(1, 1)).await;
+    let archive = tempfile::tempdir().unwrap();
+    let spec = Spec::nodes(3).set("archive.url", quoted(text(archive.path())));
+    let cluster = Cluster::start(spec.workers_on(1, 1)).await;
     let echo = tools::call("echo", json!({"value": 1}));
     tools::run_tool(&cluster.client_of(1), echo).await;
     // The ends of workers are counted from the first one on.

@@ -205,7 +205,7 @@ def test_waiting_succeeds_only_with_ready_workers(
         assert set(codes(each, "q").values()).isdisjoint({"", "0123456789ab"})
 
         with pool(cli, folder, "candidate") as warning:
-            assert "the pools candidate and q have different code" in warning
+            assert "the pools candidate and q have different adapters" in warning
 
         _, error = cli.run("pool", "set", "q", "env.MODEL=missing", "--wait", "60s", code=1)
         assert "FileNotFoundError" in error

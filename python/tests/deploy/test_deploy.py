@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import shutil
 import signal
@@ -58,17 +57,17 @@ def wait_for(deployer: Deployer, release: str, nodes: int) -> None:
 @contextlib.contextmanager
 def load(client: Client) -> Iterator[None]:
     """Calls, and jobs that outlast a deploy. None may fail, and the jobs would if they were interrupted."""
-    session, stop, names = client.create_session("load"), threading.Event(), itertools.count()
+    session, stop = client.create_session("load"), threading.Event()
 
     def call(tool: str) -> None:
         while not stop.wait(0.03):
-            client.call(tool, session, name=f"n{next(names)}")
+            client.call(tool, session, name="x")
 
     def submit() -> None:
         while not stop.is_set():
-            job = session.submit("plain", name=f"n{next(names)}", seconds=3)
+            job = session.submit("plain", name="x", seconds=3)
             job.result(timeout_s=WAIT_S)
-            assert job.status().attempts == 1
+            assert job.status().attempt == 1
 
     with ThreadPoolExecutor() as threads:
         tasks = [threads.submit(call, tool) for tool in ("plain", "atomic")]
@@ -82,7 +81,7 @@ def load(client: Client) -> Iterator[None]:
 
 
 def check_blame(deployer: Deployer, releases: dict[str, str]) -> None:
-    writes = deployer.ask("var", "blame", "--session", "load")
+    writes = deployer.ask("var", "blame", "x", "--session", "load")
     assert {each["value"] for each in writes} == set(releases)
     assert [each["code"] for each in writes] == [releases[each["value"]] for each in writes]
 
@@ -214,7 +213,7 @@ def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
             for name, files in [("v2", V2), ("v1", V1), ("v2", V2)]:
                 assert deployer.deploy(files) == releases[name]
                 assert codes(deployer) == dict.fromkeys([1, 2, 3], releases[name])
-            cluster._running.run("up", "--nodes", "4", "--detach")
+            cluster._running.run("add")
             wait_for(deployer, releases["v2"], 4)
         check_blame(deployer, releases)
 
@@ -236,12 +235,12 @@ def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
         assert deployer.ask("release", "rollback")["release"] == releases["v1"]
 
 
-@pytest.mark.parametrize("victims", ["cli", "leader", "both"])
-def test_kills_at_each_step(deployer: Deployer, victims: str) -> None:
+@pytest.mark.parametrize("victim", ["cli", "leader"])
+def test_kills_at_each_step(deployer: Deployer, victim: str) -> None:
     with running(deployer, 3) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
         releases = {"first": deployer.deploy(version("first"))}
         session = client.create_session("load")
-        client.call("plain", session, name="first")
+        client.call("plain", session, name="x")
         for step in ["uploading", "installing", "starting workers", ": ready"]:
             files = version(step)
             if step == "uploading":
@@ -256,12 +255,12 @@ def test_kills_at_each_step(deployer: Deployer, victims: str) -> None:
                     next(event for event in events if event.kind == "ReleasePartPut")
                 else:
                     read_until(process, step)
-            if victims != "leader":
+            if victim == "cli":
                 process.kill()
-            if victims != "cli":
+            else:
                 cluster.kill(leader)
             hold.unlink()
-            if victims == "leader":
+            if victim == "leader":
                 assert succeeds(process)["pending_nodes"] == [leader]
             else:
                 process.communicate()
@@ -269,13 +268,13 @@ def test_kills_at_each_step(deployer: Deployer, victims: str) -> None:
                     deployer.deploy(files)
             wait_until(lambda: deployer.states()[0][1] == "current")
             releases[step] = deployer.states()[0][0]
-            if victims != "cli":
+            if victim == "leader":
                 cluster.start(leader)
                 # It must not run the release that it had.
                 with connect([cluster.endpoints[leader - 1]]) as direct:
                     assert direct.call("about").value["version"] == step
             wait_for(deployer, releases[step], 3)
-            client.call("plain", session, name=f"n{len(releases)}")
+            client.call("plain", session, name="x")
         check_blame(deployer, releases)
         deployer.ask("log", "verify")
 

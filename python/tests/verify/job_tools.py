@@ -1,5 +1,7 @@
 """A tool whose job has each kind of event."""
 
+import time
+
 from snakepit import Transaction, current_job, durable, step
 
 
@@ -14,3 +16,9 @@ def fail_once(session: Transaction, data: bytes) -> int:
         raise ValueError("the first attempt fails")
     session["size"] = size_of(data)
     return len(data)
+
+
+@durable
+def until_asked() -> None:
+    while not current_job().stopped:
+        time.sleep(0.01)

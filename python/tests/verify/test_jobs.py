@@ -9,7 +9,7 @@ import snakepit
 from snakepit._proto import events_v1_pb2 as pb
 from tests.cluster.test_exports import is_valid, snakepit_log
 from tests.support.real_nodes import local_cluster, needs_nodes
-from tests.support.waiting import WAIT_S
+from tests.support.waiting import WAIT_S, wait_until
 from tests.verify import job_tools
 
 
@@ -24,6 +24,10 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
         job = session.submit("fail_once", job_name="é", retries=1, retry_delay_s=0.05, data=b"\x00\xff")
         assert job.result(WAIT_S) == 2
         assert later.cancel()
+        stopped = session.submit("until_asked")
+        wait_until(lambda: stopped.status().state == "running")
+        stopped.stop()
+        wait_until(lambda: stopped.status().has_ended)
         client.pause_jobs()
 
         key = snakepit_log(cluster, "checkpoint")["key"]
@@ -37,6 +41,6 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
     kinds = {name for name in pb.DESCRIPTOR.message_types_by_name if name.startswith("Job")}
     assert kinds - {line["event"] for line in lines} == {"JobOptions", "JobRules", "JobsStoppedAnswer"}
     options = [line["change"]["options"] for line in lines if line["event"] == "JobSubmitted"]
-    assert options == [None, {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}]
+    assert options[:2] == [None, {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}]
     manifest = json.loads((tmp_path / "jsonl.manifest.json").read_text(encoding="utf-8"))
     assert manifest["format"] == "snakepit-export/3"

@@ -9,7 +9,7 @@
 //! | `job`, `job_rooms` | calls that are attempts of jobs, and their reservations |
 //! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
-//! | `standby` | workers that start before their settings take effect |
+//! | `standby`, `staging` | workers that start before their settings take effect |
 //! | `process` | worker processes: start, output, end and cleanup |
 //! | `stream` | connections of workers, and of external processes that offer tools |
 //! | `events`, `metrics` | telemetry |
@@ -46,6 +46,7 @@ mod reasons;
 mod selection;
 mod settings;
 mod settings_struct;
+mod staging;
 mod standby;
 mod starvation;
 mod state;

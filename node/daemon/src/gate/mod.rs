@@ -53,7 +53,7 @@ pub(crate) use self::web::{Admission, Visitor, WebGate};
 use crate::config::Settings;
 use crate::failure::{ErrorKind, marked_status, unavailable, with_reason};
 use crate::listen::{Caller, Remote, Stranger};
-use crate::replica::VerifiedUser;
+use crate::replica::{RequestOptions, VerifiedUser};
 
 /// Methods whose requests are streams. Each message is processed when it arrives, so their total size is not limited.
 const REQUEST_STREAMS: [&str; 3] = [
@@ -182,7 +182,7 @@ impl Gate {
             ));
         }
         // The node's own workers run as its user, so they could use any session through a client. Other workers cannot.
-        let wants_all = wants_all_sessions(request.headers());
+        let wants_all = RequestOptions::wants_all_sessions(request.headers());
         if wants_all && !self.tools_only {
             let reason = format!(
                 "only workers that the node has started can send {}; hint: connect as a client",
@@ -233,11 +233,6 @@ impl Gate {
         self.refusals.report(path, &status);
         status.into_http()
     }
-}
-
-/// Whether a request asks to use other sessions than that of its call.
-pub(crate) fn wants_all_sessions(request: &HeaderMap) -> bool {
-    request.get(headers::SESSIONS).is_some_and(|it| it == "all")
 }
 
 /// Whether a user may run any program on the nodes.

@@ -15,7 +15,7 @@ use snakepit_raft::Consistency;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, check_length};
-use crate::gate::{roles_keep_to_own_jobs, wants_all_sessions};
+use crate::gate::roles_keep_to_own_jobs;
 use crate::telemetry::correlation;
 use crate::telemetry::trace::TraceContext;
 
@@ -202,6 +202,11 @@ pub(crate) struct RequestOptions {
 }
 
 impl RequestOptions {
+    /// Whether a request asks to use other sessions than that of its call.
+    pub(crate) fn wants_all_sessions(request: &HeaderMap) -> bool {
+        request.get(headers::SESSIONS).is_some_and(|it| it == "all")
+    }
+
     /// Reads the headers of a request. They do not prove who sent it, so `user` and `call` are empty.
     pub(crate) fn of_headers(headers: &HeaderMap) -> Result<Self, Failure> {
         let repeat = headers::text(headers, headers::REPEAT)?;
@@ -212,7 +217,7 @@ impl RequestOptions {
                 .unwrap_or_default()
                 .into_owned(),
             is_no_use: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
-            wants_all_sessions: wants_all_sessions(headers),
+            wants_all_sessions: Self::wants_all_sessions(headers),
             principal: id_header(headers, headers::PRINCIPAL)?,
             request_id: id_header(headers, headers::REQUEST_ID)?,
             is_repeat: matches!(repeat.as_deref(), Some("yes" | "job")),

@@ -7,16 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use snakepit_proto::worker::Hello;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::Pool;
 use crate::process::spawn::Spawner;
 use crate::settings::PoolSettings;
-use crate::standby::GateEntry;
 use crate::state::FIRST_KEY;
 use crate::stop::Stop;
 use crate::stream::connection::{Connection, WorkerKey};
-use crate::stream::registration::Credentials;
+use crate::stream::credentials::Credentials;
 
 pub(crate) struct Shared {
     pub(crate) node_id: u64,
@@ -53,6 +54,13 @@ impl Shared {
     pub(crate) fn new_key(&self) -> u64 {
         self.next_key.fetch_add(1, Ordering::Relaxed)
     }
+}
+
+/// The side of a [`Gate`](crate::standby::Gate) that connections see.
+pub(crate) struct GateEntry {
+    pub(crate) credentials: Credentials,
+    pub(crate) hellos: mpsc::Sender<Hello>,
+    pub(crate) opened: CancellationToken,
 }
 
 /// A worker that was started. It may connect with its token, and connect again if its stream breaks.

@@ -18,8 +18,9 @@ use crate::process::zygote::Zygote;
 use crate::reasons::{ExitReason, RetireReason};
 use crate::settings::{Instance, PoolSettings};
 use crate::standby::StandbyWorker;
+use crate::stream::credentials::Credentials;
 use crate::stream::frames;
-use crate::stream::registration::{Credentials, Registration};
+use crate::stream::registration::Registration;
 use crate::supervisor::RunningWorker;
 
 /// Number of failed starts in a row after which a new zygote is used.

@@ -12,7 +12,7 @@ impl Pools {
             pool.state().workers.iter().find_map(|worker| {
                 let running = worker.running.get(&key)?;
                 let is_match = running.ticket.secret ^ secret == 0 && running.cancelled;
-                is_match.then(|| running.ticket.context(worker))
+                is_match.then(|| running.ticket.context(|tool| worker.label(tool)))
             })
         })
     }

@@ -249,7 +249,7 @@ impl State {
         if events::listened() {
             self.effects.dispatched.push(Dispatched {
                 queue_time,
-                context: ticket.context(worker),
+                context: ticket.context(|tool| worker.label(tool)),
                 correlation_id: ticket.call.correlation_id.clone(),
             });
         }

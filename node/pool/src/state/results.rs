@@ -206,7 +206,7 @@ impl State {
             workers.find_map(|worker| Some((worker, worker.running.get(&key)?)))?;
         // Compare the whole secret, so that the time reveals no matching prefix.
         let is_valid = running.ticket.secret ^ secret == 0 && !running.cancelled;
-        is_valid.then(|| running.ticket.context(worker))
+        is_valid.then(|| running.ticket.context(|tool| worker.label(tool)))
     }
 
     /// The workers that have sent no heartbeat for too long, and how long.

@@ -1,5 +1,6 @@
 //! An admitted call.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
@@ -169,12 +170,12 @@ impl Ticket {
         matches!(self.reply, ResultSender::Stream(_))
     }
 
-    /// The call, as its state callbacks need it.
-    pub(super) fn context(&self, worker: &super::Worker) -> CallContext {
+    /// The call, as its state callbacks need it. `label_of` returns its worker's label for a tool.
+    pub(super) fn context(&self, label_of: impl FnOnce(&str) -> Arc<str>) -> CallContext {
         CallContext {
             call_id: self.call.call_id.clone(),
             tool: self.call.tool().to_owned(),
-            label: worker.label(self.call.tool()),
+            label: label_of(self.call.tool()),
             session_id: self.call.session_id().to_owned(),
             principal: self.call.principal.clone(),
             reads: self.call.reads.clone(),

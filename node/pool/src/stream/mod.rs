@@ -1,6 +1,7 @@
 //! Connections of workers, and of external processes that offer tools.
 
 pub(crate) mod connection;
+pub(crate) mod credentials;
 pub(crate) mod frames;
 pub(crate) mod messages;
 pub(crate) mod offer;

@@ -13,33 +13,12 @@ use crate::pool::shared::{ExpectedWorker, Shared};
 use crate::settings::PoolSettings;
 use crate::state::Worker;
 use crate::stream::connection::Connection;
+use crate::stream::credentials::Credentials;
 
 /// Maximum number of new connections of one worker that its supervisor has not processed yet.
 const CONNECTIONS_MAX: usize = 4;
 /// The first revision of the protocol whose workers obey `typed_results`.
 const TYPED_RESULTS_SINCE: u32 = 4;
-
-/// The id of a worker, and the secret with which it connects.
-#[derive(Clone)]
-pub(crate) struct Credentials {
-    pub(crate) worker_id: String,
-    pub(crate) token: String,
-}
-
-impl Credentials {
-    pub(crate) fn new(pool: &str, node: u64, place: usize) -> Self {
-        let (suffix, one, other) = rand::random::<(u32, u128, u128)>();
-        Self {
-            worker_id: format!("{pool}-{node}.{place}-{suffix:08x}"),
-            token: format!("{one:032x}{other:032x}"),
-        }
-    }
-
-    pub(crate) fn matches(&self, hello: &Hello) -> bool {
-        // The time to compare two hashes does not depend on their values.
-        blake3::hash(self.token.as_bytes()) == blake3::hash(hello.token.as_bytes())
-    }
-}
 
 /// Refuse a worker that cannot obey the settings of its pool.
 pub(crate) fn check_support(settings: &PoolSettings, hello: &Hello) -> Result<(), Status> {

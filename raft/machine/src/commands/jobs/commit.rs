@@ -51,7 +51,7 @@ pub struct EndAttempt {
 
 impl EndAttempt {
     /// An outcome from [`PACING_SINCE`]: like `raised`, but any job gets another attempt, and uses no retry.
-    pub const LATER: &'static str = "later";
+    pub const LATER: &'static str = super::LATER;
 }
 
 impl CommandBody for CommitJobs {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{EndAttempt, short_reason};
+use super::{LATER, short_reason};
 use crate::commands::Context;
 use crate::{
     AttemptRow, ISOLATION_SINCE, JOB_LOSSES_MAX, JobOutcome, JobRow, JobRows as _, JobRules,
@@ -70,7 +70,7 @@ impl<'a> Ending<'a> {
         let rules = &attempt.rules;
         match (self.call_outcome, retry_after_ms) {
             ("ok", _) => self.of_run(attempt, JobOutcome::Succeeded),
-            (EndAttempt::LATER, pause_ms) => Self {
+            (LATER, pause_ms) => Self {
                 call_outcome: "raised",
                 ..*self
             }

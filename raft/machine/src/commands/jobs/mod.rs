@@ -29,6 +29,9 @@ use crate::{
     JobRows as _, Rejection, Rows, attempt_of,
 };
 
+/// See [`EndAttempt::LATER`].
+const LATER: &str = "later";
+
 /// The fence: refuse the command of an attempt that has ended, or of a call that it has made.
 pub(crate) fn check_fence<R: Rows>(
     rows: &R,

@@ -60,7 +60,7 @@ def test_a_value_leads_to_the_attempt_the_job_and_its_submit(page, session):
     session.submit("step", job_name="first", rate=0.5).result()
     page.goto(f"/variable?session={session.id}&name=loss")
     expect(column(page, "Arguments")).to_have_text(["rate=0.5"])
-    cell(page, "1", "Through").get_by_role("link").click()
+    cell(page, "1", "Through").get_by_role("link").first.click()
     expect(page.locator("#facts")).to_contain_text("Callerann")
     expect(page.locator("#facts")).to_contain_text("first, attempt 1")
     expect(column(page, "Event")).to_have_text(["VariableRegistered"])

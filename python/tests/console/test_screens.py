@@ -36,7 +36,7 @@ def test_a_lost_update_has_both_authors_and_the_old_read(page, client, session):
     expect(column(page, "Value")).to_have_text(['["eggs"]', '["milk"]', "[]"])
     expect(column(page, "Who")).to_have_text(["bob", "ann", "ann"])
     expect(cell(page, "3", "Inputs")).to_contain_text("notes v1 (stale: v2 already existed)")
-    cell(page, "3", "Through").get_by_role("link").click()
+    cell(page, "3", "Through").get_by_role("link").first.click()
     expect(page.locator("#facts")).to_contain_text(re.compile("Outcomeok.*Callerbob.*Pooldefault"))
     expect(page.locator("#read")).to_contain_text("notes v1 (stale: v2 already existed)[]ann")
     expect(column(page, "Change")).to_contain_text(['notes = ["eggs"] (v3)', "has_read"])

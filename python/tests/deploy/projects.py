@@ -96,7 +96,9 @@ class Deployer:
         return file
 
     def start(self, *words: str) -> subprocess.Popen[str]:
-        environment = os.environ | self._index("mine") | {"SNAKEPIT_ENDPOINTS": ",".join(self.endpoints)}
+        # `cluster up` starts nodes, so it needs their variables too.
+        environment = os.environ | self.node_environment | self._index("mine")
+        environment |= {"SNAKEPIT_ENDPOINTS": ",".join(self.endpoints)}
         command = [os.environ["SNAKEPIT_BIN"], *words, "-o", "json", "--timeout", f"{WAIT_S:.0f}s"]
         pipe = subprocess.PIPE
         return subprocess.Popen(

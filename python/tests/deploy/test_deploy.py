@@ -46,7 +46,7 @@ def running(deployer: Deployer, nodes: int, name: str = "cluster") -> Iterator[L
 
 def codes(deployer: Deployer) -> dict[int, str]:
     """The code of the ready worker on each node."""
-    workers = deployer.ask("worker", "ls")
+    workers = deployer.ask("worker", "ls", "--pool", "app")
     return {each["node"]: each["code"] for each in workers if each["state"] in ("ready", "busy")}
 
 
@@ -226,7 +226,7 @@ def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         port = _ports.reserve_base(3, stack)
         stack.callback(lambda: deployer.start("cluster", "down", *restored).communicate())
-        options = ["--from", str(tmp_path / "backup"), "--base-port", str(port), "--workers", "0", "--detach"]
+        options = ["--from", str(tmp_path / "backup"), "--base-port", str(port), "--workers", "1", "--detach"]
         deployer.endpoints = []
         deployer.ask("cluster", "up", *restored, *options)
         deployer.endpoints = [f"127.0.0.1:{port + node}" for node in range(3)]

@@ -100,7 +100,9 @@ def test_other_frameworks_write_as_the_attempt(client: Client) -> None:
 
 def test_a_job_reaches_only_the_chats_of_its_user(nodes: Nodes, client: Client) -> None:
     client.call("write_chat", user="bob")
-    line = nodes.command("user", "add", "eve", "--sessions", "adk/teams/eve/*").split()[-1]
+    line = nodes.command(
+        "user", "add", "eve", "--sessions", "adk/teams/eve*", "--sessions", "adk/teams"
+    ).split()[-1]
     with connect(line, timeout_s=WAIT_S) as eve:
         assert eve.call("write_chat", user="eve").value == ["eve"]
         with pytest.raises(errors.ToolError, match="eve may not use session"):

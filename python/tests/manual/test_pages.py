@@ -144,7 +144,7 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     assert "'best': 0.4" in output
     assert re.search(r"^best .* bob .*rate.*99", output, re.MULTILINE)
     assert "with the value of version 3: 0.4" in output
-    assert re.search(r"my_tools runs release [0-9a-f]{12} on 3 nodes", output)
+    assert re.search(r"my-tools runs release [0-9a-f]{12} on 3 nodes", output)
     assert output.split()[-1] == "verified"
 
 

@@ -206,6 +206,10 @@ def test_waiting_succeeds_only_with_ready_workers(
 
         with pool(cli, folder, "candidate") as warning:
             assert "the pools candidate and q have different adapters" in warning
+        (edited := folder / "edited").mkdir()
+        (edited / "mine.py").write_text(f"{_TOOLS}# edited\n")
+        with pool(cli, edited, "candidate", "--set", "adapter=mine.Other", "--wait", "60s") as warning:
+            assert "the pools candidate and q have different code" in warning
 
         _, error = cli.run("pool", "set", "q", "env.MODEL=missing", "--wait", "60s", code=1)
         assert "FileNotFoundError" in error

@@ -49,7 +49,11 @@ def test_pickles_give_the_classes_of_today(file: Path) -> None:
     today = stored_objects.objects()
     for name, data in stored(file, "pickle").items():
         loaded = pickle.loads(data)
-        assert loaded == today[name] if "." in name else content(loaded) == content(today[name]), name
+        if typing.get_origin(loaded) is typing.Literal:
+            # Unpickling builds a literal type anew.
+            assert loaded == today[name], name
+        else:
+            assert loaded is today[name] if "." in name else content(loaded) == content(today[name]), name
 
 
 def test_objects_are_pickled_as_before() -> None:

@@ -41,6 +41,7 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
     kinds = {name for name in pb.DESCRIPTOR.message_types_by_name if name.startswith("Job")}
     assert kinds - {line["event"] for line in lines} == {"JobOptions", "JobRules", "JobsStoppedAnswer"}
     options = [line["change"]["options"] for line in lines if line["event"] == "JobSubmitted"]
-    assert options[:2] == [None, {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}]
+    given = {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}
+    assert options == [None, given, None]
     manifest = json.loads((tmp_path / "jsonl.manifest.json").read_text(encoding="utf-8"))
     assert manifest["format"] == "snakepit-export/3"

@@ -68,8 +68,8 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
         "StopOptimization",
     ]),
     ("snakepit.cluster.v1.Audit", Audit, &[
-        "Digest", "GetCheckpoint", "ListSegments", "LogBackup", "ProveConsistency", "ProveInclusion", "ReadEvents",
-        "ReadRows",
+        "Digest", "GetCheckpoint", "ListBases", "ListSegments", "LogBackup", "ProveConsistency", "ProveInclusion",
+        "ReadBase", "ReadEvents", "ReadRows",
     ]),
     ("snakepit.cluster.v1.Audit", Operate, &["ArchiveEvents"]),
     ("snakepit.cluster.v1.Cluster", Operate, &[

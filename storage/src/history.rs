@@ -50,17 +50,30 @@ impl History {
         count: u64,
         event: impl Fn(u64) -> io::Result<StoredEvent>,
     ) -> io::Result<Option<Self>> {
+        if count == 0 {
+            return Ok(None);
+        }
+        let mut history = Self::default();
+        history.begin(&event(1)?)?;
+        history.continued(1, count, event).map(Some)
+    }
+
+    /// Add the restores after the event at `position`, up to the one at `count`.
+    pub(crate) fn continued(
+        mut self,
+        mut position: u64,
+        count: u64,
+        event: impl Fn(u64) -> io::Result<StoredEvent>,
+    ) -> io::Result<Self> {
         let restores = |position| -> io::Result<u64> {
             Ok(restores_before(
                 replay::decode(&event(position)?)?.raft_index,
             ))
         };
-        let mut history = Self::default();
-        let mut position = 1;
-        while position <= count {
-            let current = history.begin(&event(position)?)?;
+        loop {
+            let current = restores(position)?;
             if restores(count)? == current {
-                break;
+                return Ok(self);
             }
             let (mut low, mut high) = (position, count);
             while high - low > 1 {
@@ -71,12 +84,12 @@ impl History {
                 }
             }
             position = high;
+            self.begin(&event(position)?)?;
         }
-        Ok((count > 0).then_some(history))
     }
 
-    /// Add a beginning. Returns the number of restores before it.
-    fn begin(&mut self, stored: &StoredEvent) -> io::Result<u64> {
+    /// Add a beginning.
+    fn begin(&mut self, stored: &StoredEvent) -> io::Result<()> {
         let event = replay::decode(stored)?;
         let id = Self::id_of(&stored.hash);
         self.is_copy = matches!(&event.payload, Payload::ClusterRestored(body) if body.is_copy);
@@ -89,7 +102,7 @@ impl History {
             position: event.position,
             index: event.raft_index,
         });
-        Ok(restores_before(event.raft_index))
+        Ok(())
     }
 
     /// The id of a history whose first event has this chain hash.

@@ -12,6 +12,7 @@
 //! Merkle tree.
 
 pub mod backup;
+pub mod base;
 pub mod codec;
 pub mod error;
 mod file_digest;

@@ -1,16 +1,19 @@
 //! Copies the events of a running cluster, which are read through a client.
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind};
 
 use futures_util::StreamExt as _;
 use snakepit_client::{ClientError, EventQuery};
 use snakepit_evidence::format::time;
+use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::for_replay;
 use snakepit_evidence::{Error, Kind, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_storage::backup::{
     self, BackupRun, BackupWriter, Events, Folder, Manifest, Rereading, Run,
 };
+use snakepit_storage::tree::{Frontier, STORED_LEVELS};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -25,6 +28,8 @@ const REREAD_RUNS: u64 = 7;
 pub struct Copied {
     /// Position of the first new event. It is above the last one if there were none.
     pub first: u64,
+    /// The last lost event, if this run has begun the backup with a base; otherwise 0.
+    pub lost: u64,
     /// The last manifest of the backup.
     pub last: Manifest,
     /// Its path or URL.
@@ -56,6 +61,7 @@ pub(super) async fn copy(
         source: source.clone(),
         runtime: Handle::current(),
         abandoned,
+        progress: RefCell::new(Progress::new(notes)),
     };
     let work = tokio::task::spawn_blocking(move || {
         let copied = remote.copy(&mut folder, rereads_all, notes)?;
@@ -70,6 +76,7 @@ struct Remote {
     runtime: Handle,
     /// Closed when nobody waits for the run any more. Then it fails, and deletes its unfinished file.
     abandoned: watch::Receiver<()>,
+    progress: RefCell<Progress>,
 }
 
 impl Remote {
@@ -132,7 +139,12 @@ impl Remote {
             reread: rereading.next,
             ..run.origin.clone()
         };
-        let first = common.as_ref().map_or(0, |common| common.position) + 1;
+        let lost = source.lost.map_or(0, |(position, _)| position);
+        let first = common.as_ref().map_or(lost, |common| common.position) + 1;
+        let common = match source.lost {
+            Some(lost) => Some(self.copy_after_loss(&mut run, lost).map_err(failure)?),
+            None => common,
+        };
         let last = match common {
             Some(common) if common.position == size && is_latest(Some(&common)) => Ok(common),
             Some(common) if common.position == size => {
@@ -143,6 +155,7 @@ impl Remote {
         let last = last.map_err(failure)?;
         Ok(Copied {
             first,
+            lost,
             manifest: run.folder.store().locate(&last.name),
             last,
             bytes: run.bytes,
@@ -151,6 +164,15 @@ impl Remote {
             history: source.history().id().to_owned(),
             ..Copied::default()
         })
+    }
+
+    /// Copy the events up to the first tree that the cluster can compute without the lost ones.
+    fn copy_after_loss(&self, run: &mut Run<'_>, lost: (u64, [u8; 32])) -> io::Result<Manifest> {
+        let size = self.source.end.size.min(lost.0 + (1 << STORED_LEVELS));
+        let peaks = self.wait(self.source.client.checkpoint(size))?.peaks;
+        let peaks = peaks.iter().filter_map(|peak| peak[..].try_into().ok());
+        let tree = Frontier::of(size, peaks.collect());
+        run.copy_after_loss(lost, tree.unwrap_or_default())
     }
 
     fn wait<T>(&self, request: impl Future<Output = Result<T, ClientError>>) -> io::Result<T> {
@@ -185,6 +207,11 @@ impl backup::Original for Remote {
         Box::new(std::iter::from_fn(move || {
             let event = self.wait(async { events.next().await.transpose() });
             let event = event.transpose()?;
+            let event = event.inspect(|event| {
+                self.progress
+                    .borrow_mut()
+                    .events("copied", event.position, to)
+            });
             Some(event.and_then(|event| for_replay(event).map_err(as_io)))
         }))
     }

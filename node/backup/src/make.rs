@@ -1,11 +1,16 @@
 //! Makes a backup: copies the events and the keys of a running cluster, and tells the cluster about it.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use snakepit_client::Client;
+use snakepit_client::{Client, ClientError};
+use snakepit_evidence::bases::RemoteBase;
+use snakepit_evidence::notes::Progress;
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_storage::backup::Folder;
+use snakepit_storage::base::Base;
+use snakepit_storage::file_store::Store;
 
 use crate::events::Copied;
 use crate::source::Original;
@@ -33,8 +38,28 @@ pub async fn back_up(
         .await
         .map_err(Error::failed)?
         .map_err(Error::failed)?;
-    let source = Original::open(client).await?;
+    let mut source = Original::open(client).await?;
     let is_first = folder.latest().is_none();
+    let status = &source.status;
+    let may_have_lost = status
+        .missing
+        .is_some_and(|missing| missing.lost_segments > 0)
+        || (status.dropped_position > 0 && !status.dropping_problem.is_empty());
+    // A folder without a manifest may still have the events of another cluster.
+    if is_first
+        && may_have_lost
+        && folder.foundings().is_empty()
+        && let Some(lost) = copy_base(&source.client, folder.store().clone(), notes).await?
+    {
+        tell!(
+            notes,
+            "warning: the cluster has lost events, so this backup begins with a base of its current data, and lacks the events up to {}\nhint: keep your earlier backups; if the events come back, back up to a new directory",
+            lost.0
+        );
+        // The backup must not end before its base.
+        source = Original::open(source.client).await?;
+        source.lost = Some(lost);
+    }
     if is_first && source.status.backup_position > 0 {
         let dir = dir.display();
         tell!(
@@ -83,6 +108,23 @@ pub async fn back_up(
     }
     copied.is_logged = logged.is_ok();
     Ok(copied)
+}
+
+/// Copy a base of the current state if events are lost. Returns the position and the chain hash of the last of these.
+async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option<(u64, [u8; 32])>> {
+    let mut input = match client.read_base("").await {
+        // The node has an earlier release.
+        Err(ClientError::Other(_)) => return Ok(None),
+        parts => BufReader::new(RemoteBase::new(parts?)),
+    };
+    let work = tokio::task::spawn_blocking(move || {
+        let mut progress = Progress::new(notes);
+        match input.fill_buf()?.is_empty() {
+            true => Ok(None),
+            false => Base::receive(&store, input, &mut |bytes| progress.base(bytes)),
+        }
+    });
+    work.await.map_err(Error::failed)?.map_err(Error::failed)
 }
 
 fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool, notes: Notes) {

@@ -33,6 +33,8 @@ pub(crate) struct Original {
     pub founding: String,
     /// Why no majority has confirmed that these are all acknowledged writes.
     pub unconfirmed: Option<String>,
+    /// If the backup begins with a base: the position and the chain hash of the last lost event.
+    pub lost: Option<(u64, [u8; 32])>,
 }
 
 impl Original {
@@ -81,6 +83,7 @@ impl Original {
             time: time(now_ms),
             founding,
             unconfirmed,
+            lost: None,
         })
     }
 

@@ -3,9 +3,10 @@
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_proto::cluster::archive_events_request::Through;
 use snakepit_proto::cluster::{
-    ArchiveEventsRequest, DigestRequest, DigestResponse, GetCheckpointRequest, ListSegmentsRequest,
-    LogBackupRequest, ProveConsistencyRequest, ProveInclusionRequest, ReadEventsRequest,
-    ReadRowsRequest, RowBytes, audit_client::AuditClient as Audit,
+    ArchiveEventsRequest, BasePart, DigestRequest, DigestResponse, GetCheckpointRequest,
+    ListBasesRequest, ListSegmentsRequest, LogBackupRequest, ProveConsistencyRequest,
+    ProveInclusionRequest, ReadBaseRequest, ReadEventsRequest, ReadRowsRequest, RowBytes,
+    audit_client::AuditClient as Audit,
 };
 use tonic::Streaming;
 
@@ -26,6 +27,8 @@ pub use snakepit_proto::cluster::{
 
 /// Events in order. The stream ends after the requested events. With `follow`, it never ends.
 pub type EventStream = ItemStream<StoredEvent>;
+/// The bytes of a base, in parts.
+pub type BaseStream = ItemStream<BasePart>;
 /// Rows as canonical bytes.
 pub type RowStream = ItemStream<RowBytes>;
 
@@ -162,6 +165,29 @@ impl Client {
             .long_read(request, rpc!(Audit::prove_consistency))
             .await?;
         Ok(answer.value)
+    }
+
+    /// The names of the bases in the cluster's archive, by position.
+    pub async fn bases(&self) -> Result<Vec<String>> {
+        let answer = self
+            .read(ListBasesRequest {}, rpc!(Audit::list_bases))
+            .await?;
+        Ok(answer.value.names)
+    }
+
+    /// Read a base. Without a name, it is one of the current state, or nothing unless events are lost.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if it belongs to another history.
+    pub async fn read_base(&self, name: &str) -> Result<BaseStream> {
+        let request = ReadBaseRequest {
+            name: name.to_owned(),
+        };
+        let parts = self.open_stream(request, rpc!(Audit::read_base)).await?;
+        let endpoint = self.endpoint();
+        let error = move |status| FailedAttempt::from_status(&endpoint, &status).error;
+        Ok(Box::pin(parts.map_err(error)))
     }
 
     /// Read all rows of the current node at one log index.

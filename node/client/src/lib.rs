@@ -53,8 +53,8 @@ mod workers;
 
 pub use access::Access;
 pub use audit::{
-    EventFilter, EventQuery, EventStream, GetCheckpointResponse, ProveConsistencyResponse,
-    ProveInclusionResponse, RowStream, Segment, StoredEvent,
+    BaseStream, EventFilter, EventQuery, EventStream, GetCheckpointResponse,
+    ProveConsistencyResponse, ProveInclusionResponse, RowStream, Segment, StoredEvent,
 };
 pub use call_list::{CallCursor, CallQuery, EndedCalls, ListedCall, OpenCalls};
 pub use client::Client;

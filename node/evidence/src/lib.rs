@@ -5,6 +5,7 @@
 //! | `event`, `payload` | events as table rows and as JSON |
 //! | `selection`, `newest`, `filter`, `log` | which events to read, and where |
 //! | `source` | events of a running cluster, a stopped node or a backup |
+//! | `bases` | states from which a replay can begin |
 //! | `journal`, `writes`, `state` | what the events say about a tool call, a variable, or a moment |
 //! | `verify`, `export` | replays that are compared with the nodes, and files for auditors |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
@@ -14,6 +15,7 @@
 //!
 //! docs/reference/evidence-format.md defines all formats that a verifier reads.
 
+pub mod bases;
 pub mod checkpoint;
 mod error;
 pub mod event;

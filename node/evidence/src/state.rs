@@ -7,11 +7,13 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{Client, ClientError, EventQuery, Moment, SessionExport};
 use snakepit_machine::{ListItems, ListKey, ListSpan, MemoryRows, Row, RowKey, Value, VariableRow};
 use snakepit_proto::values;
+use snakepit_storage::StateStore;
 use snakepit_storage::state_store::ListCursor;
-use snakepit_storage::{Replay, StateStore};
 
+use crate::bases::is_before;
+use crate::notes::Progress;
 use crate::source::{LogSource, decode, for_replay};
-use crate::{Error, Result};
+use crate::{Error, Notes, Result};
 
 /// The id of a session, and the name of one of its variables. A session itself has no name, and sorts before its
 /// variables.
@@ -63,15 +65,21 @@ pub fn changes(before: &State, after: &State) -> Vec<Change> {
         .collect()
 }
 
-/// The state at a moment. Only the state of all sessions, and that of a backup, require a replay of the whole log.
-pub async fn state_at(source: &LogSource, session: Option<&str>, at: Moment) -> Result<State> {
+/// The state at a moment. Only the state of all sessions, and that of a backup, require a replay. It begins at the last base
+/// before the moment.
+pub async fn state_at(
+    source: &LogSource,
+    session: Option<&str>,
+    at: Moment,
+    notes: Notes,
+) -> Result<State> {
     match (session, source) {
-        (None, _) => replay_until(source, at).await,
+        (None, _) => replay_until(source, at, notes).await,
         (Some(session), LogSource::Node(state, _)) => {
             stored_session(state, session, at).map_err(Error::failed)
         }
         (Some(session), LogSource::Backup(_)) => {
-            let mut state = replay_until(source, at).await?;
+            let mut state = replay_until(source, at, notes).await?;
             state.retain(|(owner, _), _| owner == session);
             Ok(state)
         }
@@ -79,9 +87,15 @@ pub async fn state_at(source: &LogSource, session: Option<&str>, at: Moment) -> 
     }
 }
 
-async fn replay_until(source: &LogSource, moment: Moment) -> Result<State> {
-    let mut events = source.events(EventQuery::default())?;
-    let mut replay = Replay::new();
+async fn replay_until(source: &LogSource, moment: Moment, notes: Notes) -> Result<State> {
+    let mut replay = source
+        .replay_from(|base| is_before(base, moment), notes)
+        .await;
+    let mut events = source.events(EventQuery {
+        from: replay.position() + 1,
+        ..EventQuery::default()
+    })?;
+    let mut progress = Progress::new(notes);
     while let Some(stored) = events.next().await {
         let stored = stored?;
         let is_later = match moment {
@@ -93,6 +107,7 @@ async fn replay_until(source: &LogSource, moment: Moment) -> Result<State> {
             break;
         }
         replay.feed(&for_replay(stored)?).map_err(Error::failed)?;
+        progress.events("replayed", replay.position(), 0);
     }
     state_from_rows(&replay.rows().without_answers()).map_err(Error::failed)
 }

@@ -2,22 +2,26 @@
 //! history. Events of a newer release cannot be replayed, so from the first one on only their hashes are checked.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, ready};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
-use snakepit_client::{Client, EventQuery};
+use snakepit_client::{Client, EventQuery, Moment};
 use snakepit_proto::hex;
-use snakepit_storage::replay::{Replayed, VerifiedHead, in_threads};
+use snakepit_storage::base::{Base, Claims};
+use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
 use snakepit_storage::{Replay, ReplayError, StoredEvent};
 use tokio::runtime::Handle;
 
+use crate::bases::is_before;
 use crate::checkpoint::{Checkpoint, VerifyingKey};
 use crate::export::unknown_field;
 use crate::format::{short_hash, without_byte_order_mark};
-use crate::source::{Events, for_replay};
+use crate::notes::Progress;
+use crate::source::{Events, LogSource, for_replay};
 use crate::{Error, Notes, Result, failed, source, tell};
 
 /// Time within which a node must respond to a first short request.
@@ -49,8 +53,16 @@ pub struct NodeLog {
     pub name: String,
     /// What it reports.
     pub state: NodeState,
-    /// The log, until it is verified; `None` if the node did not respond.
+    /// Its events, once the beginning of the replay is chosen.
     events: Option<Events>,
+    /// The log, until it is verified; `None` if the node did not respond.
+    source: Option<LogSource>,
+    /// The base at which the replay begins.
+    start: Replay,
+    /// What later bases say.
+    claims: Claims,
+    /// Position of that base; 0 if all events are replayed.
+    pub base: u64,
     /// Hash of the last event that all nodes have.
     common_hash: Option<[u8; 32]>,
     /// The first problem found. It has the kind `Unavailable` if the node did not respond.
@@ -144,12 +156,6 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
     client.clone().with_timeout(timeout).status().await?;
     let digest = client.digest(at_least_index).await?;
     let position = digest.position;
-    let events = source::online(client.read_events(EventQuery {
-        limit: position,
-        ..Default::default()
-    }));
-    // The limit 0 would be none.
-    let events = events.take(usize::try_from(position).unwrap_or(usize::MAX));
     Ok(NodeLog {
         id: digest.node_id,
         name: format!("{} ({})", digest.node_id, client.endpoint()),
@@ -160,7 +166,7 @@ async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
             rows_digest: digest.rows_digest.to_vec(),
             rows: digest.rows,
         },
-        events: Some(Box::pin(events)),
+        source: Some(LogSource::Cluster(client)),
         ..Default::default()
     })
 }
@@ -178,7 +184,7 @@ fn backup(path: &Path, notes: Notes) -> Result<NodeLog> {
             root: head.root.to_vec(),
             ..Default::default()
         },
-        events: Some(source::offline(backup, EventQuery::default())?),
+        source: Some(LogSource::Backup(backup)),
         ..Default::default()
     })
 }
@@ -208,7 +214,7 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
             nodes.push(NodeLog {
                 name: dir.display().to_string(),
                 state: state.map_err(Error::failed)?,
-                events: Some(source::offline(store, EventQuery::default())?),
+                source: Some(LogSource::Node(store, dir)),
                 ..Default::default()
             });
         }
@@ -216,19 +222,38 @@ pub fn stopped_nodes(dirs: &[PathBuf], notes: Notes) -> Result<Vec<NodeLog>> {
     Ok(nodes)
 }
 
-/// Verify the logs of these nodes, and set their faults.
-pub async fn verify_all(nodes: &mut [NodeLog], checkpoint: Option<&Checkpoint>) {
-    let with_events = nodes.iter().filter(|node| node.events.is_some());
+/// Verify the logs of these nodes, and set their faults. With `since`, each replay begins at the last base before it.
+pub async fn verify_all(
+    nodes: &mut [NodeLog],
+    checkpoint: Option<&Checkpoint>,
+    since: Option<Moment>,
+    notes: Notes,
+) {
+    let with_events = nodes.iter().filter(|node| node.fault.is_none());
     let common = with_events.map(|node| node.state.position).min();
     let common = common.unwrap_or(0);
     let mut unknown_fields = Vec::new();
+    // The replay must pass the positions at which hashes are compared.
+    let start_max = checkpoint.map_or(common, |checkpoint| checkpoint.size.min(common));
+    let mut has_checked_archive = false;
     for (index, node) in nodes.iter_mut().enumerate() {
+        let mut files = Ok(());
+        if let Some(source) = node.source.take() {
+            node.fault = begin(node, &source, since, start_max, notes).await.err();
+            // Running nodes share their archive.
+            if !(matches!(source, LogSource::Cluster(_))
+                && mem::replace(&mut has_checked_archive, true))
+            {
+                files = source.check_files(node.base, &mut node.claims, notes).await;
+            }
+        }
         if let Some(events) = node.events.take() {
             match verify(node, events, common, checkpoint).await {
                 Ok(unknown) => unknown_fields.extend(unknown.map(|unknown| (index, unknown))),
                 Err(fault) => node.fault = Some(fault),
             }
         }
+        node.fault = node.fault.take().or(files.err());
     }
     compare(nodes, common);
     // This comes last, so that a forged field cannot hide the proof of its forgery.
@@ -239,6 +264,59 @@ pub async fn verify_all(nodes: &mut [NodeLog], checkpoint: Option<&Checkpoint>) 
             node.needs_newer_verifier = true;
         }
     }
+}
+
+/// Choose where the replay of a node begins, and open its events from there.
+async fn begin(
+    node: &mut NodeLog,
+    source: &LogSource,
+    since: Option<Moment>,
+    start_max: u64,
+    notes: Notes,
+) -> Result {
+    let mut from = 1;
+    if let Some(since) = since {
+        let is_early = |base: &Base| base.position <= start_max && is_before(base, since);
+        node.start = source.replay_from(is_early, notes).await;
+        from += node.start.position();
+    }
+    if let LogSource::Backup(backup) = source
+        && from < backup.first()
+    {
+        from = backup.first();
+        let mut bases = Base::all(backup.folder().files()).into_iter();
+        let first = bases
+            .find(|base| base.position >= from)
+            .map_or(0, |base| base.position);
+        node.start = source
+            .replay_from(|base| base.position == first.min(start_max), notes)
+            .await;
+        if node.start.position() == 0 {
+            return Err(failed!(
+                "the events before {from} are lost, and no base allows a replay up to event {start_max}"
+            ));
+        }
+        tell!(
+            notes,
+            "warning: {} lacks the events before {from}, so nothing verifies the rows of its first base",
+            node.name
+        );
+    }
+    let (base, to) = (node.start.position(), node.state.position);
+    let events = source.events(EventQuery {
+        from,
+        to,
+        ..EventQuery::default()
+    })?;
+    // The end 0 would be none.
+    let events = events.take(usize::try_from((to + 1).saturating_sub(from)).unwrap_or(usize::MAX));
+    let mut progress = Progress::new(notes);
+    let events = events.try_filter(move |event| {
+        progress.events("verified", event.position, to);
+        ready(event.position > base)
+    });
+    (node.base, node.events) = (base, Some(Box::pin(events)));
+    Ok(())
 }
 
 /// Replay a node's events, and compare the result with its state. All nodes have the events up to `common`. Returns the
@@ -259,7 +337,9 @@ async fn verify(
         }
         positions.push(size);
     }
-    let (replayed, read_error, unknown) = replay(events, positions).await?;
+    positions.extend(node.claims.positions());
+    let (start, claims) = (mem::take(&mut node.start), mem::take(&mut node.claims));
+    let (replayed, claims, read_error, unknown) = replay(start, claims, events, positions).await?;
     let head_at = |position| {
         let mut heads = replayed.checked.iter();
         heads.find(|head| head.position == position)
@@ -289,15 +369,19 @@ async fn verify(
         let digest = replay.rows_digest().map_err(Error::failed)?;
         (node.state.rows, node.state.rows_digest) = (digest.rows, digest.hash.to_vec());
     }
-    compare_rows(&replay, &node.state).map(|()| None)
+    compare_rows(&replay, &node.state)?;
+    claims.finish(&replayed.checked).map_err(Error::failed)?;
+    Ok(None)
 }
 
 /// Replay events in other threads. The result includes the hash and the root at `positions`, the error that ended the
 /// log early, and the first unknown field.
 async fn replay(
+    start: Replay,
+    mut claims: Claims,
     events: Events,
     positions: Vec<u64>,
-) -> Result<(Replayed, Option<Error>, Option<String>)> {
+) -> Result<(Replayed, Claims, Option<Error>, Option<String>)> {
     let runtime = Handle::current();
     let task = tokio::task::spawn_blocking(move || {
         let mut batches = events.ready_chunks(BATCH_EVENTS);
@@ -322,14 +406,16 @@ async fn replay(
         let Replayed {
             mut checked,
             mut end,
-        } = in_threads(next_known_batch, &positions);
+        } = continue_in_threads(start, next_known_batch, &positions, |event, rows| {
+            claims.observe(event, rows)
+        });
         if unknown.is_some() {
             let rest = rest
                 .into_iter()
                 .chain(std::iter::from_fn(next_batch).flatten());
             end = end.and_then(|replay| check_hashes(replay, rest, &positions, &mut checked));
         }
-        (Replayed { checked, end }, read_error, unknown)
+        (Replayed { checked, end }, claims, read_error, unknown)
     });
     task.await.map_err(Error::failed)
 }

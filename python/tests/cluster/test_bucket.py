@@ -7,6 +7,7 @@ import http.client
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -79,12 +80,12 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         yield server
 
 
-def run(*arguments: str | Path, cluster: LocalCluster | None = None) -> tuple[Any, str]:
+def run(*arguments: str | Path, cluster: LocalCluster | None = None, **variables: str) -> tuple[Any, str]:
     """Run a command that must succeed. Returns its JSON, and its warnings."""
     endpoints = {"SNAKEPIT_ENDPOINTS": ",".join(cluster.endpoints)} if cluster else {}
     command = [os.environ["SNAKEPIT_BIN"], *arguments, "-o", "json"]
     done = subprocess.run(
-        command, env=os.environ | KEYS | endpoints, capture_output=True, text=True, check=False
+        command, env=os.environ | KEYS | endpoints | variables, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return json.loads(done.stdout), done.stderr
@@ -101,13 +102,41 @@ def is_uploaded(cluster: LocalCluster) -> bool:
     return bool(status["position"]) and not status["lag_ms"] and not status["problem"]
 
 
+def indexed_before_a_base(server: Server) -> int:
+    """The last event that is both in an indexed segment and before a base."""
+    connection = http.client.HTTPConnection("127.0.0.1", server.ports["filer.port"], timeout=WAIT_S)
+    with contextlib.closing(connection):
+        connection.request(
+            "GET", f"/buckets/{BUCKET}/prod/?limit=100000", headers={"Accept": "application/json"}
+        )
+        names = connection.getresponse().read().decode()
+    patterns = r'base-(\d+)-[^"]*\.verified', r"\.(\d+)-\d+-\w+\.index"
+    return min(max(map(int, re.findall(pattern, names)), default=0) for pattern in patterns)
+
+
+def size_of(folder: Path) -> int:
+    """The bytes of all files. Snapshots are hard links, and a running node deletes files."""
+    sizes = {}
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                file = Path(parent, name).stat()
+                sizes[file.st_ino] = file.st_size
+    return sum(sizes.values())
+
+
 @examples_of("docs/operations/backup-continuous.md", language="toml")
 def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples: list[Block]) -> None:
     [settings] = examples
     url = f"{tomllib.loads(settings.text)['archive']['url']}&{server.parameters}"
-    interval_s, keys = 2, tmp_path / "keys"
-    environment = KEYS | {"SNAKEPIT_ARCHIVE__URL": url, "SNAKEPIT_ARCHIVE__INTERVAL_S": str(interval_s)}
-    acknowledged: list[float] = []
+    keys = tmp_path / "keys"
+    environment = KEYS | {
+        "SNAKEPIT_ARCHIVE__URL": url,
+        "SNAKEPIT_ARCHIVE__INTERVAL_S": "1",
+        "SNAKEPIT_ARCHIVE__LOCAL_BYTES_MAX": "200000",
+    }
+    values, history_bytes = random.Random(61), 12_000_000
+    acknowledged = 0
     with local_cluster(3, environment=environment) as cluster, cluster.connect() as client:
         client.create_session("sealed:ada", subject="ada")["x"] = "secret"
         wait_until(lambda: is_uploaded(cluster))
@@ -115,15 +144,25 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         client.create_session("sealed:bob", subject="bob")["x"] = "lost"
         session = client.create_session("load")
 
+        for _ in range(12):
+            session["x"] = values.randbytes(history_bytes // 12)
+        session["x"] = b""
+        filled = run("log", "checkpoint", cluster=cluster)[0]["size"]
+
         def write() -> None:
+            nonlocal acknowledged
             with contextlib.suppress(errors.SnakepitError):
                 while True:
-                    session["count"] = len(acknowledged)
-                    acknowledged.append(time.monotonic())
+                    session["x"] = values.randbytes(1000)
+                    session["count"] = acknowledged + 1
+                    acknowledged += 1
                     time.sleep(0.02)
 
         threading.Thread(target=write, daemon=True).start()
-        wait_until(lambda: acknowledged and acknowledged[-1] - acknowledged[0] > 3 * interval_s)
+        wait_until(lambda: acknowledged and indexed_before_a_base(server) > filled, timeout_s=200)
+        # The next round may already have chosen its last event, but the one after it has this write.
+        count, end = acknowledged, run("log", "checkpoint", cluster=cluster)[0]["size"]
+        wait_until(lambda: (archive(cluster)["position"] or 0) >= end)
         for pid in cluster.pids:
             os.kill(pid, signal.SIGKILL)
     # The cluster's directory was temporary, so only the bucket and the keys are left.
@@ -134,14 +173,18 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         base = str(_ports.reserve_base(1, stack))
         stack.callback(run, "cluster", "down", "--dir", new)
         options = ["--nodes", "1", "--workers", "0", "--base-port", base, "--detach"]
-        _, notes = run("cluster", "up", "--dir", new, "--from", url, "--keys", keys, *options)
+        _, notes = run("cluster", "up", "--dir", new, "--from", url, "--keys", keys, *options, **environment)
         assert f"continuous backup, which ends with event {verified['events']} of" in notes
         assert 'their keys are missing: "bob"' in notes
         node = ["--endpoints", f"127.0.0.1:{base}"]
         assert run("var", "get", "x", "-s", "sealed:ada", *node)[0]["value"] == "secret"
-        count = run("var", "get", "count", "-s", "load", *node)[0]["value"]
-        assert acknowledged[-1] - acknowledged[min(count, len(acknowledged) - 1)] <= 2 * interval_s
+        assert verified["events"] >= end
+        assert run("var", "get", "count", "-s", "load", *node)[0]["value"] >= count
+        assert f"stay in s3://{BUCKET}" in notes
+        assert size_of(new / "node-1/data") < history_bytes / 5
+        assert "sealed:ada" in run("log", "state", "--at", str(filled), *node)[0][-1].values()
         run("log", "verify", *node)
+        assert run("log", "verify", "--since", "0s", *node)[0][0]["base"] > filled
 
 
 def test_large_files_and_long_listings(server: Server, cluster: LocalCluster) -> None:

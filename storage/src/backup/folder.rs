@@ -11,6 +11,7 @@ use snakepit_proto::hex;
 use super::file::{open, open_checked};
 use super::manifest::{self, End, Manifest, position_in_name};
 use super::{unreadable, unusable};
+use crate::base::Base;
 use crate::codec::stored_event::GENESIS;
 use crate::file_store::{FileInfo, Listing, Store, local};
 use crate::history::History;
@@ -33,6 +34,8 @@ pub struct Folder {
     pub(super) by_end: BTreeMap<End, Vec<Manifest>>,
     /// Names of manifests that are incomplete or damaged.
     pub(super) damaged: Vec<String>,
+    /// The manifests of the events up to this position were not read.
+    pub(super) floor: u64,
 }
 
 /// Events that a backup needs, and that no intact file has.
@@ -71,7 +74,12 @@ impl Folder {
 
     /// Like [`Self::read`]. The manifests that `known` has are read only if they have changed.
     pub(super) fn read_again(store: &Store, known: Option<&Self>) -> io::Result<Self> {
-        let mut this = Self::of(store, list(store)?, known)?;
+        Self::read_from(store, known, known.map_or(0, |known| known.floor + 1))
+    }
+
+    /// Like [`Self::read_again`], but may skip the manifests before both a position and the last base.
+    pub(super) fn read_from(store: &Store, known: Option<&Self>, from: u64) -> io::Result<Self> {
+        let mut this = Self::of(store, list(store)?, known, from)?;
         // Files seem to be missing or damaged if the leader writes or deletes them during a listing.
         for _ in 0..RELISTINGS_MAX {
             let is_whole = |latest: &Manifest| this.whole().contains_key(&latest.end());
@@ -82,14 +90,22 @@ impl Folder {
             if files == this.files {
                 break;
             }
-            this = Self::of(store, files, Some(&this))?;
+            this = Self::of(store, files, Some(&this), from)?;
         }
         Ok(this)
     }
 
-    fn of(store: &Store, files: Listing, known: Option<&Self>) -> io::Result<Self> {
+    pub(super) fn of(
+        store: &Store,
+        files: Listing,
+        known: Option<&Self>,
+        from: u64,
+    ) -> io::Result<Self> {
+        let floor = floor(&files, from);
         let mut unread: BTreeMap<_, _> = files.iter().collect();
         unread.retain(|name, file| name.ends_with(".json") && file.bytes <= manifest::BYTES_MAX);
+        unread
+            .retain(|name, _| floor == 0 || position_in_name(name).is_none_or(|last| last > floor));
         let mut manifests = Vec::new();
         if let Some(known) = known {
             for manifest in known.manifests() {
@@ -112,6 +128,7 @@ impl Folder {
             files,
             by_end: BTreeMap::new(),
             damaged,
+            floor,
         };
         // Of a manifest and its copies, the one with the shortest name counts.
         manifests.sort_by_key(|manifest| (manifest.name.len(), manifest.name.clone()));
@@ -160,7 +177,32 @@ impl Folder {
 
     /// The names of all files with events.
     pub(super) fn segments(&self) -> impl Iterator<Item = &String> {
-        self.files.keys().filter(|name| is_segment(name))
+        let is_skipped = |name| first_in_name(name).is_some_and(|first| first <= self.floor);
+        self.files
+            .keys()
+            .filter(move |name| is_segment(name) && !is_skipped(name))
+    }
+
+    /// All its files.
+    pub fn files(&self) -> &Listing {
+        &self.files
+    }
+
+    /// About the size of the events of the latest backup after a position.
+    pub(crate) fn bytes_after(&self, position: u64) -> u64 {
+        let chain = self.latest().and_then(|last| self.chain(last).ok());
+        let parts = chain.into_iter().flatten().map(|file| {
+            let events = file.position + 1 - file.first;
+            file.bytes
+                .saturating_mul(file.position.saturating_sub(position).min(events))
+                / events
+        });
+        parts.sum()
+    }
+
+    /// Whether no file before this one is needed, or was read.
+    fn begins_with(&self, manifest: &Manifest) -> bool {
+        manifest.first <= self.floor + 1 || manifest.previous.is_none()
     }
 
     /// Open a file with events, which needs no manifest.
@@ -265,7 +307,7 @@ impl Folder {
     pub(super) fn whole(&self) -> BTreeMap<End, &Manifest> {
         let mut whole = BTreeMap::new();
         for manifest in self.manifests() {
-            let follows = manifest.first == 1 || whole.contains_key(&manifest.start());
+            let follows = self.begins_with(manifest) || whole.contains_key(&manifest.start());
             if follows && self.check_size(manifest).is_ok() {
                 whole.entry(manifest.end()).or_insert(manifest);
             }
@@ -287,7 +329,7 @@ impl Folder {
         let whole = self.whole();
         let mut chain: Vec<&Manifest> = Vec::new();
         let mut end = last.end();
-        while end.0 > 0 {
+        while !chain.last().is_some_and(|next| self.begins_with(next)) {
             let linked = |manifest: &&Manifest| !manifest.previous_hash.is_empty();
             let any = || self.by_end.get(&end)?.iter().find(linked);
             let Some(manifest) = whole.get(&end).copied().or_else(any) else {
@@ -421,6 +463,42 @@ fn is_segment(name: &str) -> bool {
         .and_then(|rest| rest.strip_suffix(".segment"));
     let parts = middle.and_then(|middle| middle.split_once('-'));
     parts.is_some_and(|(_, id)| id.len() == 8)
+}
+
+/// The position of the first event in a file.
+fn first_in_name(name: &str) -> Option<u64> {
+    name.strip_prefix("events-")?
+        .split_once('-')?
+        .0
+        .parse()
+        .ok()
+}
+
+/// The end of the manifests that a reader of the events from `from` on can skip. These are before the last base, and their
+/// names must show that each event is in exactly one file. Otherwise they may hide another history, with later erasures.
+fn floor(files: &Listing, from: u64) -> u64 {
+    let from = from.min(Base::all(files).last().map_or(0, |base| base.position));
+    let id = |name: &str| Some(name.rsplit_once('-')?.1.split_once('.')?.0.to_owned());
+    let sorted = |position: fn(&str) -> Option<u64>| {
+        let mut all: Vec<_> = files
+            .keys()
+            .filter_map(|name| Some((position(name)?, id(name))))
+            .collect();
+        all.sort();
+        all
+    };
+    let firsts = sorted(|name| first_in_name(name).filter(|_| is_segment(name)));
+    let lasts = sorted(position_in_name);
+    let mut floor = 0;
+    for (firsts, lasts) in firsts.windows(2).zip(lasts.windows(2)) {
+        let ((first, id), (last, same_id)) = (&firsts[0], &lasts[0]);
+        let is_alone = firsts[1].0 > *last && lasts[1].0 > *last;
+        if *first != floor + 1 || id != same_id || !is_alone || *last >= from {
+            break;
+        }
+        floor = *last;
+    }
+    floor
 }
 
 /// Whether a file must be a manifest. Other files may be one.

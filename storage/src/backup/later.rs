@@ -206,6 +206,9 @@ impl Backup {
         start: &T,
         visit: impl Fn(&mut T, Branch, &StoredEvent) -> io::Result<()>,
     ) -> io::Result<(T, Unread)> {
+        if let Some(earlier) = self.reaching(position)? {
+            return earlier.search_later(position, hash, start, visit);
+        }
         let (mut backup, mut before) = (self.listed_again()?, Unread::new());
         for _ in 0..SEARCHES_MAX {
             let mut found = start.clone();

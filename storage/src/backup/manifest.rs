@@ -57,7 +57,7 @@ pub struct Manifest {
     pub bytes: u64,
     /// SHA-256 of the file.
     pub sha256: String,
-    /// Name of the manifest with the events before `first`, if there are any.
+    /// Name of the manifest with the events before `first`. `None` if there are none, or if they were lost.
     pub previous: Option<String>,
     /// Chain hash of the event before `first`. This links the files, so their names do not matter.
     #[serde(default)]

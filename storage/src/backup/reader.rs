@@ -10,9 +10,11 @@ use snakepit_proto::files::parent;
 use super::file::{covers, event_ms, open_checked};
 use super::folder::Folder;
 use super::manifest::{Manifest, chain_after, log_head};
+use crate::base::Base;
+use crate::error::invalid_input;
 use crate::file_store::{Store, is_outage, local};
 use crate::history::History;
-use crate::segment::SegmentFile;
+use crate::segment::{IndexName, SegmentFile};
 use crate::state_store::LogHead;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
@@ -23,10 +25,12 @@ use crate::sync::lock;
 pub struct Backup {
     pub(super) folder: Arc<Folder>,
     manifest: Arc<Manifest>,
-    /// Each continues the one before. The first one begins with the first event, the last one ends with this backup.
+    /// Each continues the one before. The first one is the first that was read, the last one ends with this backup.
     pub(super) manifests: Vec<Manifest>,
     /// The file that was read last.
     open_file: Arc<Mutex<Option<OpenFile>>>,
+    /// The same backup with more manifests, once skipped ones were needed.
+    earlier: Arc<Mutex<Option<Arc<Self>>>>,
 }
 
 /// A file of events, and the index of its manifest.
@@ -59,7 +63,10 @@ impl Backup {
     ///
     /// The same, and those of the store.
     pub fn open_in(store: &Store, name: Option<&str>) -> io::Result<Self> {
-        let folder = Folder::read(store)?;
+        let mut folder = Folder::read_from(store, None, name.map_or(u64::MAX, |_| 0))?;
+        if folder.floor > 0 && folder.latest().is_none() {
+            folder = Folder::read(store)?;
+        }
         let manifest = match name.map(|name| (name, folder.files.get(name))) {
             None => folder.latest().cloned(),
             Some((name, Some(file))) => Manifest::read(store, name, file.bytes)?,
@@ -89,7 +96,55 @@ impl Backup {
             folder,
             manifest: Arc::new(manifest),
             open_file: Arc::default(),
+            earlier: Arc::default(),
         })
+    }
+
+    /// If the manifest of an event was skipped: the same backup with that manifest.
+    pub(super) fn reaching(&self, position: u64) -> io::Result<Option<Arc<Self>>> {
+        let lacks = |backup: &Self| position.max(1) <= backup.folder.floor;
+        if !lacks(self) {
+            return Ok(None);
+        }
+        let mut earlier = lock(&self.earlier);
+        let known = earlier.as_deref().unwrap_or(self);
+        if lacks(known) {
+            let known = &*known.folder;
+            let folder = Folder::of(&known.store, known.files.clone(), Some(known), position)?;
+            *earlier = Some(Arc::new(Self::with(
+                Arc::new(folder),
+                self.manifest().clone(),
+            )?));
+        }
+        Ok(earlier.clone())
+    }
+
+    /// Position of its first event: 1, unless it begins with a base because earlier events were lost.
+    pub fn first(&self) -> u64 {
+        let first = self.manifests.first().filter(|_| self.folder.floor == 0);
+        first.map_or(1, |manifest| manifest.first)
+    }
+
+    /// The manifest of the file with an event; `None` if the backup lacks it.
+    pub(crate) fn manifest_at(&self, position: u64) -> io::Result<Option<Manifest>> {
+        if let Some(earlier) = self.reaching(position)? {
+            return earlier.manifest_at(position);
+        }
+        let earlier = |manifest: &Manifest| manifest.position < position;
+        let manifest = self.manifests.get(self.manifests.partition_point(earlier));
+        Ok(manifest
+            .filter(|manifest| manifest.first <= position)
+            .cloned())
+    }
+
+    /// Whether a base belongs to its events.
+    ///
+    /// # Errors
+    ///
+    /// If the event of the base cannot be read.
+    pub fn has_base(&self, base: &Base) -> io::Result<bool> {
+        let is_inside = (self.first()..=self.manifest.position).contains(&base.position);
+        Ok(is_inside && base.follows(&self.peek(base.position)?.hash))
     }
 
     /// The same backup, with the present files of its folder if a leader changes them.
@@ -126,12 +181,13 @@ impl Backup {
 
     /// Read one event, without reading its whole file.
     pub(super) fn peek(&self, position: u64) -> io::Result<StoredEvent> {
-        let earlier = |manifest: &Manifest| manifest.position < position;
-        let manifest = self.manifests.get(self.manifests.partition_point(earlier));
+        if let Some(earlier) = self.reaching(position)? {
+            return earlier.peek(position);
+        }
         let missing = || io::Error::other(format!("the backup has no event {position}"));
-        match manifest.ok_or_else(missing)? {
+        match self.manifest_at(position)?.ok_or_else(missing)? {
             tail if tail.is_tail => self.events(position, 1, 0)?.pop().ok_or_else(missing),
-            manifest => self.folder.peek(manifest, position),
+            manifest => self.folder.peek(&manifest, position),
         }
     }
 
@@ -147,6 +203,15 @@ impl Backup {
         limit: usize,
         bytes_max: usize,
     ) -> io::Result<Vec<StoredEvent>> {
+        if let Some(earlier) = self.reaching(from_position)? {
+            return earlier.events(from_position, limit, bytes_max);
+        }
+        if from_position.max(1) < self.first() {
+            return Err(invalid_input(format_args!(
+                "the backup begins with event {}, because earlier ones were lost; hint: choose a later position or time",
+                self.first()
+            )));
+        }
         let earlier = |manifest: &Manifest| manifest.position < from_position;
         let index = self.manifests.partition_point(earlier);
         if index == self.manifests.len() {
@@ -179,7 +244,16 @@ impl Backup {
                 _ => high = middle,
             }
         }
-        Ok(low)
+        let floor = self.folder.floor;
+        if low > floor {
+            return Ok(low);
+        }
+        let mut bases = Base::all(&self.folder.files).into_iter();
+        let base = bases.rfind(|base| base.position <= floor && base.time_ms <= time_ms);
+        match self.reaching(base.map_or(1, |base| base.position))? {
+            Some(earlier) => earlier.position_at(time_ms),
+            None => Ok(low),
+        }
     }
 
     /// The tree and the hash chain of the first `size` events, or of all events if `size` is 0.
@@ -197,6 +271,11 @@ impl Backup {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let index = self.manifests.partition_point(|m| m.position <= size);
+        if index == 0
+            && let Some(earlier) = self.reaching(size.min(self.folder.floor))?
+        {
+            return earlier.log_head(size);
+        }
         let before = index.checked_sub(1).map(|index| &self.manifests[index]);
         let mut chain = chain_after(before)?;
         while chain.position < size {
@@ -207,6 +286,55 @@ impl Backup {
             }
         }
         Ok(log_head(&chain))
+    }
+
+    /// Check the index files of its segments after a position. `on_checked` gets the end of each. Returns the name of the
+    /// last one if it is incomplete, because the leader may be writing it.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidData` if one is damaged, or differs from its segment.
+    pub fn check_indexes(
+        &self,
+        after: u64,
+        mut on_checked: impl FnMut(u64),
+    ) -> io::Result<Option<String>> {
+        let (store, files) = (&self.folder.store, &self.folder.files);
+        let mut indexes: Vec<_> = files
+            .keys()
+            .filter_map(|name| IndexName::parse(name))
+            .collect();
+        indexes.retain(|index| index.last > after);
+        indexes.sort_by_key(|index| index.last);
+        let mut indexes = indexes.into_iter().peekable();
+        while let Some(index) = indexes.next() {
+            let Some(manifest) = self
+                .manifest_at(index.last)?
+                .filter(|own| own.file == index.segment)
+            else {
+                continue;
+            };
+            let bytes = files[&index.name].bytes;
+            if bytes < index.bytes && indexes.peek().is_none() {
+                return Ok(Some(index.name));
+            }
+            let checked = match bytes == index.bytes {
+                true => index.check(store),
+                false => Err(io::Error::other(format!(
+                    "{} has the wrong size",
+                    store.locate(&index.name)
+                ))),
+            };
+            // A damaged segment is harmless once it is repaired. Otherwise its events report it.
+            if checked
+                .as_ref()
+                .is_err_and(|error| is_outage(error) || open_checked(store, &manifest).is_ok())
+            {
+                checked?;
+            }
+            on_checked(index.last);
+        }
+        Ok(None)
     }
 
     /// The file of a manifest.

@@ -11,6 +11,7 @@ use super::file::event_ms;
 use super::{BackupRun, BackupWriter, Folder, Manifest, Rereading};
 use crate::replay::decode;
 use crate::stored_event::StoredEvent;
+use crate::tree::{Frontier, Hash};
 
 /// Events in the order of their positions.
 pub type Events<'a> = Box<dyn Iterator<Item = io::Result<StoredEvent>> + 'a>;
@@ -169,6 +170,37 @@ impl Run<'_> {
             }
             before = Some(manifest);
         }
+    }
+
+    /// Begin a backup after lost events, the last of which has this position and chain hash. Without them, the tree cannot
+    /// be computed. So the caller provides it for the end of the first file.
+    pub fn copy_after_loss(
+        &mut self,
+        (position, hash): (u64, Hash),
+        tree: Frontier,
+    ) -> io::Result<Manifest> {
+        let peaks = vec![Hash::default(); position.count_ones() as usize];
+        let unknown = Frontier::of(position, peaks).unwrap_or_default();
+        let before = Manifest {
+            position,
+            chain_hash: hex(&hash),
+            root: hex(&unknown.root()),
+            peaks: unknown.peaks().iter().map(|peak| hex(peak)).collect(),
+            ..Manifest::default()
+        };
+        let mut writer = BackupWriter::create(&self.folder.store, Some(&before))?;
+        let mut origin = self.origin.clone();
+        for event in self.original.events(position + 1, tree.size()) {
+            let event = event?;
+            origin.time = self.original.time(event_ms(&event)?);
+            writer.push(&event)?;
+        }
+        origin.checkpoint = self.original.checkpoint(tree.size())?.1;
+        writer.replace_tree(tree)?;
+        let manifest = writer.finish(origin)?;
+        self.bytes += manifest.bytes;
+        self.folder.add_written(&manifest);
+        Ok(manifest)
     }
 
     /// Write events to a new file, up to a position or until it is full. Also returns the origin for its manifest.

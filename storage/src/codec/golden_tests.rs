@@ -305,3 +305,40 @@ fn the_applied_state_of_the_first_release_is_read() {
     let decoded = first_applied::decode(&golden_bytes("first_applied"));
     assert_eq!(decoded, Ok(expected));
 }
+
+#[test]
+fn golden_base() {
+    use super::base::{Header, Reader, Record, Writer};
+    use crate::state_store::RowBytes;
+    let header = Header {
+        time_ms: 1_000,
+        entry: Some(EntryId { term: 2, index: 9 }),
+        lost: Some((300, [1; 32])),
+        ..Header::default()
+    };
+    let (column, key, value) = (keys::RowColumn::Sessions, b"s".to_vec(), vec![2; 3]);
+    let records = vec![
+        Record::Row(RowBytes { column, key, value }),
+        Record::Node([3; 32]),
+        Record::Pinned(crate::StoredEvent::new(7, vec![4; 5], &[5; 32])),
+        Record::Index(1, vec![6], vec![7]),
+    ];
+    // The file has the records without compression, which may change.
+    let encode = |(header, records): &(Header, Vec<Record>)| {
+        let mut writer = Writer::new(Vec::new(), header).unwrap();
+        records
+            .iter()
+            .for_each(|record| writer.push(record).unwrap());
+        let bytes = writer.finish().unwrap();
+        [&bytes[..8], &zstd::decode_all(&bytes[8..]).unwrap()].concat()
+    };
+    let decode = |bytes: &[u8]| {
+        let bytes = [&bytes[..8], &zstd::encode_all(&bytes[8..], 1).unwrap()].concat();
+        let (mut reader, header) = Reader::new(&*bytes).unwrap();
+        (
+            header,
+            std::iter::from_fn(|| reader.record().unwrap()).collect(),
+        )
+    };
+    golden("base", &(header, records), encode, decode);
+}

@@ -6,6 +6,7 @@
 //! golden` writes the files of new formats. `scripts/verify` fails if a file changes.
 
 mod answer;
+pub(crate) mod base;
 pub(crate) mod first_applied;
 mod frame;
 pub mod keys;

@@ -8,6 +8,7 @@
 //! <data>/state/<generation>/  RocksDB: events and rows
 //! <data>/snapshots/<id>/      complete snapshots
 //! <data>/archive/             segments of archived events, or a link to their folder
+//! <data>/scratch/             RocksDB: the rows of a replay, while the leader verifies a base
 //! <data>/keys/                keys of subjects
 //! <data>/tools.json           cache: the tools that the node's pools last had
 //! <data>/checked.json         how far the running check of the stored events has come
@@ -53,6 +54,11 @@ impl DataDir {
     /// The data directory at a path, which may not exist yet.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
+    }
+
+    /// The folder for temporary rows.
+    pub(crate) fn scratch(&self) -> PathBuf {
+        self.root.join("scratch")
     }
 
     /// The directory itself.

@@ -1,4 +1,4 @@
-//! Replays stored events from the first one. The resulting rows must be the same as those of the nodes.
+//! Replays stored events from the first one, or from a base. The resulting rows must be the same as those of the nodes.
 
 mod answers;
 mod check;
@@ -6,16 +6,17 @@ mod error;
 mod rows;
 mod threads;
 
-use snakepit_machine::Event;
+use snakepit_machine::{Event, RowsMut as _};
 
 pub(crate) use check::{check_next, decode};
 pub use error::ReplayError;
 pub use rows::ReplayedRows;
-pub use threads::{Replayed, VerifiedHead, in_threads};
+pub use threads::{Replayed, VerifiedHead, continue_in_threads, in_threads};
 
 use crate::codec::meta::ChainMeta;
+use crate::codec::{self, keys};
 use crate::error::CodecError;
-use crate::state_store::RowsDigest;
+use crate::state_store::{RowBytes, RowsDigest};
 use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 
@@ -30,6 +31,18 @@ impl Replay {
     /// A replay without events.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Add a row of a base.
+    pub(crate) fn put(&mut self, row: &RowBytes) -> Result<(), CodecError> {
+        let key = keys::decode_row_key(row.column, &row.key)?;
+        self.rows.put(key, codec::decode(&row.value)?);
+        Ok(())
+    }
+
+    /// Continue after the last event of the base whose rows it has.
+    pub(crate) fn after(self, chain: ChainMeta) -> Self {
+        Self { chain, ..self }
     }
 
     /// Check the next event and apply it. Returns the decoded event. After an error, the replay must not be used any

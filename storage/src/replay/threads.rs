@@ -1,5 +1,6 @@
 //! A replay with two threads: one checks events, the other applies the checked events.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 
@@ -22,6 +23,16 @@ pub struct VerifiedHead {
     pub root: Hash,
 }
 
+impl VerifiedHead {
+    pub(crate) fn of(chain: &ChainMeta) -> Self {
+        Self {
+            position: chain.position,
+            chain_head: chain.hash,
+            root: chain.tree.root(),
+        }
+    }
+}
+
 /// The result of a replay.
 #[derive(Debug)]
 pub struct Replayed {
@@ -33,15 +44,25 @@ pub struct Replayed {
 
 /// Replay batches of events, from the first event until `next` returns `None` or an event is wrong. The result
 /// contains the chain at `positions`. Blocks: this thread checks events, another one applies them.
-pub fn in_threads(
+pub fn in_threads(next: impl FnMut() -> Option<Vec<StoredEvent>>, positions: &[u64]) -> Replayed {
+    continue_in_threads(Replay::new(), next, positions, |_, _| {})
+}
+
+/// Like [`in_threads`], after the events of a replay. `observe` gets each event, and the rows after it.
+pub fn continue_in_threads(
+    Replay { mut chain, rows }: Replay,
     mut next: impl FnMut() -> Option<Vec<StoredEvent>>,
     positions: &[u64],
+    observe: impl FnMut(&StoredEvent, &ReplayedRows) + Send,
 ) -> Replayed {
-    let mut chain = ChainMeta::default();
+    let positions = &BTreeSet::from_iter(positions.iter().copied());
     let mut checked = Vec::new();
+    if chain.position > 0 {
+        checked.push(VerifiedHead::of(&chain));
+    }
     let (check_result, apply_result) = thread::scope(|scope| {
         let (sender, receiver) = mpsc::sync_channel(WAITING_BATCHES_MAX);
-        let apply_thread = scope.spawn(move || apply_all(receiver));
+        let apply_thread = scope.spawn(move || apply_all(rows, receiver, observe));
         let check_result = check_all(&mut next, positions, &mut chain, &mut checked, sender);
         let apply_result = apply_thread.join().unwrap_or_else(|panic| {
             std::panic::resume_unwind(panic);
@@ -55,7 +76,7 @@ pub fn in_threads(
 
 fn check_all(
     next: &mut impl FnMut() -> Option<Vec<StoredEvent>>,
-    positions: &[u64],
+    positions: &BTreeSet<u64>,
     chain: &mut ChainMeta,
     checked: &mut Vec<VerifiedHead>,
     sender: SyncSender<Vec<StoredEvent>>,
@@ -71,11 +92,7 @@ fn check_all(
             chain.push(stored, |_, _| {});
             valid_events += 1;
             if positions.contains(&stored.position) {
-                checked.push(VerifiedHead {
-                    position: stored.position,
-                    chain_head: chain.hash,
-                    root: chain.tree.root(),
-                });
+                checked.push(VerifiedHead::of(chain));
             }
         }
         batch.truncate(valid_events);
@@ -88,10 +105,14 @@ fn check_all(
     Ok(())
 }
 
-fn apply_all(receiver: Receiver<Vec<StoredEvent>>) -> Result<ReplayedRows, ReplayError> {
-    let mut rows = ReplayedRows::default();
+fn apply_all(
+    mut rows: ReplayedRows,
+    receiver: Receiver<Vec<StoredEvent>>,
+    mut observe: impl FnMut(&StoredEvent, &ReplayedRows),
+) -> Result<ReplayedRows, ReplayError> {
     for stored in receiver.into_iter().flatten() {
         rows.feed(&stored)?;
+        observe(&stored, &rows);
     }
     Ok(rows)
 }

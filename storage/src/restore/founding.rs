@@ -20,10 +20,14 @@ pub fn restores_before(index: u64) -> u64 {
 }
 
 /// A completed step of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The empty state is open.
     Opened,
+    /// This many bytes of a base are read. An error of this step is ignored.
+    BaseRead(u64),
+    /// A base cannot be used, for this reason. The restore begins earlier.
+    BaseSkipped(String),
     /// Events up to this position are in the state. There are several of these steps.
     Loaded(u64),
     /// The entries of the Raft log that the old nodes had not applied are applied.

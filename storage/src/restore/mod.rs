@@ -5,6 +5,7 @@
 //! left.
 
 mod founding;
+mod from_base;
 mod later;
 mod source;
 mod stopped_nodes;
@@ -27,7 +28,7 @@ use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity, now_ms};
 use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
-use crate::state_store::StateStore;
+use crate::state_store::{DROPS_SINCE, StateStore};
 use crate::stored_event::StoredEvent;
 use crate::traits::StateStorage as _;
 
@@ -75,6 +76,8 @@ pub struct RestoreOptions {
     pub purpose: Purpose,
     /// Subjects that are known to be erased, by the ids of their keys.
     pub erased: BTreeMap<String, String>,
+    /// Begin at a base of the backup, and leave earlier events there. The restored cluster then depends on the backup.
+    pub leaves_events: bool,
 }
 
 /// Called after each step. It can stop the restore with an error.
@@ -91,6 +94,12 @@ pub struct Restored {
     pub sessions: u64,
     /// Number of open jobs. If there are any, jobs are paused on all nodes.
     pub open_jobs: u64,
+    /// Position of the base at which the replay began; 0 if it began with the first event.
+    pub base: u64,
+    /// The events up to this position were not copied, and are read from the backup.
+    pub in_archive: u64,
+    /// The events up to this position are not in the backup, because they were lost.
+    pub lost: u64,
     /// Number of later events that were left out.
     pub left_out: u64,
     /// Whether acknowledged writes may be missing, because too few data directories were given, or because the source is
@@ -130,9 +139,22 @@ pub fn restore(
     let identity = Identity::begin_restore(&node.dir, node.id, &node.cluster_id)?;
     let state = StateStore::open(&node.dir)?;
     on_step(Step::Opened, &state)?;
+    let (mut restored, mut base) = (Restored::default(), None);
+    if let RestoreSource::Backup(backup) = source {
+        let leaves_events = options.leaves_events && node.machine_version >= DROPS_SINCE;
+        base = from_base::load(backup, last, leaves_events, &state, on_step)?;
+        (restored.base, restored.lost) = (state.head().position, backup.first() - 1);
+    }
+    if state.dropped() > 0 {
+        check_version(node, DROPS_SINCE, "a cluster with dropped events")?;
+        restored.in_archive = if restored.lost == 0 {
+            state.dropped()
+        } else {
+            0
+        };
+    }
     load(source, last, &state, on_step)?;
     let mut later = Later::find(source, &state, &options)?;
-    let mut restored = Restored::default();
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_history(&state)?;
         restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
@@ -171,6 +193,9 @@ pub fn restore(
     founding.write(&state, &log, |step| {
         if step == Step::Founded {
             append(&state, identity.node_id, std::mem::take(&mut events))?;
+            if let Some(base) = base.take() {
+                state.continue_history(base.chain.position, base.history)?;
+            }
             state.history()?;
         }
         on_step(step, &state)

@@ -7,11 +7,12 @@ mod rehearsal;
 mod signing_key;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use snakepit_bucket::{is_backup, open_backup};
 use snakepit_client::Moment;
+use snakepit_evidence::bases::warn_skipped;
 use snakepit_evidence::format::{counted, time, without_fraction};
+use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::{data_dirs, warn_left_out};
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
@@ -28,8 +29,6 @@ pub use self::rehearsal::rehearse;
 
 /// Maximum number of names in a note. The JSON output has all.
 const NAMES_MAX: usize = 20;
-/// Time between two notes about the progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An open source of events.
 pub struct OldEvents {
@@ -96,6 +95,7 @@ impl RestorePlan {
             without_pools: self.without_pools,
             purpose: old_cluster::check(&source.events, &settings, self.purpose, notes).await?,
             erased: keys::erased(self.keys.as_deref(), &source.events)?,
+            leaves_events: settings.archive.local_bytes_max > 0,
         };
         if let (Some(restore::Moment::TimeMs(time_ms)), Some(end)) = (options.until, &source.moment)
             && time(time_ms) > *end
@@ -108,11 +108,22 @@ impl RestorePlan {
         }
         let is_backup = source.moment.is_some();
         let archive = settings.archive.url.clone();
+        let place = match &source.events {
+            RestoreSource::Backup(backup) => backup.folder().store().locate(""),
+            RestoreSource::Nodes(_) => String::new(),
+        };
         let work = tokio::task::spawn_blocking(move || {
             self.run_blocking(source, &settings, options, notes)
         });
         let restored = work.await.map_err(Error::failed)??;
         report(&restored, is_backup, notes);
+        if restored.in_archive > 0 {
+            tell!(
+                notes,
+                "warning: the events up to {} stay in {place}, because archive.local_bytes_max is set\nhint: keep it, and let every node read it; for a cluster that has all its events, restore without this setting",
+                restored.in_archive
+            );
+        }
         if restored.replaces && !archive.is_empty() {
             tell!(
                 notes,
@@ -147,13 +158,12 @@ impl RestorePlan {
                     let target = &settings.audit.signing_key;
                     signing_key::provide(keys.as_deref(), &source.events, target, owner, notes)?;
                 }
-                (Step::Loaded(position), _) => progress(position),
                 // Now it is certain which subjects are erased.
                 (Step::Recorded, _) => {
                     let store = KeyStore::open(&node.dir)?;
                     without_keys = keys::find_all(&folders, state, |keys| store.put_all(keys))?;
                 }
-                _ => {}
+                (step, _) => progress(step),
             }
             Ok(())
         });
@@ -170,6 +180,13 @@ impl RestorePlan {
 
 /// Say what differs from the restored moment, and what is missing.
 fn report(restored: &Restored, is_backup: bool, notes: Notes) {
+    if restored.lost > 0 {
+        tell!(
+            notes,
+            "warning: the backup begins with a base, so the restored cluster lacks the history up to event {}",
+            restored.lost
+        );
+    }
     if restored.left_out > 0 {
         tell!(
             notes,
@@ -249,13 +266,13 @@ fn until(moment: Moment) -> Option<restore::Moment> {
     }
 }
 
-/// A function that gets the positions of a replay up to `last`, and tells about them if it takes long.
-fn progress(last: u64, notes: Notes) -> impl FnMut(u64) {
-    let mut shown = Instant::now();
-    move |position| {
-        if shown.elapsed() >= PROGRESS_INTERVAL {
-            shown = Instant::now();
-            tell!(notes, "replayed {position} of {last} events");
-        }
+/// A function that gets the steps of a replay up to `last`, and tells about them if it takes long.
+fn progress(last: u64, notes: Notes) -> impl FnMut(Step) {
+    let mut progress = Progress::new(notes);
+    move |step| match step {
+        Step::BaseRead(bytes) => progress.base(bytes),
+        Step::BaseSkipped(reason) => warn_skipped(&reason, notes),
+        Step::Loaded(position) => progress.events("replayed", position, last),
+        _ => {}
     }
 }

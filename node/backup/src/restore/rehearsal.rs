@@ -63,12 +63,11 @@ pub async fn rehearse(
                 _ if stopped.load(Ordering::Relaxed) => {
                     return Err(std::io::Error::other("the rehearsal was stopped"));
                 }
-                Step::Loaded(position) => progress(position),
                 // The keys stay where they are, because nobody would overwrite these copies.
                 Step::Recorded => {
                     missing = keys::find_all(folder.as_slice(), state, |_| Ok(()))?.len() as u64
                 }
-                _ => {}
+                step => progress(step),
             }
             Ok(())
         });
@@ -82,6 +81,13 @@ pub async fn rehearse(
         }
     };
     let (restored, missing) = result.map_err(Error::failed)?.map_err(Error::failed)?;
+    if restored.lost > 0 {
+        tell!(
+            notes,
+            "warning: the backup begins with a base, and lacks the events up to {}",
+            restored.lost
+        );
+    }
     if missing > 0 {
         let problem = format!(
             "the sealed values of {} cannot be read",

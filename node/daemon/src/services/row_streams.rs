@@ -28,7 +28,15 @@ pub(super) fn allow(scope: &Scope) -> Result<Share, Failure> {
 
 /// Send a message from a thread that may block. Returns false if the client closed the stream, or does not read in time.
 pub(super) fn send<T>(messages: &mpsc::Sender<Result<T, Status>>, message: T) -> bool {
-    match messages.try_send(Ok(message)) {
+    send_result(messages, Ok(message))
+}
+
+/// Like [`send`], also for an error.
+pub(super) fn send_result<T>(
+    messages: &mpsc::Sender<Result<T, Status>>,
+    result: Result<T, Status>,
+) -> bool {
+    match messages.try_send(result) {
         Ok(()) => true,
         Err(mpsc::error::TrySendError::Closed(_)) => false,
         Err(mpsc::error::TrySendError::Full(message)) => {

@@ -117,7 +117,7 @@ async fn verdicts(
         ..Default::default()
     });
     let mut nodes: Vec<_> = nodes.collect();
-    verify_all(&mut nodes, checkpoint).await;
+    verify_all(&mut nodes, checkpoint, None, |_| {}).await;
     let verdict = |node: NodeLog| {
         let fault = node.fault.map(|fault| fault.message);
         (node.needs_newer_verifier, fault.unwrap_or_default())

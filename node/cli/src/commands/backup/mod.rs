@@ -89,6 +89,7 @@ async fn back_up(context: &Context, args: &Args) -> Result {
         "time": copied.last.time,
         "first": first,
         "last": last,
+        "lost": copied.lost,
         "bytes": copied.bytes,
         "keys": copied.keys,
         "reread": copied.reread,

@@ -10,7 +10,7 @@ use snakepit_evidence::state::{Key, State, changes, state_at};
 
 use crate::input::MomentArg;
 use crate::output::changes::{CHANGES, variable_name};
-use crate::output::{Cell, Column};
+use crate::output::{Cell, Column, print_note};
 use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
@@ -36,7 +36,7 @@ pub(crate) struct Table {
 impl Scope {
     async fn at(&self, context: &Context, moment: MomentArg) -> Result<State> {
         let source = context.events_in(self.dir.as_deref())?;
-        state_at(&source, self.session.as_deref(), moment.0).await
+        state_at(&source, self.session.as_deref(), moment.0, print_note).await
     }
 }
 

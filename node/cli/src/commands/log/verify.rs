@@ -9,6 +9,7 @@ use snakepit_evidence::verify::{
 use snakepit_evidence::{Kind, export};
 use snakepit_local::python;
 
+use crate::input::MomentArg;
 use crate::output::{Cell, Column, FAILED, Tone, print_note};
 use crate::{Context, Error, Result, failed, note};
 
@@ -27,6 +28,9 @@ pub(crate) struct Args {
     /// Public key to verify the checkpoint or export with, or a file that contains it
     #[arg(long, value_name = "KEY")]
     key: Option<String>,
+    /// Start at the last base before this log position or time, and trust that base [default: replay all events]
+    #[arg(long, value_name = "POSITION|TIME", conflicts_with = "export")]
+    since: Option<MomentArg>,
 }
 
 const COLUMNS: &[Column<NodeLog>] = &[
@@ -44,6 +48,7 @@ const COLUMNS: &[Column<NodeLog>] = &[
         None => Cell::toned("ok", Tone::Good).with_json(()),
         Some(fault) => Cell::toned(&fault.message, Tone::Bad),
     }),
+    ("", "base", |n| Cell::json(n.base)),
     ("", "ok", |n| Cell::json(n.fault.is_none())),
     ("", "needs_newer_verifier", |n| {
         Cell::json(n.needs_newer_verifier)
@@ -69,7 +74,23 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         }
         false => stopped_nodes(&args.dir, print_note)?,
     };
-    verify_all(&mut nodes, checkpoint.as_ref()).await;
+    verify_all(
+        &mut nodes,
+        checkpoint.as_ref(),
+        args.since.map(|since| since.0),
+        print_note,
+    )
+    .await;
+    for node in nodes
+        .iter()
+        .filter(|node| node.base > 0 && !context.is_json())
+    {
+        note!(
+            "{}: the replay began at the base of event {}",
+            node.name,
+            node.base
+        );
+    }
     context.table(COLUMNS, &nodes)?;
     let (newer, readable): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| node.needs_newer_verifier);

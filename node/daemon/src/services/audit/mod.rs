@@ -14,6 +14,7 @@ use super::serve::service;
 use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, row_streams};
 
+mod bases;
 mod events;
 mod tree;
 
@@ -23,6 +24,7 @@ const MESSAGE_BUFFER: usize = 256;
 service! {
     impl audit_server::Audit {
         type ReadEventsStream = ResponseStream<StoredEvent>;
+        type ReadBaseStream = ResponseStream<BasePart>;
         type ReadRowsStream = ResponseStream<RowBytes>;
     }
     "ReadEvents" read_events(ReadEventsRequest) -> ResponseStream<StoredEvent> = read_events;
@@ -36,6 +38,8 @@ service! {
     "ArchiveEvents" archive_events(ArchiveEventsRequest) -> ArchiveEventsResponse = archive_events;
     "LogBackup" log_backup(LogBackupRequest) -> LogBackupResponse = log_backup;
     "ReadRows" read_rows(ReadRowsRequest) -> ResponseStream<RowBytes> = read_rows;
+    "ListBases" list_bases(ListBasesRequest) -> ListBasesResponse = bases::list;
+    "ReadBase" read_base(ReadBaseRequest) -> ResponseStream<BasePart> = bases::read;
     always "ListSegments" list_segments(ListSegmentsRequest)
         -> ListSegmentsResponse = list_segments;
 }

@@ -1,0 +1,229 @@
+//! Restores and audits that begin at a base.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde_json::Value as Json;
+use snakepit_cluster_tests::command::fail;
+use snakepit_cluster_tests::deadline::within;
+
+use super::*;
+
+/// Bases are made with a low priority, so a busy machine delays them.
+const LONG: Duration = Duration::from_secs(200);
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn random_text(length: usize) -> Json {
+    json!(String::from_iter(
+        (0..length).map(|_| rand::random_range('#'..='Z'))
+    ))
+}
+
+fn files(folder: &Path, extension: &str) -> Vec<std::path::PathBuf> {
+    let paths = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.extension().is_some_and(|own| own == extension))
+        .collect()
+}
+
+fn bytes(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| bytes(&entry.unwrap().path())).sum(),
+        Err(_) => path.metadata().unwrap().len(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
+    let (share, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (folder, keys) = (text(share.path()), text(keys.path()));
+    let mut cluster = Cluster::start(spec(3, share.path())).await;
+    let settings = cluster.node_ref(1).settings();
+    let settings = text(&settings);
+    cluster.succeed(&words("session create sealed:s --subject ada --ttl 1d"));
+    cluster.succeed(&words("var set x secret -s sealed:s"));
+    write(&cluster, "old", 30).await;
+    let (before, early) = (past(&cluster, 1), cluster.agree().await.position);
+    let state_then = format!("log state --at {early}");
+    let state = cluster.succeed(&words(&state_then)).0;
+    cluster.succeed(&["backup", folder, "--keys", keys, "--config", settings]);
+    write(&cluster, "new", 0).await;
+    let client = cluster.client();
+    for _ in 0..30 {
+        let set = client
+            .set_variable("new", "x", &random_text(500_000), None)
+            .await;
+        set.unwrap();
+    }
+    let filled = cluster.agree().await.position;
+
+    let acknowledged = AtomicU64::new(0);
+    let load = async {
+        loop {
+            let value = random_text(1_000);
+            if let Ok(set) = client.set_variable("new", "x", &value, None).await {
+                acknowledged.store(set.value.version, Ordering::Relaxed);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let confirm = async {
+        within(
+            LONG,
+            "the large values are in indexed segments before a base",
+            || async {
+                let names = client.bases().await.map_err(|error| error.to_string())?;
+                let base = names
+                    .last()
+                    .and_then(|name| name.split('-').nth(1)?.parse().ok());
+                let reached = cluster
+                    .try_status(1)
+                    .await?
+                    .backup_position
+                    .min(base.unwrap_or(0));
+                (reached > filled).then_some(()).ok_or(reached.to_string())
+            },
+        )
+        .await;
+        // The next round may already have chosen its last event, but the one after it has this write.
+        let (version, end) = (
+            acknowledged.load(Ordering::Relaxed),
+            client.checkpoint(0).await.unwrap().size,
+        );
+        let confirmed = within(LONG, "the leader confirms the upload", || async {
+            let statuses = cluster.statuses().await?;
+            let position = statuses
+                .into_iter()
+                .filter_map(|status| status.archive?.position)
+                .max();
+            position
+                .filter(|position| *position >= end)
+                .ok_or(format!("{position:?}"))
+        });
+        (version, confirmed.await)
+    };
+    let (version, confirmed) = tokio::select! {
+        () = load => unreachable!(),
+        result = confirm => result,
+    };
+    let all = cluster.ids();
+    cluster.kill(&all);
+    all.iter().for_each(|id| cluster.node_ref(*id).lose_disk());
+
+    let (restored, notes) =
+        cluster.succeed(&["restore", folder, "--keys", keys, "--config", settings]);
+    assert!(restored["events"].as_u64() >= Some(confirmed), "{restored}");
+    assert!(notes.contains(&format!("stay in {folder}")), "{notes}");
+    let history: u64 = files(share.path(), "segment")
+        .iter()
+        .map(|path| bytes(path))
+        .sum();
+    let size = bytes(&cluster.node_ref(1).data());
+    assert!(size < history / 5, "{size} of {history} bytes");
+    cluster.succeed(&["log", "verify", "--dir", folder]);
+    cluster.restart(&[1]).await;
+    let client = cluster.client_of(1);
+    assert!(client.get_variable("new", "x").await.unwrap().value.version >= version);
+    assert_eq!(
+        client
+            .get_variable("sealed:s", "x")
+            .await
+            .unwrap()
+            .value
+            .value,
+        "secret"
+    );
+    assert_eq!(past(&cluster, 1), before);
+    client.prove_inclusion(7, 0).await.unwrap();
+    assert_eq!(cluster.succeed(&words(&state_then)).0, state);
+    assert_eq!(cluster.succeed(&words("log verify")).0[0]["base"], 0);
+    let since = cluster.succeed(&words("log verify --since 0s")).0;
+    assert!(since[0]["base"].as_u64() > Some(filled), "{since}");
+
+    // Without the old events, only a base can give this answer.
+    let now = format!("log diff {} {}", restored["base"], restored["events"]);
+    let diff = cluster.succeed(&words(&now)).0;
+    cluster.node(1).stop();
+    let first = files(share.path(), "segment")
+        .into_iter()
+        .filter(|path| text(path).contains("events-1-"));
+    for path in first.chain(files(share.path(), "base")) {
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, vec![0; intact.len()]).unwrap();
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "segment")
+        {
+            assert_eq!(
+                cluster.succeed(&words(&format!("{now} --dir {folder}"))).0,
+                diff
+            );
+            fs::write(&path, intact).unwrap();
+        }
+    }
+    let (same, notes) = cluster.succeed(&words(&format!("{now} --dir {folder}")));
+    assert!(
+        same == diff && notes.contains("a base cannot be used"),
+        "{notes}"
+    );
+    let printed = fail(cluster.command(&["log", "verify", "--dir", folder]), 1);
+    assert!(printed.contains(".base is missing or damaged"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_backup_begins_with_a_base_if_events_are_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = text(dir.path());
+    let mut cluster = Cluster::start(Spec::nodes(1)).await;
+    write(&cluster, "old", 30).await;
+    cluster.succeed(&words("log archive --through 20"));
+    cluster.succeed(&words("log archive --through 30"));
+    let lost = eventually("the events are moved", || async {
+        let (_, segments) = cluster.client().segments().await.unwrap();
+        let is_moved = segments.iter().all(|segment| segment.standing == "moved");
+        is_moved.then(|| segments[0].file.clone()).ok_or(segments)
+    })
+    .await;
+    write(&cluster, "new", 260).await;
+    cluster.node(1).stop();
+    fs::remove_file(lost).unwrap();
+    cluster.node(1).start();
+    eventually("the loss is known", || async {
+        let missing = cluster.try_status(1).await?.missing.unwrap_or_default();
+        (missing.lost_segments == 1)
+            .then_some(())
+            .ok_or(format!("{missing:?}"))
+    })
+    .await;
+    let (copied, notes) = cluster.succeed(&["backup", folder]);
+    assert!(
+        copied["lost"] == 20 && notes.contains("begins with a base"),
+        "{copied} {notes}"
+    );
+    cluster.succeed(&words("var set x last -s old"));
+    cluster.succeed(&["backup", folder]);
+    let (_, notes) = cluster.succeed(&["log", "verify", "--dir", folder]);
+    assert!(notes.contains("lacks the events before 21"), "{notes}");
+    let kept = words("log replay --from 21 --to 290");
+    let before = output_of(cluster.command(&kept)).0;
+
+    cluster.kill(&[1]);
+    cluster.node_ref(1).lose_disk();
+    let settings = cluster.node_ref(1).settings();
+    let (restored, _) = cluster.succeed(&["restore", folder, "--config", text(&settings)]);
+    assert_eq!(restored["lost"], 20);
+    cluster.node(1).start();
+    assert_eq!(
+        cluster.succeed(&words("var get x -s old")).0["value"],
+        "last"
+    );
+    assert_eq!(output_of(cluster.command(&kept)).0, before);
+    let printed = fail(cluster.command(&words("log replay --session old")), 1);
+    assert!(printed.contains("is archived"), "{printed}");
+}

@@ -1,0 +1,310 @@
+//! A restore or a replay that begins at a base gives what one from event 1 gives.
+
+use snakepit_machine::{EraseSubject, PutSubject, RowsExt as _};
+use snakepit_storage::backup::Folder;
+use snakepit_storage::base::{Base, BaseMaker, Claims};
+use snakepit_storage::replay::continue_in_threads;
+use snakepit_storage::restore::{
+    FirstNode, Moment, RestoreOptions, RestoreSource, Restored, Step, restore,
+};
+use snakepit_storage::{Backup, NodeAddress, Replay};
+
+use super::*;
+use crate::suite::jobs::{job, submit};
+
+impl Node {
+    fn log(&self, body: Body) {
+        log(&self.state, self.version, vec![command("", body)]);
+    }
+
+    /// Upload all events, and make a base if one is due.
+    fn base(&self) -> io::Result<Option<Base>> {
+        self.upload(&self.folder(), 1);
+        let folder = Folder::read(&local(&self.folder()))?;
+        let plan = BaseMaker::default().plan(&folder, &self.state, 1)?;
+        plan.map(|plan| plan.make(&self.state, &|| Ok(())))
+            .transpose()
+    }
+
+    /// Restore the archive. Returns the store, and why bases were skipped.
+    fn restore(
+        &self,
+        until: Option<Moment>,
+        leaves_events: bool,
+    ) -> (StateStore, Restored, Vec<String>) {
+        let source = RestoreSource::Backup(Backup::open(&self.folder()).unwrap());
+        let node = FirstNode {
+            dir: self.dir.path().join(uuid::Uuid::new_v4().to_string()),
+            cluster_id: "new".into(),
+            id: 1,
+            address: NodeAddress::default(),
+            machine_version: *VERSIONS.end(),
+        };
+        let options = RestoreOptions {
+            until,
+            leaves_events,
+            ..RestoreOptions::default()
+        };
+        let mut skipped = Vec::new();
+        let restored = restore(&source, &node, options, &mut |step, _| {
+            if let Step::BaseSkipped(reason) = step {
+                skipped.push(reason);
+            }
+            Ok(())
+        });
+        let restored = restored.unwrap();
+        (StateStore::open(&node.dir).unwrap(), restored, skipped)
+    }
+
+    /// Compare a base with a replay of all events.
+    fn verify(&self, base: &Base) -> io::Result<()> {
+        let mut claims = Claims::default();
+        claims.add(
+            base.clone(),
+            base.check(base.open(&local(&self.folder())), &mut |_| {})?,
+        );
+        let mut events = Some(self.state.events(1, usize::MAX, usize::MAX)?);
+        let replayed = continue_in_threads(
+            Replay::new(),
+            || events.take(),
+            &[base.position],
+            |event, rows| {
+                claims.observe(event, rows);
+            },
+        );
+        claims.finish(&replayed.checked)
+    }
+
+    /// Replace a base by one with other content and the right checksum.
+    fn forge(&self, base: &Base, change: impl FnOnce(&mut Vec<u8>)) -> Base {
+        let path = |name| self.folder().join(name);
+        let bytes = fs::read(path(&base.file)).unwrap();
+        let mut records = zstd::decode_all(&bytes[8..]).unwrap();
+        change(&mut records);
+        let bytes = [&bytes[..8], &zstd::encode_all(&*records, 1).unwrap()].concat();
+        let stem = base.file.trim_end_matches(".base");
+        let marker = format!("{stem}.{}-{}.verified", bytes.len(), blake3::hash(&bytes));
+        fs::write(path(&base.file), bytes).unwrap();
+        fs::rename(path(&base.marker), path(&marker)).unwrap();
+        Base::parse(&marker).unwrap()
+    }
+}
+
+/// A node with an open job and two bases. A subject is erased after them.
+fn with_bases() -> (Node, [Base; 2]) {
+    let node = Node::of_version(*VERSIONS.end());
+    let (name, key_id) = ("ada".to_owned(), "0".repeat(32));
+    node.log(Body::PutSubject(PutSubject {
+        name: name.clone(),
+        key_id,
+    }));
+    node.log(submit("a", vec![job("open-job")]));
+    node.log(register(
+        "b",
+        "gone",
+        Value::String("a deleted value".into()),
+    ));
+    node.log(crate::suite::delete_variable("b", "gone"));
+    let bases = [1, 2].map(|round| {
+        node.write(SEED + round, ENTRIES / 3);
+        node.base().unwrap().unwrap()
+    });
+    node.write(SEED, ENTRIES / 3);
+    node.log(Body::EraseSubject(EraseSubject { name }));
+    node.upload(&node.folder(), 1);
+    (node, bases)
+}
+
+fn find(records: &[u8], text: &str) -> Vec<usize> {
+    let windows = records.windows(text.len()).enumerate();
+    windows
+        .filter(|(_, part)| *part == text.as_bytes())
+        .map(|(at, _)| at)
+        .collect()
+}
+
+#[test]
+fn a_base_has_the_rows_of_a_replay_and_is_due_only_after_as_many_bytes() {
+    let (node, bases) = with_bases();
+    let last = node.base().unwrap().unwrap();
+    let store = local(&node.folder());
+    let replay = last.replay(last.open(&store), &mut |_| {}).unwrap();
+    assert_eq!(
+        replay.rows_digest().unwrap(),
+        node.state.rows_digest().unwrap()
+    );
+    assert_eq!(
+        (replay.position(), replay.tree_root()),
+        node.state.tree_head()
+    );
+    for base in bases.iter().chain([&last]) {
+        node.verify(base).unwrap();
+    }
+    node.log(create("small", 1_000));
+    assert_eq!(node.base().unwrap(), None);
+    assert_eq!(
+        fs::read_dir(node.dir.path().join("data/scratch"))
+            .unwrap()
+            .count(),
+        0
+    );
+    node.forge(&last, |records| {
+        assert_eq!(find(records, "a deleted value"), [0; 0])
+    });
+}
+
+#[test]
+fn a_restore_begins_at_the_last_base_before_its_moment() {
+    let (node, [first, second]) = with_bases();
+    for (until, base) in [
+        (None, second.position),
+        (Some(Moment::Position(second.position)), second.position),
+        (Some(Moment::TimeMs(second.time_ms - 1)), first.position),
+        (Some(Moment::Position(first.position - 50)), 0),
+    ] {
+        let (state, restored, skipped) = node.restore(until, true);
+        let (whole, replayed, _) = node.restore(until, false);
+        assert_eq!((restored.base, &skipped[..]), (base, &[][..]));
+        assert_eq!(
+            (state.dropped() > 0, whole.dropped(), replayed.base),
+            (base > 0, 0, 0)
+        );
+        assert_eq!(restored.in_archive, state.dropped());
+        assert_eq!(
+            Restored {
+                base: 0,
+                in_archive: 0,
+                ..restored
+            },
+            replayed
+        );
+        assert_eq!(state.rows_digest().unwrap(), whole.rows_digest().unwrap());
+        assert_ne!(state.rows().subject("ada").unwrap().unwrap().erased_ms, 0);
+        let beginnings = |state: &StateStore| {
+            let all = &state.history().unwrap().unwrap().beginnings;
+            Vec::from_iter(all.iter().map(|one| one.position))
+        };
+        assert_eq!(beginnings(&state), [1, replayed.events + 1]);
+        // The events of a restore differ each time.
+        let copy = tempfile::tempdir().unwrap();
+        let same = StateStore::open(&copy.path().join("same")).unwrap();
+        while same.head().position < state.head().position {
+            same.load(
+                state
+                    .events(same.head().position + 1, 999, usize::MAX)
+                    .unwrap(),
+            )
+            .unwrap();
+        }
+        compare(&state, &same);
+    }
+    let (state, ..) = node.restore(None, true);
+    fs::remove_dir_all(node.folder()).unwrap();
+    for position in state.with_view(|view| view.live_positions()).unwrap() {
+        assert!(position < state.dropped());
+        assert_eq!(
+            state.event(position).unwrap(),
+            node.state.event(position).unwrap()
+        );
+    }
+}
+
+#[test]
+fn a_damaged_base_fails_its_check_and_an_earlier_one_is_used() {
+    let (node, [first, second]) = with_bases();
+    let path = node.folder().join(&second.file);
+    for offset in (0..second.bytes as usize).step_by(29) {
+        flip_a_byte(&path, |_| offset);
+        let error = second
+            .check(second.open(&local(&node.folder())), &mut |_| {})
+            .unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData, "{offset}");
+        flip_a_byte(&path, |_| offset);
+    }
+    flip_a_byte(&path, |bytes| bytes / 2);
+    let (_, restored, skipped) = node.restore(None, true);
+    assert_eq!((restored.base, skipped.len()), (first.position, 1));
+    assert!(skipped[0].contains(&second.file), "{skipped:?}");
+    fs::remove_file(node.folder().join(&first.file)).unwrap();
+    let (state, restored, skipped) = node.restore(None, true);
+    assert_eq!((restored.base, state.dropped(), skipped.len()), (0, 0, 2));
+    // The leader verifies the next one from event 1.
+    node.verify(&node.base().unwrap().unwrap()).unwrap();
+}
+
+#[test]
+fn a_forged_base_differs_from_the_replay() {
+    let (node, [first, second]) = with_bases();
+    // The job's name comes last in its pinned event, and the subject's name is the key of its row.
+    for (base, text) in [(first, "open-job"), (second, "\0\0\0\x03ada")] {
+        let forged = node.forge(&base, |records| {
+            let at = find(records, text).pop().unwrap();
+            records[at + text.len() - 1] ^= 1;
+        });
+        let error = node.verify(&forged).unwrap_err().to_string();
+        assert!(error.contains("differs from the replay"), "{error}");
+    }
+    node.log(create("more", 1_000));
+    let files = || {
+        local(&node.folder())
+            .list()
+            .unwrap()
+            .keys()
+            .filter(|name| name.starts_with("base-"))
+            .count()
+    };
+    assert!(node.base().is_err());
+    assert_eq!(files(), 4);
+}
+
+#[test]
+fn a_changed_index_fails_its_check_and_a_restore_copies_all_events() {
+    let (node, _) = with_bases();
+    let check = || {
+        Backup::open(&node.folder())
+            .unwrap()
+            .check_indexes(0, |_| {})
+    };
+    assert_eq!(check().unwrap(), None);
+    let path = node.folder().join(&node.indexes()[0].name);
+    flip_a_byte(&path, |bytes| bytes - 1);
+    assert!(check().is_err());
+    fs::write(&path, "short").unwrap();
+    assert!(check().is_err());
+    let (state, restored, skipped) = node.restore(None, true);
+    assert_eq!((restored.base, state.dropped(), skipped.len()), (0, 0, 1));
+}
+
+#[test]
+fn manifests_before_the_last_base_are_read_only_when_needed() {
+    let (node, [first, second]) = with_bases();
+    let folder = Folder::read(&local(&node.folder())).unwrap();
+    let backup = Backup::open(&node.folder()).unwrap();
+    assert!(
+        backup
+            .folder()
+            .manifests()
+            .all(|file| file.position >= second.position)
+    );
+    for position in [second.position + 9, first.position + 9, first.position, 9] {
+        let backup = Backup::open(&node.folder()).unwrap();
+        assert_eq!(
+            backup.log_head(position).unwrap(),
+            node.state.log_head(position).unwrap()
+        );
+        let time_ms = 1_000 + position / 20;
+        assert_eq!(
+            backup.position_at(time_ms).unwrap(),
+            node.state.position_at(time_ms).unwrap()
+        );
+    }
+    // A second file with the same events may belong to another history, in which a subject was erased.
+    let oldest = folder.manifests().next().unwrap();
+    fs::copy(
+        node.folder().join(&oldest.file),
+        node.folder().join("events-1-00000000.segment"),
+    )
+    .unwrap();
+    let backup = Backup::open(&node.folder()).unwrap();
+    assert_eq!(backup.folder().manifests().next(), Some(oldest));
+}

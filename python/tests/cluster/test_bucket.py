@@ -159,7 +159,7 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
                     time.sleep(0.02)
 
         threading.Thread(target=write, daemon=True).start()
-        wait_until(lambda: acknowledged and indexed_before_a_base(server) > filled, timeout_s=200)
+        wait_until(lambda: acknowledged and indexed_before_a_base(server) > filled, seconds=200)
         # The next round may already have chosen its last event, but the one after it has this write.
         count, end = acknowledged, run("log", "checkpoint", cluster=cluster)[0]["size"]
         wait_until(lambda: (archive(cluster)["position"] or 0) >= end)

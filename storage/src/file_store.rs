@@ -16,6 +16,9 @@ use snakepit_proto::files::{file_error, parent, sync_if_supported};
 /// A shared [`FileStore`].
 pub type Store = Arc<dyn FileStore>;
 
+/// Opens the store that a path or a URL names.
+pub type Opener = Arc<dyn Fn(&Path) -> io::Result<Store> + Send + Sync>;
+
 /// The files of a store, by name.
 pub type Listing = BTreeMap<String, FileInfo>;
 

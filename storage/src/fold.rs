@@ -21,6 +21,17 @@ pub(crate) struct NewEvent {
     pub calls: Vec<String>,
 }
 
+impl NewEvent {
+    pub(crate) fn of(stored: StoredEvent, event: Event) -> Self {
+        Self {
+            stored,
+            calls: call_ids(&event),
+            session_id: event.session_id,
+            revision: event.revision,
+        }
+    }
+}
+
 pub(crate) struct Effects {
     pub outcomes: Vec<Vec<Outcome>>,
     pub changes: Changes,
@@ -91,12 +102,7 @@ pub(crate) fn replay_events<R: Rows>(
             index: event.raft_index,
         };
         effects.applied.last = effects.applied.last.max(Some(entry));
-        effects.push(NewEvent {
-            stored,
-            calls: call_ids(&event),
-            session_id: event.session_id,
-            revision: event.revision,
-        });
+        effects.push(NewEvent::of(stored, event));
     }
     effects.changes = overlay.into_changes();
     Ok(effects)

@@ -35,7 +35,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// What `doctor` has found in the checks with this name.
-fn findings(cluster: &Cluster, name: &str) -> String {
+pub(super) fn findings(cluster: &Cluster, name: &str) -> String {
     let (output, _) = cluster.run(&["doctor", "--python", "false"]);
     let checks: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
     let checks = checks.iter().filter(|check| check["name"] == name);
@@ -109,7 +109,7 @@ async fn problems_and_uncopied_keys_are_reported_and_tails_are_merged() {
     })
     .await;
     let segment = names(&folder);
-    assert_eq!((segment.len(), uploaded(&cluster).await), (2, merged));
+    assert_eq!((segment.len(), uploaded(&cluster).await), (3, merged));
 
     let settings = cluster.node_ref(1).settings();
     let (copied, _) = cluster.succeed(&[

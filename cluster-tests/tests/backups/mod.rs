@@ -2,5 +2,6 @@
 
 mod continuous;
 mod creating;
+mod dropping;
 mod restoring;
 mod two_histories;

@@ -34,7 +34,7 @@ pub fn progress(nodes: &[NodeStatus]) -> Option<String> {
     })
 }
 
-/// Why events are not uploaded, or would not be under another leader.
+/// Why events are not uploaded or dropped, or would not be uploaded under another leader.
 pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let mut warn = |problem, hint: &str| {
@@ -49,6 +49,16 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
             format!("nodes {one} and {other} differ in archive.url"),
             "set the same on all nodes, because whichever node leads does the uploads",
         );
+    }
+    for status in nodes.iter().flat_map(|node| &node.status) {
+        let ((problem, hint), id) = (split_hint(&status.dropping_problem), status.node_id);
+        if !problem.is_empty() {
+            let hint = hint.unwrap_or("check that it can reach archive.url, and see its log");
+            warn(
+                format!("node {id} has stopped dropping events: {problem}"),
+                hint,
+            );
+        }
     }
     if let Some(archive) = of_leader(nodes) {
         let (problem, hint) = split_hint(&archive.problem);

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use snakepit_storage::file_store::{Store, local};
+use snakepit_storage::file_store::{Opener, Store, local};
 use snakepit_storage::{Backup, backup};
 
 use self::bucket::Bucket;
@@ -35,6 +35,11 @@ pub fn open(path: &Path) -> io::Result<Store> {
         true => connect(BucketUrl::parse(&path.to_string_lossy())?),
         false => Ok(local(path)),
     }
+}
+
+/// [`open`], for a store that reads dropped events.
+pub fn opener() -> Opener {
+    Arc::new(open)
 }
 
 /// Whether a path leads to a backup or to one of its manifests. A bucket can hold nothing else.

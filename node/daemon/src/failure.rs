@@ -10,6 +10,7 @@ use snakepit_machine::{Details, Limits, Reason, Rejection, RejectionKind, wordin
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
+use snakepit_storage::state_store::is_unreachable;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -83,10 +84,17 @@ pub enum Failure {
     #[error("{}", .0.message())]
     Remote(Status),
     /// The stored data cannot be read.
-    #[error(
-        "this node cannot read its data: {0}; hint: use another node, and verify this node's log"
-    )]
+    #[error("{}", storage_message(.0))]
     Storage(#[from] io::Error),
+}
+
+fn storage_message(error: &io::Error) -> String {
+    match is_unreachable(error) {
+        true => error.to_string(),
+        false => format!(
+            "this node cannot read its data: {error}; hint: use another node, and verify this node's log"
+        ),
+    }
 }
 
 impl Failure {
@@ -263,6 +271,9 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
             (kind, code, error.maybe_done())
         }
         Failure::Remote(status) => (ErrorKind::Remote, status.code(), false),
+        Failure::Storage(error) if is_unreachable(error) => {
+            (ErrorKind::Unavailable, Code::Unavailable, false)
+        }
         Failure::Storage(_) => (ErrorKind::Data, Code::DataLoss, false),
     }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! events-403534-4fccbaa6.segment                    events from this position on, in the format of archived segments
 //! 2026-12-22T02-00-07Z-412345-4fccbaa6.json         the manifest of this file, written last
+//! events-403534-4fccbaa6.412345-9120-<digest>.index its index, which the leader adds; see `IndexName`
 //! ```
 //!
 //! The folder may be a bucket, or a mounted object store. So files are created, written once and read, but never renamed, extended
@@ -31,6 +32,7 @@ pub use self::run::{Events, Original, Run};
 pub use self::uploader::{Leader, Round, Uploader};
 pub use self::writer::{BackupRun, BackupWriter};
 use crate::file_store::is_outage;
+pub use crate::segment::{IndexName, Points};
 
 /// An error for a file that is missing or damaged.
 fn unusable(path: &str, reason: impl std::fmt::Display) -> io::Error {

@@ -7,16 +7,20 @@
 //! - A history deletes only its own tails, and only if a segment that was read back has their events.
 //! - A node confirms that it leads after it has listed, and again before it deletes. So every later leader sees the
 //!   segment and builds on it, and a late file of an earlier leader has neither a higher number nor more events.
+//! - Only segments get index files, and neither is ever deleted. So nodes can drop their events.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::{Duration, Instant};
 
 use snakepit_proto::hex;
 
+use super::manifest::chain_after;
 use super::{BackupRun, BackupWriter, Folder, Manifest, Original, Rereading, Run};
 use crate::file_store::Store;
 use crate::history::History;
 use crate::identity::now_ms;
+use crate::segment::{IndexContent, IndexName, Points};
 
 /// The node that uploads.
 pub trait Leader: Original {
@@ -26,6 +30,10 @@ pub trait Leader: Original {
     fn has_news(&self, after: u64) -> io::Result<bool>;
     /// If a restore began this history: the position at which its source ended when the restore read it.
     fn source_end(&self) -> io::Result<Option<u64>>;
+    /// The stored points of a session, from one position to another.
+    fn points(&self, _session_id: &str, _first: u64, _last: u64) -> io::Result<Points> {
+        Ok(Points::new())
+    }
 }
 
 /// Tails are merged when they reach one of these limits.
@@ -60,6 +68,8 @@ pub struct Round {
     pub has_wasted_file: bool,
     /// Whether the file was too small for all new events, so that the next round should follow at once.
     pub is_behind: bool,
+    /// The events up to this position are in segments that all have index files.
+    pub indexed: u64,
 }
 
 /// Uploads the events of a cluster, one file in each round.
@@ -71,7 +81,22 @@ pub struct Uploader {
 }
 
 impl Uploader {
-    /// Copy missing files again, add a file with the new events, and delete merged tails.
+    /// An uploader whose segments suit `archive.local_bytes_max`.
+    pub fn new(local_bytes_max: u64) -> Self {
+        let mut this = Self::default();
+        this.merging.bytes = Self::segment_bytes(local_bytes_max);
+        this
+    }
+
+    /// The size at which a segment ends. Nodes cannot drop the events of tails, so these must stay well below their limit.
+    pub fn segment_bytes(local_bytes_max: u64) -> u64 {
+        match (local_bytes_max, Merging::default().bytes) {
+            (0, bytes) => bytes,
+            (_, bytes) => (local_bytes_max / 16).clamp(1, bytes),
+        }
+    }
+
+    /// Copy missing files again, add a file with the new events, delete merged tails, and add missing index files.
     ///
     /// # Errors
     ///
@@ -130,11 +155,58 @@ impl Uploader {
             // Somebody else's file has arrived late, and a restore would choose it.
             BackupWriter::repeat(store, last, origin)?;
         }
-        match segment.zip(last) {
-            Some((segment, last)) => delete_merged(&run, leader, &segment, &last),
-            None => Ok(()),
-        }
+        let Some((segment, last)) = segment.zip(last) else {
+            return Ok(());
+        };
+        // A key that may not delete must not keep the nodes from dropping events.
+        let deleted = delete_merged(&run, leader, &segment, &last);
+        write_indexes(&mut run, leader, &segment, round).and(deleted)
     }
+}
+
+/// Give an index to each file up to a segment. If that takes longer than the interval, the next round continues.
+fn write_indexes(
+    run: &mut Run<'_>,
+    leader: &dyn Leader,
+    segment: &Manifest,
+    round: &mut Round,
+) -> io::Result<()> {
+    let end = Instant::now() + Duration::from_secs(run.origin.interval_s);
+    let names = IndexName::all(&run.folder.files).into_iter();
+    let indexed: BTreeSet<_> = names.map(|name| name.segment).collect();
+    let chain = run.folder.chain(segment).map_err(|defect| defect.error)?;
+    let (chain, mut before): (Vec<_>, _) = (chain.into_iter().cloned().collect(), None);
+    let mut has_written = false;
+    for file in chain {
+        if has_written && Instant::now() > end {
+            round.is_behind = true;
+            break;
+        }
+        // The `snakepit backup` of earlier releases continues tails, but no node may depend on one.
+        let is_lasting = |copy: &&Manifest| !copy.is_tail && copy.first == file.first;
+        if !run.folder.by_end[&file.end()]
+            .iter()
+            .any(|copy| is_lasting(&copy))
+        {
+            run.copy(before.clone(), file.position, None, false)?;
+        }
+        // Only the nodes find out which copy is intact, if a file was repaired.
+        let mut done = BTreeSet::new();
+        for copy in run.folder.by_end[&file.end()].iter().filter(is_lasting) {
+            let is_new = !indexed.contains(&copy.file) && done.insert(&copy.file);
+            if is_new && run.folder.files.contains_key(&copy.file) {
+                let (first, last) = (copy.first, copy.position);
+                let previous = chain_after(before.as_ref())?.hash;
+                let content = IndexContent::of(previous, leader.events(first, last))?;
+                let points = |session_id: &str| leader.points(session_id, first, last);
+                content.write(&run.folder.store, (&copy.file, copy.bytes), points)?;
+                has_written = true;
+            }
+        }
+        round.indexed = file.position;
+        before = Some(file);
+    }
+    Ok(())
 }
 
 impl Merging {

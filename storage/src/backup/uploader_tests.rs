@@ -292,7 +292,7 @@ fn tails_are_merged_and_deleted_and_a_round_without_events_writes_nothing() {
     assert_eq!(files(&memory), [(1, 4, false), (5, 9, false)]);
     let names = memory.names();
     Node::with(9).merging(true).upload(&memory).unwrap();
-    assert_eq!((names.len(), &names), (4, &memory.names()));
+    assert_eq!((names.len(), &names), (6, &memory.names()));
 }
 
 #[test]
@@ -381,7 +381,7 @@ fn a_reader_survives_a_merge_before_any_request() {
 
 #[test]
 fn lost_files_are_uploaded_again() {
-    for index in 0..6 {
+    for index in 0..7 {
         let memory = with_tails();
         memory.delete(&memory.names()[index]).unwrap();
         Node::with(8).upload(&memory).unwrap();

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use sha2::{Digest as _, Sha256};
 use snakepit_proto::hex;
 
-use super::file::{check_file, event_ms};
+use super::file::{event_ms, open_checked};
 use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
 use crate::codec::meta::ChainMeta;
 use crate::error::invalid_input;
@@ -157,7 +157,8 @@ impl<'a> BackupWriter<'a> {
         };
         file.out.finish()?;
         let discard = |_: &io::Error| drop(store.delete(&file_name(first, &self.id)));
-        let last = check_file(store, &manifest).inspect_err(discard)?;
+        let last = open_checked(store, &manifest).and_then(|file| file.check());
+        let last = last.inspect_err(discard)?;
         manifest.last_event_ms = last.as_ref().map_or(Ok(0), event_ms).inspect_err(discard)?;
         match manifest.write(store) {
             Ok(()) => Ok(manifest),

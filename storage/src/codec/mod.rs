@@ -13,6 +13,7 @@ pub(crate) mod log_entry;
 pub(crate) mod meta;
 pub mod payload;
 pub(crate) mod segment;
+pub(crate) mod segment_index;
 pub(crate) mod session_point;
 pub mod stored_event;
 mod stored_proposal;

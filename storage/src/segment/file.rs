@@ -11,7 +11,7 @@ use snakepit_proto::files::file_error;
 use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES_MAX, Block, Index, TRAILER_BYTES};
 use crate::error::damaged;
-use crate::file_store::ReadAt;
+use crate::file_store::{ReadAt, Store};
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
@@ -31,6 +31,14 @@ impl SegmentFile {
         let handle = File::open(path).map_err(file_error("open", path))?;
         let bytes = handle.metadata()?.len();
         Self::new(path.display().to_string(), Box::new(handle), bytes)
+    }
+
+    /// Open a file of a known size in a store.
+    pub(crate) fn open_in(store: &Store, name: &str, bytes: u64) -> io::Result<Self> {
+        let path = store.locate(name);
+        let handle = store.open(name, bytes);
+        let handle = handle.map_err(file_error("open", Path::new(&path)))?;
+        Self::new(path, handle, bytes)
     }
 
     /// Read the index of an open file of this size, which may be in a bucket.
@@ -95,9 +103,20 @@ impl SegmentFile {
         Ok(events)
     }
 
-    /// Read all blocks. Their chain ends with the hash in [`Self::id`], which therefore proves all events.
-    pub(crate) fn check(&self) -> io::Result<()> {
-        (0..self.index.blocks.len()).try_for_each(|index| self.read_block(index).map(drop))
+    /// All events, in order. Their chain ends with the hash in [`Self::id`], which therefore proves them.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = io::Result<StoredEvent>> {
+        (0..self.index.blocks.len()).flat_map(|index| {
+            let (events, error) = match self.read_block(index) {
+                Ok(events) => (events, None),
+                Err(error) => (Vec::new(), Some(Err(error))),
+            };
+            events.into_iter().map(Ok).chain(error)
+        })
+    }
+
+    /// Read all events, and return the last one.
+    pub(crate) fn check(&self) -> io::Result<Option<StoredEvent>> {
+        self.iter().try_fold(None, |_, event| event.map(Some))
     }
 
     fn block(&self, index: usize) -> io::Result<Arc<[StoredEvent]>> {

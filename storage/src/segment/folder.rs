@@ -11,7 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use snakepit_proto::files::{file_error, sync};
 
-use super::{SegmentFile, SegmentId};
+use super::{Remote, SegmentFile, SegmentId};
 use crate::error::damaged;
 use crate::history::History;
 use crate::identity::make_dir;
@@ -35,6 +35,7 @@ pub(crate) struct SegmentFolder {
     opened: Mutex<BTreeMap<SegmentId, (u64, SystemTime)>>,
     /// The most recently used segments, the latest last.
     open_files: Mutex<VecDeque<Arc<SegmentFile>>>,
+    remote: Arc<Remote>,
 }
 
 impl SegmentFolder {
@@ -62,7 +63,24 @@ impl SegmentFolder {
             found: Mutex::default(),
             opened: Mutex::default(),
             open_files: Mutex::default(),
+            remote: Arc::default(),
         }
+    }
+
+    /// The archive with the segments of dropped events.
+    pub(crate) fn remote(&self) -> &Arc<Remote> {
+        &self.remote
+    }
+
+    /// Delete the file of a segment. Returns whether there was one.
+    pub(crate) fn remove(&self, id: SegmentId) -> io::Result<bool> {
+        let Some(path) = self.find(id) else {
+            return Ok(false);
+        };
+        fs::remove_file(&path).map_err(file_error("remove", &path))?;
+        // An open file keeps its space.
+        lock(&self.open_files).retain(|segment| segment.id() != id);
+        Ok(true)
     }
 
     /// Path of the folder, which is created if necessary.

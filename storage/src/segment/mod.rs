@@ -8,9 +8,13 @@
 //! ```
 //!
 //! The folder may be a link to another disk. Several nodes may share it, because all of them write the same bytes.
+//!
+//! Backups have segments too, with the same writer and reader. There, each can have an index file.
 
 mod file;
 mod folder;
+mod index;
+mod remote;
 mod writer;
 
 #[cfg(test)]
@@ -18,4 +22,8 @@ mod tests;
 
 pub(crate) use self::file::{SegmentFile, SegmentId};
 pub(crate) use self::folder::SegmentFolder;
+pub(crate) use self::index::{IndexContent, IndexFile};
+pub use self::index::{IndexName, Points};
+pub(crate) use self::remote::Remote;
+pub use self::remote::is_unreachable;
 pub(crate) use self::writer::SegmentWriter;

@@ -1,5 +1,5 @@
 //! Archives old events. They are written to a segment first, and deleted from the state once the log contains an
-//! event for the segment. No other code deletes events.
+//! event for the segment. Only `dropping.rs` deletes events too.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -46,6 +46,8 @@ pub enum SegmentStanding {
     Moved,
     /// Not on this node; another node has them.
     Missing,
+    /// Only in `archive.url`.
+    Dropped,
 }
 
 impl StateStore {
@@ -128,6 +130,9 @@ impl StateStore {
     /// Where this node stores the events of a segment.
     pub fn standing(&self, segment: &SegmentRow) -> io::Result<SegmentStanding> {
         let db = self.db();
+        if segment.last <= db.dropped() {
+            return Ok(SegmentStanding::Dropped);
+        }
         if contains_any(&db, segment.first, segment.last)? {
             return Ok(SegmentStanding::Held);
         }
@@ -172,7 +177,7 @@ impl StateStore {
     }
 
     /// Delete a range of events, and free their disk space.
-    fn delete_events(&self, db: &StateDb, first: u64, last: u64) -> io::Result<()> {
+    pub(super) fn delete_events(&self, db: &StateDb, first: u64, last: u64) -> io::Result<()> {
         // Include the files that an earlier deletion had no room to rewrite.
         let first = if contains_any(db, 0, first - 1)? {
             first
@@ -376,7 +381,7 @@ fn check_file(db: &StateDb, id: SegmentId) -> io::Result<()> {
     let SegmentId { first, last, .. } = id;
     let missing = || format!("the segment of events {first} to {last} is missing");
     match db.segments().open_file(id)? {
-        Some(file) => file.check(),
+        Some(file) => file.check().map(drop),
         None => Err(io::Error::new(ErrorKind::NotFound, missing())),
     }
 }

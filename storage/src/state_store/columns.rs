@@ -2,10 +2,12 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rocksdb::{
-    BlockBasedIndexType, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, LruCacheOptions,
-    Options,
+    BlockBasedIndexType, Cache, ColumnFamilyDescriptor, CompactionDecision, DB, DBCompressionType,
+    LruCacheOptions, Options,
 };
 use rustix::process::{Resource, getrlimit};
 
@@ -19,6 +21,13 @@ pub(super) const TREE: &str = "tree";
 pub(super) const EVENT_BY_CALL: &str = "event_by_call";
 pub(super) const SESSION_POINTS: &str = "session_points";
 pub(super) const META: &str = "meta";
+/// The columns whose keys end with the position of an event.
+pub(super) const INDEXES: [&str; 3] = [EVENT_BY_SESSION, EVENT_BY_CALL, SESSION_POINTS];
+/// The columns that shrink when events are dropped.
+pub(super) const HISTORY: [&str; 4] = [EVENTS, EVENT_BY_SESSION, EVENT_BY_CALL, SESSION_POINTS];
+
+/// Position of the last dropped event. Compactions leave out the index keys up to there.
+pub(super) type Dropped = Arc<AtomicU64>;
 
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
 /// A block that is larger than one shard of the cache is read again for each key. Tables of earlier releases have their
@@ -46,20 +55,19 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     rows.chain(others)
 }
 
-pub(super) fn open(path: &Path) -> io::Result<DB> {
+pub(super) fn open(path: &Path, dropped: &Dropped) -> io::Result<DB> {
     let known: Vec<_> = names().collect();
     let unknown = rocksdb_options::unknown_columns(path, &known);
     let all = known.into_iter().chain(unknown.iter().map(String::as_str));
-    DB::open_cf_descriptors(&instance(), path, columns(all)?).map_err(rocksdb_error(&format!(
-        "open the state in {}",
-        path.display()
-    )))
+    DB::open_cf_descriptors(&instance(), path, columns(all, dropped)?).map_err(rocksdb_error(
+        &format!("open the state in {}", path.display()),
+    ))
 }
 
 pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
     // The state of another release may lack columns. It is opened without them, so that its format version can be
     // reported.
-    let mut columns = columns(names())?;
+    let mut columns = columns(names(), &Dropped::default())?;
     if let Ok(existing) = DB::list_cf(&Options::default(), path) {
         columns.retain(|column| existing.iter().any(|name| name == column.name()));
     }
@@ -68,13 +76,21 @@ pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
     ))
 }
 
-fn columns<'a>(names: impl Iterator<Item = &'a str>) -> io::Result<Vec<ColumnFamilyDescriptor>> {
+fn columns<'a>(
+    names: impl Iterator<Item = &'a str>,
+    dropped: &Dropped,
+) -> io::Result<Vec<ColumnFamilyDescriptor>> {
     let mut options = LruCacheOptions::default();
     options.set_capacity(BLOCK_CACHE_BYTES);
     options.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
     let cache = Cache::new_lru_cache_opts(&options);
     names
-        .map(|name| Ok(ColumnFamilyDescriptor::new(name, column(name, &cache)?)))
+        .map(|name| {
+            Ok(ColumnFamilyDescriptor::new(
+                name,
+                column(name, &cache, dropped.clone())?,
+            ))
+        })
         .collect()
 }
 
@@ -91,7 +107,7 @@ fn instance() -> Options {
     options
 }
 
-fn column(name: &str, cache: &Cache) -> io::Result<Options> {
+fn column(name: &str, cache: &Cache, dropped: Dropped) -> io::Result<Options> {
     let mut table = rocksdb_options::table();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
@@ -126,6 +142,16 @@ fn column(name: &str, cache: &Cache) -> io::Result<Options> {
     if matches!(name, EVENTS | SESSION_POINTS) {
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
     }
+    if INDEXES.contains(&name) {
+        options.set_compaction_filter("dropped events", move |_, key: &[u8], _: &[u8]| {
+            match key.last_chunk().map(|end| u64::from_be_bytes(*end)) {
+                Some(position) if position <= dropped.load(Ordering::Acquire) => {
+                    CompactionDecision::Remove
+                }
+                _ => CompactionDecision::Keep,
+            }
+        });
+    }
     options.set_block_based_table_factory(&table);
     Ok(options)
 }
@@ -142,7 +168,7 @@ mod tests {
     #[test]
     fn a_search_in_a_large_table_reads_only_small_blocks() {
         let dir = tempfile::tempdir().unwrap();
-        let db = open(dir.path()).unwrap();
+        let db = open(dir.path(), &Dropped::default()).unwrap();
         let column = db.cf_handle(RowColumn::Requests.family()).unwrap();
         // The filter of these keys is larger than a shard of the cache.
         let count = (BLOCK_CACHE_BYTES >> BLOCK_CACHE_SHARD_BITS) as u32;
@@ -174,13 +200,13 @@ mod tests {
     #[test]
     fn a_column_of_a_newer_release_is_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let mut db = open(dir.path()).unwrap();
+        let mut db = open(dir.path(), &Dropped::default()).unwrap();
         db.create_cf("newer", &Options::default()).unwrap();
         db.put_cf(db.cf_handle("newer").unwrap(), "key", "value")
             .unwrap();
         drop(db);
         for _ in 0..2 {
-            let db = open(dir.path()).unwrap();
+            let db = open(dir.path(), &Dropped::default()).unwrap();
             let value = db.get_cf(db.cf_handle("newer").unwrap(), "key").unwrap();
             assert_eq!(value.unwrap(), b"value");
         }

@@ -11,7 +11,7 @@ use super::deleted_ranges::{DeletedRange, LARGE_BYTES_MIN};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::{self, meta, stored_event};
 use crate::error::rocksdb_error;
-use crate::fold::Effects;
+use crate::fold::{Effects, NewEvent};
 use crate::stored_event::StoredEvent;
 
 /// Maximum number of keys under a cleared prefix that are deleted one by one. More are deleted with a range
@@ -28,24 +28,7 @@ pub(super) fn batch(db: &StateDb, effects: &Effects) -> io::Result<WriteBatch> {
     let mut batch = WriteBatch::with_capacity_bytes(size_hint(effects));
     let mut value = Vec::new();
     put_rows(db, &mut batch, &effects.changes, &mut value)?;
-    let events = db.column(columns::EVENTS)?;
-    let by_session = db.column(columns::EVENT_BY_SESSION)?;
-    let by_call = db.column(columns::EVENT_BY_CALL)?;
-    for event in &effects.events {
-        let StoredEvent {
-            position,
-            bytes,
-            hash,
-        } = &event.stored;
-        value.clear();
-        stored_event::encode_into(hash, bytes, &mut value);
-        batch.put_cf(events, keys::number(*position), &value);
-        for call_id in &event.calls {
-            batch.put_cf(by_call, keys::indexed_event(call_id, *position)?, []);
-        }
-        let key = keys::indexed_event(&event.session_id, *position)?;
-        batch.put_cf(by_session, key, keys::number(event.revision));
-    }
+    put_events(db, &mut batch, &effects.events, &mut value)?;
     let tree = db.column(columns::TREE)?;
     for (subtree, hash) in &effects.nodes {
         batch.put_cf(tree, keys::subtree(*subtree), hash);
@@ -56,6 +39,34 @@ pub(super) fn batch(db: &StateDb, effects: &Effects) -> io::Result<WriteBatch> {
         batch.put_cf(marks, meta::CHAIN_KEY, codec::encode(&effects.chain)?);
     }
     Ok(batch)
+}
+
+/// Add events and their index keys. `value` is a buffer.
+pub(super) fn put_events(
+    db: &StateDb,
+    batch: &mut WriteBatch,
+    new: &[NewEvent],
+    value: &mut Vec<u8>,
+) -> io::Result<()> {
+    let events = db.column(columns::EVENTS)?;
+    let by_session = db.column(columns::EVENT_BY_SESSION)?;
+    let by_call = db.column(columns::EVENT_BY_CALL)?;
+    for event in new {
+        let StoredEvent {
+            position,
+            bytes,
+            hash,
+        } = &event.stored;
+        value.clear();
+        stored_event::encode_into(hash, bytes, value);
+        batch.put_cf(events, keys::number(*position), &*value);
+        for call_id in &event.calls {
+            batch.put_cf(by_call, keys::indexed_event(call_id, *position)?, []);
+        }
+        let key = keys::indexed_event(&event.session_id, *position)?;
+        batch.put_cf(by_session, key, keys::number(event.revision));
+    }
+    Ok(())
 }
 
 /// Estimated size of the batch in bytes. Events count twice, because their values are also in rows.

@@ -10,10 +10,11 @@ use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteBatch, Wr
 use snakepit_machine::RowsExt as _;
 
 use super::cache::RowCache;
-use super::columns;
+use super::columns::{self, Dropped};
 use super::deleted_ranges::{DeletedRange, DeletedRanges};
 use crate::codec::meta::{self, ChainMeta};
-use crate::codec::{self, Framed};
+use crate::codec::segment_index::DROPPED;
+use crate::codec::{self, Framed, keys};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::head::StateSummary;
 use crate::records::AppliedState;
@@ -28,6 +29,7 @@ pub(crate) struct StateDb {
     deleted_ranges: DeletedRanges,
     cache: RwLock<RowCache>,
     only_memory: ReadOptions,
+    dropped: Dropped,
 }
 
 struct Folder {
@@ -49,7 +51,8 @@ impl Drop for Folder {
 impl StateDb {
     /// Open the instance in a folder, or create it. Archived events are read from `segments`.
     pub(crate) fn open(path: &Path, segments: Arc<SegmentFolder>) -> io::Result<Self> {
-        let this = Self::new(columns::open(path)?, path, segments);
+        let dropped = Dropped::default();
+        let this = Self::new(columns::open(path, &dropped)?, path, segments, dropped);
         match this.meta(meta::FORMAT_KEY)? {
             Some(version) => meta::check_format("the state", &version)?,
             None => {
@@ -62,17 +65,20 @@ impl StateDb {
                 this.write(batch, true)?;
             }
         }
+        this.load_dropped()?;
         Ok(this)
     }
 
     pub(crate) fn open_read_only(path: &Path, segments: Arc<SegmentFolder>) -> io::Result<Self> {
-        let this = Self::new(columns::open_read_only(path)?, path, segments);
+        let db = columns::open_read_only(path)?;
+        let this = Self::new(db, path, segments, Dropped::default());
         let version = this.meta(meta::FORMAT_KEY)?;
         meta::check_format("the state", version.as_deref().unwrap_or_default())?;
+        this.load_dropped()?;
         Ok(this)
     }
 
-    fn new(db: DB, path: &Path, segments: Arc<SegmentFolder>) -> Self {
+    fn new(db: DB, path: &Path, segments: Arc<SegmentFolder>, dropped: Dropped) -> Self {
         let mut only_memory = ReadOptions::default();
         only_memory.set_read_tier(ReadTier::BlockCache);
         Self {
@@ -80,6 +86,7 @@ impl StateDb {
             segments,
             cache: RwLock::default(),
             only_memory,
+            dropped,
             deleted_ranges: DeletedRanges::default(),
             folder: Folder {
                 path: path.to_owned(),
@@ -95,6 +102,20 @@ impl StateDb {
 
     pub(crate) fn segments(&self) -> &Arc<SegmentFolder> {
         &self.segments
+    }
+
+    /// Position of the last dropped event. An iterator has all index keys after it, if it was created before this call.
+    pub(super) fn dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Acquire)
+    }
+
+    pub(super) fn load_dropped(&self) -> io::Result<()> {
+        let value = self.db.get_cf(self.column(columns::TREE)?, [DROPPED]);
+        if let Some(value) = value.map_err(rocksdb_error("read the state's marks"))? {
+            let position = keys::decode_number("dropped events", &value)?;
+            self.dropped.store(position, Ordering::Release);
+        }
+        Ok(())
     }
 
     pub(super) fn deleted_ranges(&self) -> &DeletedRanges {

@@ -7,9 +7,9 @@ use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions};
 use snakepit_machine::{Row, RowsExt as _, SegmentRow};
 
 use super::db::StateDb;
-use super::{StateStore, columns};
+use super::{StateStore, columns, dropped};
 use crate::codec::keys::{self, RowColumn};
-use crate::codec::{self, stored_event};
+use crate::codec::{self, segment_index, stored_event};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::segment::SegmentFile;
 use crate::stored_event::StoredEvent;
@@ -34,6 +34,11 @@ impl StateStore {
     /// Read the event at a position, which must exist.
     pub fn event(&self, position: u64) -> io::Result<StoredEvent> {
         read_one(&self.db(), position)
+    }
+
+    /// The chain hash of an event, which must exist.
+    pub fn chain_hash(&self, position: u64) -> io::Result<[u8; 32]> {
+        hash_at(&self.db(), position)
     }
 
     /// Like [`Self::event`], but `None` unless the event is small and in memory. This never waits for the disk.
@@ -134,10 +139,29 @@ pub(crate) fn read(
     {
         return Ok(events);
     }
-    match archived_at(db, position)? {
-        Some(segment) => segment.events(position, limit, bytes_max),
-        None => Ok(events),
+    Ok(read_archived(db, position, limit, bytes_max)?.unwrap_or(events))
+}
+
+/// Read from a segment on this node or in the archive; `None` if the event is in none.
+fn read_archived(
+    db: &StateDb,
+    position: u64,
+    limit: usize,
+    bytes_max: usize,
+) -> io::Result<Option<Vec<StoredEvent>>> {
+    let is_dropped = || (1..=db.dropped()).contains(&position);
+    if !is_dropped() {
+        match archived_at(db, position) {
+            // Its file was deleted meanwhile.
+            Err(_) if is_dropped() => {}
+            file => {
+                return file?
+                    .map(|file| file.events(position, limit, bytes_max))
+                    .transpose();
+            }
+        }
     }
+    dropped::events(db, position, limit, bytes_max).map(Some)
 }
 
 /// Read consecutive events that are not archived.
@@ -184,19 +208,43 @@ pub(super) fn read_index(
 ) -> io::Result<Vec<StoredEvent>> {
     let mut options = ReadOptions::default();
     options.set_iterate_range(PrefixRange(keys::id_prefix(id)?));
-    let start = keys::indexed_event(id, position)?;
-    let mode = IteratorMode::From(&start, direction);
-    let items = db.raw().iterator_cf_opt(db.column(index)?, options, mode);
-    let mut events = Vec::new();
-    let mut bytes = 0;
-    for item in items.take(limit) {
-        let (key, _) = item.map_err(rocksdb_error("read an index of events"))?;
-        let event = read_one(db, keys::decode_indexed_event(&key)?)?;
+    let mut items = db.raw().raw_iterator_cf_opt(db.column(index)?, options);
+    let dropped = db.dropped();
+    let (mut events, mut bytes) = (Vec::new(), 0);
+    let mut add = |position| {
+        let event = read_one(db, position)?;
         bytes += event.bytes.len();
         events.push(event);
-        if bytes >= bytes_max {
-            break;
+        Ok(events.len() < limit && bytes < bytes_max)
+    };
+    let key = || match index {
+        columns::EVENT_BY_CALL => segment_index::key(segment_index::CALL, id),
+        _ => segment_index::key(segment_index::SESSION, id),
+    };
+    let is_forward = matches!(direction, Direction::Forward);
+    let mut wants_more = limit > 0;
+    if wants_more && is_forward {
+        let range = position.max(1)..=dropped;
+        wants_more = dropped::visit_positions(db, &key(), range, direction, &mut add)?;
+        items.seek(keys::indexed_event(id, position.max(dropped + 1))?);
+    } else {
+        items.seek_for_prev(keys::indexed_event(id, position)?);
+    }
+    while wants_more
+        && let Some(next) = items.key().map(keys::decode_indexed_event).transpose()?
+        && next > dropped
+    {
+        wants_more = add(next)?;
+        match is_forward {
+            true => items.next(),
+            false => items.prev(),
         }
+    }
+    items
+        .status()
+        .map_err(rocksdb_error("read an index of events"))?;
+    if wants_more && !is_forward {
+        dropped::visit_positions(db, &key(), 1..=position.min(dropped), direction, add)?;
     }
     Ok(events)
 }
@@ -207,10 +255,7 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
     if let Some(value) = value.map_err(rocksdb_error("read events"))? {
         return decode(position, &value);
     }
-    let archived = match archived_at(db, position)? {
-        Some(segment) => segment.events(position, 1, 0)?.pop(),
-        None => None,
-    };
+    let archived = read_archived(db, position, 1, 0)?.and_then(|mut events| events.pop());
     archived.ok_or_else(|| damaged(format_args!("event {position} is missing")))
 }
 
@@ -218,7 +263,10 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
 pub(super) fn hash_at(db: &StateDb, position: u64) -> io::Result<[u8; 32]> {
     match position {
         0 => Ok(stored_event::GENESIS),
-        _ => Ok(read_one(db, position)?.hash),
+        _ => match dropped::hash_at(db, position)? {
+            Some(hash) => Ok(hash),
+            None => Ok(read_one(db, position)?.hash),
+        },
     }
 }
 

@@ -10,6 +10,8 @@ mod configs;
 pub(crate) mod db;
 mod deleted_ranges;
 mod digest;
+mod dropped;
+mod dropping;
 mod due;
 pub(crate) mod events;
 pub(crate) mod generation;
@@ -63,6 +65,7 @@ pub(crate) use self::snapshots::OlderSnapshot;
 pub use self::space::{DiskUsage, free_bytes};
 pub use self::tree::LogHead;
 pub use self::view::StateView;
+pub use crate::segment::is_unreachable;
 
 /// The state of one node. Clones share the same state.
 #[derive(Clone)]

@@ -9,11 +9,13 @@ use snakepit_machine::{
 };
 
 use super::db::StateDb;
+use super::dropped::{self, Directory};
 use super::{StateStore, columns, events};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::{self, session_point};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::fold::Effects;
+use crate::segment::Points;
 use crate::stored_event::StoredEvent;
 
 /// Number of events between two points of a small session.
@@ -133,9 +135,47 @@ impl StateStore {
 
     /// Like [`Self::position_at`], but reads only the events after `position`, which is the lowest result.
     pub fn position_after(&self, position: u64, time_ms: u64) -> io::Result<u64> {
-        let (db, count) = (self.db(), self.head().position.saturating_sub(position));
-        let event = |number| decode(&events::read_one(&db, position + number)?);
-        Ok(position + last_at(count, time_ms, event)?)
+        self.last_where(position, |event_ms, _| event_ms <= time_ms)
+    }
+
+    /// Position of the last event whose time and Raft index are early, but at least `after`. Both never decrease. This
+    /// reads from the archive only if the result is a dropped event, and then from one segment.
+    pub fn last_where(&self, after: u64, is_early: impl Fn(u64, u64) -> bool) -> io::Result<u64> {
+        let db = self.db();
+        let is_early_at = |position| {
+            let event = decode(&events::read_one(&db, position)?)?;
+            Ok(is_early(event.time_ms, event.raft_index))
+        };
+        let (mut low, mut high, dropped) = (after, self.head().position + 1, db.dropped());
+        if low < dropped && dropped + 1 < high && is_early_at(dropped + 1)? {
+            low = dropped + 1;
+        } else if low < dropped {
+            high = dropped + 1;
+            for span in Directory::of(&db)?.spans(dropped)? {
+                let end = span.files.outline;
+                match is_early(end.time_ms, end.raft_index) {
+                    true => low = low.max(end.last.min(dropped)),
+                    false => high = high.min(end.last),
+                }
+            }
+        }
+        last_between(low, high, is_early_at)
+    }
+
+    /// The points of a session that this node has, from one position to another.
+    pub fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
+        let (db, mut options) = (self.db(), ReadOptions::default());
+        let key = |position| keys::indexed_event(session_id, position);
+        options.set_iterate_range(key(first)?..key(last + 1)?);
+        let family = db.column(columns::SESSION_POINTS)?;
+        let items = db
+            .raw()
+            .iterator_cf_opt(family, options, IteratorMode::Start);
+        let points = items.map(|item| {
+            let (key, value) = item.map_err(rocksdb_error("read a session's points"))?;
+            Ok((keys::decode_indexed_event(&key)?, value.into_vec()))
+        });
+        points.collect()
     }
 }
 
@@ -146,10 +186,18 @@ pub(crate) fn last_at(
     event: impl Fn(u64) -> io::Result<Event>,
 ) -> io::Result<u64> {
     // Event times never decrease, so a binary search is possible.
-    let (mut low, mut high) = (0, count + 1);
-    while high - low > 1 {
+    last_between(0, count + 1, |at| Ok(event(at)?.time_ms <= time_ms))
+}
+
+/// The last early position. `low` counts as early, and `high` does not.
+fn last_between(
+    mut low: u64,
+    mut high: u64,
+    is_early: impl Fn(u64) -> io::Result<bool>,
+) -> io::Result<u64> {
+    while low + 1 < high {
         let middle = low + (high - low) / 2;
-        if event(middle)?.time_ms <= time_ms {
+        if is_early(middle)? {
             low = middle;
         } else {
             high = middle;
@@ -177,12 +225,17 @@ fn nearest_point(db: &StateDb, session_id: &str, position: u64) -> io::Result<Pa
     options.set_iterate_range(PrefixRange(keys::id_prefix(session_id)?));
     let mode = IteratorMode::From(&start, Direction::Reverse);
     let family = db.column(columns::SESSION_POINTS)?;
-    let Some(item) = db.raw().iterator_cf_opt(family, options, mode).next() else {
+    let item = db.raw().iterator_cf_opt(family, options, mode).next();
+    let item = item.transpose();
+    let point = match item.map_err(rocksdb_error("read a session's points"))? {
+        Some((key, value)) => Some((keys::decode_indexed_event(&key)?, value.into_vec())),
+        None => dropped::nearest_point(db, session_id, position.min(db.dropped()))?,
+    };
+    let Some((position, value)) = point else {
         return Ok(PastSession::default());
     };
-    let (key, value) = item.map_err(rocksdb_error("read a session's points"))?;
     let mut session = PastSession {
-        position: keys::decode_indexed_event(&key)?,
+        position,
         ..Default::default()
     };
     for (column, key, value) in session_point::decode(&value)? {

@@ -75,7 +75,7 @@ impl EventCheck {
 }
 
 impl StateStore {
-    /// Continue a check until the events have `bytes_max` bytes, but with at least one event. Returns whether it has
+    /// Continue a check, which skips dropped events, until the events have `bytes_max` bytes, but with at least one event. Returns whether it has
     /// reached the end of the log. The last, incomplete block is only checked against the hash chain. After an error,
     /// the check begins again with the block that has the error.
     ///
@@ -83,7 +83,10 @@ impl StateStore {
     ///
     /// `InvalidData` if an event is missing or has changed, `NotFound` if the events are in a missing segment.
     pub fn check_events(&self, check: &mut EventCheck, bytes_max: usize) -> io::Result<bool> {
-        let end = self.head().position;
+        let (end, dropped) = (self.head().position, self.dropped());
+        if dropped > 0 && check.position <= dropped {
+            *check = EventCheck::after(dropped);
+        }
         let result = check_through(&self.db(), check, end, bytes_max);
         if result.is_err() {
             *check = EventCheck::of_block(check.next_position());

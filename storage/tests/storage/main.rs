@@ -5,6 +5,7 @@ mod at_once;
 mod cached_rows;
 mod commits;
 mod deleting;
+mod dropping;
 mod identity;
 mod jobs;
 mod kill;

@@ -157,6 +157,9 @@ settings_struct! {
         url: String = String::new();
         /// Time between two uploads. If all machines are lost, so are the writes of about this long.
         interval_s: u64 = 60, 1..=3_600;
+        /// If this node's events and their indexes take more disk space, it drops the oldest ones that the archive has, and
+        /// reads them from there when needed. The archive then has their only copy. 0 keeps all events. Needs `url`.
+        local_bytes_max: u64 = 0, 0..=1 << 50;
     }
 }
 

@@ -56,6 +56,11 @@ impl Settings {
                  s3://BUCKET/PREFIX?endpoint=https://HOST"
                     .into(),
             );
+        } else if url.is_empty() && self.archive.local_bytes_max > 0 {
+            problems.push(
+                "archive.local_bytes_max needs archive.url; hint: set that too, and keep it if the node has dropped events"
+                    .into(),
+            );
         }
     }
 

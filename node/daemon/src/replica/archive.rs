@@ -71,6 +71,12 @@ impl Archive {
                 "events up to {through} cannot be archived, the log has {position} events; hint: use a position or a time that exists"
             )));
         }
+        let dropped = self.replica.state.dropped();
+        if dropped > archived && through > archived {
+            return Err(Failure::Refused(format!(
+                "this node has dropped the events up to {dropped}, which archive.url has; hint: lower archive.local_bytes_max instead"
+            )));
+        }
         let mut first = archived + 1;
         while first <= through {
             if self.is_short_of_space().await? {
@@ -217,7 +223,8 @@ impl Archive {
         }
         let damaged = self.replica.completeness.current().damaged.clone();
         let missing = segments.iter().filter(|(standing, row)| {
-            *standing == SegmentStanding::Missing || damaged.contains(&row.first)
+            let is_damaged = *standing != SegmentStanding::Dropped && damaged.contains(&row.first);
+            *standing == SegmentStanding::Missing || is_damaged
         });
         let mut lack = Lack {
             missing: missing.clone().count() as u64,
@@ -248,7 +255,7 @@ impl Archive {
         let _moving = self.moving.lock().await;
         let held = self.replica.read_blocking(|state| {
             let mut rows = state.segments()?;
-            rows.retain(|row| state.holds(row.first, row.last));
+            rows.retain(|row| row.last > state.dropped() && state.holds(row.first, row.last));
             Ok(rows)
         });
         let (mut is_done, mut has_moved) = (true, false);
@@ -351,6 +358,7 @@ fn to_message(state: &StateStore, row: &SegmentRow) -> std::io::Result<cluster::
         SegmentStanding::Held => "held",
         SegmentStanding::Moved => "moved",
         SegmentStanding::Missing => "missing",
+        SegmentStanding::Dropped => "dropped",
     };
     let file = state.segment_file(row.first, row.last);
     let bytes = file.as_ref().and_then(|file| std::fs::metadata(file).ok());

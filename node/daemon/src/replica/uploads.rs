@@ -12,7 +12,7 @@ use snakepit_machine::{Body, LogBackup, Payload, Principal};
 use snakepit_proto::cluster::ArchiveStatus;
 use snakepit_raft::{Consistency, Role};
 use snakepit_storage::StateStore;
-use snakepit_storage::backup::{BackupRun, Events, Leader, Original, Round, Uploader};
+use snakepit_storage::backup::{BackupRun, Events, Leader, Original, Points, Round, Uploader};
 use snakepit_storage::file_store::Store;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -115,7 +115,8 @@ impl Uploads {
     /// Upload until the term is over.
     async fn lead(&self, term: u64, stop: &CancellationToken) {
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
-        let mut session = UploadSession::default();
+        let bytes_max = self.replica.settings.archive.local_bytes_max;
+        let mut session = UploadSession::new(bytes_max);
         // The last event before the last round that has left nothing to do, and when it began.
         let mut settled: Option<(u64, Instant)> = None;
         let mut next = Instant::now();
@@ -144,7 +145,7 @@ impl Uploads {
             let (round, result);
             (session, round, result) = work.await.unwrap_or_else(|error| {
                 let error = io::Error::other(error);
-                (UploadSession::default(), Round::default(), Err(error))
+                (UploadSession::new(bytes_max), Round::default(), Err(error))
             });
             settled = (result.is_ok() && !round.is_behind).then_some((position, now));
             next = match &result {
@@ -215,7 +216,8 @@ fn leading_term(replica: &Replica) -> Option<u64> {
 /// The time of the first event after a position that is a reason for an upload. The record of a backup is none, or each
 /// upload would cause the next.
 fn oldest_news(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
-    for position in after + 1..=state.head().position {
+    // After a change of the URL, this is not the oldest one, but it needs no request.
+    for position in after.max(state.dropped()) + 1..=state.head().position {
         let event = snakepit_proto::events::decode(&state.event(position)?.bytes);
         let event = event.map_err(invalid_data)?;
         if !matches!(event.payload, Payload::BackupMade(_)) {
@@ -234,6 +236,13 @@ struct UploadSession {
 }
 
 impl UploadSession {
+    fn new(local_bytes_max: u64) -> Self {
+        Self {
+            uploader: Uploader::new(local_bytes_max),
+            ..Self::default()
+        }
+    }
+
     fn upload(&mut self, source: &LeadingNode, round: &mut Round) -> io::Result<()> {
         let (replica, settings) = (&source.replica, &source.replica.settings);
         let url = Path::new(&settings.archive.url);
@@ -311,7 +320,12 @@ impl Leader for LeadingNode {
     }
 
     fn has_news(&self, after: u64) -> io::Result<bool> {
-        Ok(oldest_news(self.state()?, after)?.is_some())
+        let state = self.state()?;
+        Ok(after < state.dropped() || oldest_news(state, after)?.is_some())
+    }
+
+    fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
+        self.state()?.points(session_id, first, last)
     }
 
     fn source_end(&self) -> io::Result<Option<u64>> {
@@ -331,7 +345,7 @@ impl Leader for LeadingNode {
 
 impl Original for LeadingNode {
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
-        Ok(self.state()?.event(position)?.hash.to_vec())
+        Ok(self.state()?.chain_hash(position)?.to_vec())
     }
 
     fn checkpoint(&self, size: u64) -> io::Result<(Vec<u8>, String)> {

@@ -251,6 +251,7 @@ pub async fn run(
     tokio::spawn(checker.run_integrity_checks(stop.clone()));
     tokio::spawn(node.archive.clone().run_archiver(stop.clone()));
     tokio::spawn(node.uploads.clone().run(stop.clone()));
+    tokio::spawn(node.dropper.clone().run(stop.clone()));
     tokio::spawn(node.subjects.clone().run_key_sync(stop.clone()));
     tokio::spawn(
         stop.clone()
@@ -341,6 +342,8 @@ fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
         state: Arc::new(StateStore::open(dir)?),
     };
     stores.state.keep_free(DiskSpace::kept_free(reserve_bytes));
+    let opener = snakepit_bucket::opener();
+    stores.state.connect_archive(&settings.archive.url, opener);
     Ok((lock, identity, stores))
 }
 

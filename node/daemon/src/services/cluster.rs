@@ -137,6 +137,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         backup_ms: backup.time_ms,
         backup_position: backup.position,
         archive,
+        dropped_position: node.replica.state.dropped(),
+        dropping_problem: node.dropper.problem(),
         history,
         missing: Some(node.replica.completeness.missing()),
         highest_node_id: node.replica.group.highest_id(),

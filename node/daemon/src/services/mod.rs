@@ -37,7 +37,7 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
 use crate::replica::{
-    Archive, Capacity, Jobs, Replica, RequestContext, RequestOptions, Subjects, Uploads,
+    Archive, Capacity, Dropper, Jobs, Replica, RequestContext, RequestOptions, Subjects, Uploads,
     VerifiedUser,
 };
 use crate::router::Router;
@@ -57,6 +57,7 @@ pub struct Node {
     pub(crate) archive: Arc<Archive>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) uploads: Arc<Uploads>,
+    pub(crate) dropper: Arc<Dropper>,
     /// Runs tool calls.
     pub router: Arc<Router>,
     /// When the node started.
@@ -84,6 +85,7 @@ impl Node {
             archive: Arc::new(Archive::new(replica.clone())),
             capacity: Arc::new(Capacity::new(replica.clone())),
             uploads: Arc::new(Uploads::new(replica.clone())),
+            dropper: Arc::new(Dropper::new(replica.clone())),
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),

@@ -167,6 +167,12 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
             }))
         })
     }),
+    ("", "dropped_position", |n| {
+        cell(n, |s| Cell::json(s.dropped_position))
+    }),
+    ("", "dropping_problem", |n| {
+        cell(n, |s| Cell::json(s.dropping_problem.as_str()))
+    }),
     ("", "workers_ready", |n| {
         cell(n, |s| Cell::json(s.workers_ready))
     }),

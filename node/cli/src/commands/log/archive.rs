@@ -17,7 +17,7 @@ const COLUMNS: &[Column<Segment>] = &[
     ("", "archived_ms", |s| Cell::json(s.archived_ms)),
     ("standing", "standing", |s| {
         let tone = match s.standing.as_str() {
-            "moved" => Tone::Good,
+            "moved" | "dropped" => Tone::Good,
             "missing" => Tone::Bad,
             _ => Tone::Plain,
         };

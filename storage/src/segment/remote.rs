@@ -1,0 +1,291 @@
+//! Reads from the archive that has the dropped events. Each read has a thread of its own, so that its caller can give
+//! up on a bucket or a share that hangs.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use snakepit_machine::wording::split_hint;
+
+use super::SegmentFile;
+use crate::file_store::{FileStore, Listing, NewFile, Opener, ReadAt, Store, is_outage, local};
+use crate::sync::lock;
+
+/// Timeout of one read.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of reads at a time, including those that have timed out. Each also blocks the thread of its caller.
+const READS_MAX: usize = 64;
+/// After an outage or a timeout, reads fail at once for this long.
+const PAUSE: Duration = Duration::from_secs(5);
+/// Maximum size of the cached parts of files, which are compressed.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of open segments. Each may have read some MiB ahead.
+const OPEN_MAX: usize = 8;
+
+/// Dropped events cannot be read now. This says nothing about the data of the node.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unreachable(String);
+
+/// Whether a read has failed because the archive did not deliver dropped events. Such errors have the kind `NotFound`.
+pub fn is_unreachable(error: &io::Error) -> bool {
+    error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<Unreachable>())
+}
+
+/// The connection to the archive.
+#[derive(Default)]
+pub(crate) struct Remote {
+    state: Mutex<State>,
+    cache: Arc<Mutex<Cache>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The setting `archive.url`.
+    url: String,
+    open: Option<Opener>,
+    stores: BTreeMap<String, Store>,
+    /// The most recently used segments by their locations, the latest last.
+    segments: VecDeque<(String, Arc<SegmentFile>)>,
+    reads: usize,
+    /// The last outage, and when it was noticed.
+    outage: Option<(Instant, String)>,
+    /// The index files that, or whose segments, `url` has failed to deliver, although it has responded.
+    suspects: BTreeSet<String>,
+}
+
+impl fmt::Debug for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url())
+    }
+}
+
+impl Remote {
+    pub(crate) fn connect(&self, url: &str, open: Opener) {
+        let mut state = lock(&self.state);
+        (state.url, state.open, state.outage) = (url.to_owned(), Some(open), None);
+        drop(state);
+        self.forget();
+    }
+
+    pub(crate) fn url(&self) -> String {
+        lock(&self.state).url.clone()
+    }
+
+    /// Open an archive, without any cache.
+    pub(crate) fn store(&self, url: &str) -> io::Result<Store> {
+        let (state, path) = (lock(&self.state), Path::new(url));
+        let (known, open) = (state.stores.get(url).cloned(), state.open.clone());
+        drop(state);
+        let store = match (known, open) {
+            (Some(store), _) => store,
+            (None, Some(open)) => open(path)?,
+            (None, None) => local(path),
+        };
+        let stores = &mut lock(&self.state).stores;
+        Ok(stores.entry(url.to_owned()).or_insert(store).clone())
+    }
+
+    /// Forget what may be the reason of a failure: old credentials, and bytes of a damaged file.
+    pub(crate) fn forget(&self) {
+        *lock(&self.cache) = Cache::default();
+        let mut state = lock(&self.state);
+        let old = (
+            state.segments.split_off(0),
+            std::mem::take(&mut state.stores),
+        );
+        // Closing a file on a share may block.
+        drop(state);
+        drop(old);
+    }
+
+    pub(crate) fn suspects(&self) -> BTreeSet<String> {
+        lock(&self.state).suspects.clone()
+    }
+
+    pub(crate) fn clear_suspect(&self, index: &str) {
+        lock(&self.state).suspects.remove(index);
+    }
+
+    /// Read from the files of an index in `archive.url`, or else in `earlier_url`.
+    pub(crate) fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        index: &str,
+        earlier_url: String,
+        read: impl Fn(&Self, &Store) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let own_url = self.url();
+        let mut urls = vec![own_url.clone(), earlier_url];
+        urls.retain(|url| !url.is_empty());
+        urls.dedup();
+        let place = urls.first().cloned().unwrap_or_default();
+        let failure = |cause: &str| unreachable(&place, cause);
+        let permit = self.admit().map_err(|cause| failure(&cause))?;
+        let (index, (sender, receiver)) = (index.to_owned(), mpsc::sync_channel(1));
+        let work = move || {
+            let (this, mut first_error) = (&*permit.0, None);
+            for url in urls {
+                let cached = |store| Arc::new(Cached(store, this.cache.clone())) as Store;
+                match this
+                    .store(&url)
+                    .and_then(|store| read(this, &cached(store)))
+                {
+                    Ok(result) => return drop(sender.send(Ok(result))),
+                    Err(error) => {
+                        if url == own_url && !is_outage(&error) {
+                            lock(&this.state).suspects.insert(index.clone());
+                        }
+                        first_error.get_or_insert(error);
+                    }
+                }
+            }
+            this.forget();
+            let _ = sender.send(Err(first_error.unwrap_or(ErrorKind::NotFound.into())));
+        };
+        let spawned = thread::Builder::new().name("archive".into()).spawn(work);
+        spawned.map_err(|error| failure(&error.to_string()))?;
+        let result = receiver.recv_timeout(READ_TIMEOUT).unwrap_or_else(|_| {
+            let message = format!("it has not responded within {READ_TIMEOUT:?}");
+            Err(io::Error::new(ErrorKind::TimedOut, message))
+        });
+        result.map_err(|error| {
+            if is_outage(&error) {
+                lock(&self.state).outage = Some((Instant::now(), error.to_string()));
+            }
+            failure(&error.to_string())
+        })
+    }
+
+    /// Count a new read, or say why it must not begin.
+    fn admit(self: &Arc<Self>) -> Result<Permit, String> {
+        let mut state = lock(&self.state);
+        match &state.outage {
+            Some((since, cause)) if since.elapsed() < PAUSE => Err(cause.clone()),
+            _ if state.reads >= READS_MAX => Err(format!(
+                "{READS_MAX} reads are already waiting for it; hint: retry later"
+            )),
+            _ => {
+                state.reads += 1;
+                Ok(Permit(self.clone()))
+            }
+        }
+    }
+
+    /// Open a segment, or take it from those that are open.
+    pub(crate) fn segment(
+        &self,
+        store: &Store,
+        name: &str,
+        bytes: u64,
+    ) -> io::Result<Arc<SegmentFile>> {
+        let path = store.locate(name);
+        let mut state = lock(&self.state);
+        let place = state.segments.iter().position(|open| open.0 == path);
+        if let Some(open) = place.and_then(|place| state.segments.remove(place)) {
+            state.segments.push_back(open.clone());
+            return Ok(open.1);
+        }
+        drop(state);
+        let file = Arc::new(SegmentFile::open_in(store, name, bytes)?);
+        let mut state = lock(&self.state);
+        state.segments.push_back((path, file.clone()));
+        let oldest = (state.segments.len() > OPEN_MAX).then(|| state.segments.pop_front());
+        drop(state);
+        drop(oldest);
+        Ok(file)
+    }
+}
+
+fn unreachable(place: &str, cause: &str) -> io::Error {
+    let (cause, hint) = split_hint(cause);
+    let hint = hint.filter(|hint| !crate::error::DAMAGE_HINT.ends_with(hint));
+    let hint = hint.unwrap_or("check that this node can reach the archive, and that none of its files is missing or damaged");
+    let message = format!(
+        "old events are only in the archive {place}, which cannot be read: {cause}; hint: {hint}"
+    );
+    io::Error::new(ErrorKind::NotFound, Unreachable(message))
+}
+
+/// A read that is running.
+struct Permit(Arc<Remote>);
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        lock(&self.0.state).reads -= 1;
+    }
+}
+
+/// The location of a file, and the offset and the length of a part.
+type Part = (Arc<str>, u64, usize);
+
+/// Parts of files. The oldest are evicted first.
+#[derive(Debug, Default)]
+struct Cache {
+    parts: BTreeMap<Part, Vec<u8>>,
+    order: VecDeque<Part>,
+    bytes: usize,
+}
+
+impl Cache {
+    fn insert(&mut self, part: Part, bytes: &[u8]) {
+        // Even a tiny part takes memory.
+        let cost = |part: &Part| part.2 + 256;
+        if self.parts.insert(part.clone(), bytes.to_vec()).is_none() {
+            self.bytes += cost(&part);
+            self.order.push_back(part);
+        }
+        while let Some(oldest) = self.order.pop_front_if(|_| self.bytes > CACHE_BYTES_MAX) {
+            self.bytes -= cost(&oldest);
+            self.parts.remove(&oldest);
+        }
+    }
+}
+
+/// A store that can only be read, through the cache.
+#[derive(Debug)]
+struct Cached(Store, Arc<Mutex<Cache>>);
+
+impl FileStore for Cached {
+    fn locate(&self, name: &str) -> String {
+        self.0.locate(name)
+    }
+
+    fn create(&self, _: &str) -> io::Result<Box<dyn NewFile>> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn open(&self, name: &str, bytes: u64) -> io::Result<Box<dyn ReadAt>> {
+        let (file, path) = (self.0.open(name, bytes)?, self.locate(name).into());
+        Ok(Box::new(CachedFile(file, path, self.1.clone())))
+    }
+
+    fn list(&self) -> io::Result<Listing> {
+        self.0.list()
+    }
+
+    fn delete(&self, _: &str) -> io::Result<()> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+}
+
+#[derive(Debug)]
+struct CachedFile(Box<dyn ReadAt>, Arc<str>, Arc<Mutex<Cache>>);
+
+impl ReadAt for CachedFile {
+    fn read_range(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let Self(file, path, cache) = self;
+        let part = (path.clone(), offset, buffer.len());
+        if let Some(bytes) = lock(cache).parts.get(&part) {
+            buffer.copy_from_slice(bytes);
+            return Ok(());
+        }
+        file.read_range(buffer, offset)?;
+        lock(cache).insert(part, buffer);
+        Ok(())
+    }
+}

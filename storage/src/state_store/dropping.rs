@@ -1,0 +1,403 @@
+//! Drops old events, with their index keys and session points, once this node has read them back from the archive.
+//!
+//! Each node decides this by itself, and logs nothing. What it has dropped is part of its snapshots.
+
+use std::io::{self, ErrorKind};
+use std::{panic, thread};
+
+use rocksdb::{WriteBatch, properties};
+
+use super::db::StateDb;
+use super::dropped::{Directory, Span, files_key, recorded_url};
+use super::{SegmentStanding, StateStore, columns, commit, events};
+use crate::codec::segment_index::{
+    DIRECTORY, DROPPED, MENTION, Outline, RemoteFiles, SHORT_HASH_BYTES, URL,
+};
+use crate::codec::{self, keys};
+use crate::error::rocksdb_error;
+use crate::file_store::{Listing, Opener, Store, is_outage};
+use crate::fold::NewEvent;
+use crate::segment::{IndexFile, IndexName};
+use crate::stored_event::StoredEvent;
+
+/// The first version of the state machine whose nodes all can read a snapshot with dropped events.
+const DROPS_SINCE: u32 = 11;
+/// Maximum number of index files that are read at the same time.
+const READERS_MAX: usize = 16;
+
+/// The files of a segment, and its part of the directory.
+struct Checked(RemoteFiles, Vec<u8>);
+
+impl Checked {
+    fn of(name: &IndexName, file: IndexFile) -> io::Result<Self> {
+        let directory = file.get(&[DIRECTORY])?;
+        let files = RemoteFiles {
+            index: name.name.clone(),
+            segment_bytes: file.head.segment_bytes,
+            outline: file.head.outline,
+        };
+        Ok(Self(files, directory))
+    }
+
+    /// Use this segment for its events after `after`, instead of any others.
+    fn record(&self, db: &StateDb, after: u64) -> io::Result<()> {
+        let (tree, last) = (db.column(columns::TREE)?, self.0.outline.last);
+        let (mut batch, mut directory) = (WriteBatch::default(), Directory::of(db)?);
+        let mut next = after + 1;
+        while let Some(old) = directory.span_at(next)?
+            && old.files.outline.last < last
+        {
+            batch.delete_cf(tree, files_key(old.files.outline.last));
+            next = old.files.outline.last + 1;
+        }
+        batch.put_cf(tree, files_key(last), codec::encode(&self.0)?);
+        for hash in self.1.chunks(SHORT_HASH_BYTES) {
+            batch.put_cf(tree, [&[MENTION], hash, &keys::number(last)].concat(), []);
+        }
+        db.write(batch, true).map(drop)
+    }
+}
+
+/// One listing of `archive.url`.
+struct Listed<'a> {
+    db: &'a StateDb,
+    store: Store,
+    files: Listing,
+    /// The index files of events that this node has applied.
+    indexes: Vec<IndexName>,
+    is_stopped: &'a dyn Fn() -> bool,
+}
+
+impl Listed<'_> {
+    fn has(&self, span: &Span) -> bool {
+        let has = |name, bytes| self.files.get(name).is_some_and(|file| file.bytes == bytes);
+        let Ok(index) = span.name() else {
+            return false;
+        };
+        has(&index.name, index.bytes) && has(&index.segment, span.files.segment_bytes)
+    }
+
+    /// Check and record segments with the events after `covered`, until they reach `target` or there are no more. Returns
+    /// where they end, and the failure that has ended them.
+    fn cover(&self, mut covered: u64, target: u64) -> (u64, io::Result<()>) {
+        // This node may lack the events of a segment. Then the hash at the end of a later one proves them.
+        let mut unproven: Vec<Checked> = Vec::new();
+        let mut extend = || {
+            while covered < target && !(self.is_stopped)() {
+                let before = unproven.last().map(|checked| &checked.0.outline);
+                let Some((checked, is_proven)) = self.next(covered, before)? else {
+                    break;
+                };
+                unproven.push(checked);
+                for checked in unproven.extract_if(.., |_| is_proven) {
+                    checked.record(self.db, covered)?;
+                    covered = checked.0.outline.last;
+                }
+            }
+            Ok(())
+        };
+        let result = extend();
+        (covered, result)
+    }
+
+    /// An intact segment that continues `before`, or else has the event after `covered`. Also returns whether it is proven to
+    /// have the events of this node.
+    fn next(&self, covered: u64, before: Option<&Outline>) -> io::Result<Option<(Checked, bool)>> {
+        let next = before.map_or(covered, |before| before.last) + 1;
+        let check = |name: &IndexName| {
+            let file = IndexFile::open(&self.store, name)?;
+            let outline = &file.head.outline;
+            let own_hash = match events::hash_at(self.db, name.last) {
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                hash => Some(hash?),
+            };
+            // The archive may also have the events of a cluster that this one has replaced.
+            if own_hash.is_some_and(|hash| hash != outline.hash)
+                || before.is_some_and(|before| before.hash != outline.previous)
+            {
+                return Ok(None);
+            }
+            file.check(&self.store)?;
+            Ok(Some((Checked::of(name, file)?, own_hash.is_some())))
+        };
+        let mut result: io::Result<_> = Ok(None);
+        let earlier = self.indexes.partition_point(|name| name.last < next);
+        for name in self.indexes[earlier..]
+            .iter()
+            .filter(|name| name.first <= next)
+        {
+            match check(name) {
+                Ok(None) => {}
+                Err(error) if !is_outage(&error) => result = Err(error),
+                found => return found,
+            }
+        }
+        result
+    }
+
+    /// Make sure that the archive has all dropped events. It may have them in other files than before: after a repair, or
+    /// because the leader has filled a new archive from the old one. Returns where these files end.
+    fn check_dropped(&self) -> io::Result<u64> {
+        let (dropped, remote) = (self.db.dropped(), self.db.segments().remote());
+        let (suspects, mut covered) = (remote.suspects(), 0);
+        for span in Directory::of(self.db)?.spans(dropped)? {
+            let last = *span.positions.end();
+            let needed = last.min(dropped);
+            if self.has(&span) && !suspects.contains(&span.files.index) {
+                covered = covered.max(last);
+                continue;
+            }
+            let result;
+            (covered, result) = self.cover(covered, needed);
+            result?;
+            if covered < needed {
+                let (url, files) = (self.store.locate(""), span.name()?.segment);
+                let hint = match recorded_url(self.db)? {
+                    old if old == remote.url() => {
+                        "check that its share is mounted, or restore its files from another copy"
+                            .into()
+                    }
+                    old => format!(
+                        "set archive.url to {old} again, or keep that readable until the leader has copied its events"
+                    ),
+                };
+                return Err(io::Error::other(format!(
+                    "{url} lacks dropped events from {} on, in {files} or its index; hint: {hint}",
+                    covered + 1
+                )));
+            }
+        }
+        suspects.iter().for_each(|name| remote.clear_suspect(name));
+        Ok(covered)
+    }
+}
+
+impl StateStore {
+    /// Set `archive.url`, which may be empty, and how to open a URL. Dropped events are read from there, or else from the last
+    /// archive that had them all. Without this call, that must be a folder.
+    pub fn connect_archive(&self, url: &str, open: Opener) {
+        self.db().segments().remote().connect(url, open);
+    }
+
+    /// Position of the last event that this node has dropped; 0 if there is none.
+    pub fn dropped(&self) -> u64 {
+        self.db().dropped()
+    }
+
+    /// Whether a read has found a file of `archive.url` missing or damaged. [`Self::drop_through`] checks it.
+    pub fn doubts_archive(&self) -> bool {
+        !self.db().segments().remote().suspects().is_empty()
+    }
+
+    /// The last event to drop next, so that events, indexes and own segment files take less than `bytes_max`. It aims at
+    /// seven eighths of that, because each drop rewrites the indexes. The result is 0 if nothing has to be dropped.
+    pub fn drop_target(&self, bytes_max: u64) -> io::Result<u64> {
+        let db = self.db();
+        let segments = own_segments(&db)?;
+        let segment_bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
+        if segment_bytes + bytes_in(&db, &columns::HISTORY)? <= bytes_max {
+            return Ok(0);
+        }
+        // Events take much more memory than disk space.
+        db.flush()?;
+        let (stored, head) = (bytes_in(&db, &columns::HISTORY)?, self.head());
+        let mut excess = (segment_bytes + stored).saturating_sub(bytes_max - bytes_max / 8);
+        let mut target = 0;
+        for (last, bytes) in segments {
+            if excess > 0 {
+                (target, excess) = (last, excess.saturating_sub(bytes));
+            }
+        }
+        if excess > 0 {
+            let before = head.archived.max(db.dropped());
+            let count = head.position.saturating_sub(before) as f64;
+            target = before + (count * excess as f64 / stored.max(1) as f64).ceil() as u64;
+        }
+        // The first part of a long history is freed before the rest is read back.
+        Ok(target.min((db.dropped() + head.position).div_ceil(2)))
+    }
+
+    /// The last event of the segments of `log archive` that this node lacks; 0 if there are none.
+    pub fn last_missing(&self) -> io::Result<u64> {
+        for row in self.segments()?.iter().rev() {
+            if self.standing(row)? == SegmentStanding::Missing {
+                return Ok(row.last);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Check that `archive.url` has all dropped events. Then drop those up to `target` that it has too, but never the last
+    /// event. [`Self::free_space`] then deletes the old files.
+    ///
+    /// # Errors
+    ///
+    /// If the archive cannot be read, or lacks dropped events; `InvalidData` if one of its files is damaged. The events
+    /// before such a file are still dropped.
+    pub fn drop_through(&self, target: u64, is_stopped: &dyn Fn() -> bool) -> io::Result<()> {
+        let (db, head) = (self.db(), self.head());
+        let (remote, dropped) = (db.segments().remote(), db.dropped());
+        let (url, target) = (remote.url(), target.min(head.position.saturating_sub(1)));
+        // A crash may have come between the mark and the deletion, and a snapshot may have brought a later mark.
+        self.delete_dropped(&db)?;
+        if dropped == 0 && target == 0 {
+            return Ok(());
+        }
+        if url.is_empty() {
+            let old = recorded_url(&db)?;
+            return Err(io::Error::other(format!(
+                "archive.url is not set, but the events up to {dropped} are only in {old}; hint: set it again, and keep that archive"
+            )));
+        }
+        if head.machine_version < DROPS_SINCE {
+            return Err(io::Error::other(format!(
+                "dropping events needs version {DROPS_SINCE} of the state machine; hint: upgrade all nodes"
+            )));
+        }
+        let store = remote.store(&url)?;
+        let files = store.list().inspect_err(|_| remote.forget())?;
+        let mut indexes = IndexName::all(&files);
+        indexes.retain(|name| name.last <= head.position);
+        let listed = Listed {
+            db: &db,
+            store,
+            files,
+            indexes,
+            is_stopped,
+        };
+        let (covered, result) = listed.cover(listed.check_dropped()?, target);
+        let through = covered.min(target);
+        if through > dropped {
+            // It is computed from events that are about to go.
+            self.history()?;
+            mark(&db, &url, through)?;
+            self.delete_dropped(&db)?;
+        } else if dropped > 0 && recorded_url(&db)? != url {
+            mark(&db, &url, dropped)?;
+        }
+        result
+    }
+
+    /// Delete what is left of dropped events.
+    fn delete_dropped(&self, db: &StateDb) -> io::Result<()> {
+        let (dropped, segments) = (db.dropped(), db.segments());
+        if dropped == 0 {
+            return Ok(());
+        }
+        let mut has_deleted = self.holds(1, dropped);
+        if has_deleted {
+            self.delete_events(db, 1, dropped)?;
+        }
+        for (last, _) in own_segments(db)?.into_iter().filter(|own| own.0 <= dropped) {
+            let row = events::logged_segment(db, last)?;
+            has_deleted |= row.map_or(Ok(false), |row| segments.remove((&row).into()))?;
+        }
+        for name in columns::INDEXES.into_iter().filter(|_| has_deleted) {
+            // The filter of these columns leaves out the keys of dropped events.
+            if bytes_in(db, &[name])? <= self.room() {
+                db.raw()
+                    .compact_range_cf(db.column(name)?, None::<&[u8]>, None::<&[u8]>);
+            }
+        }
+        Ok(())
+    }
+
+    /// Record in a new store that its events up to `through` are in an archive. `end` is the position and the chain hash at
+    /// the end of a segment there, at or after `through`. Only the index files are read.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if a segment has no intact index.
+    pub fn adopt_archive(
+        &self,
+        url: &str,
+        store: &Store,
+        mut end: (u64, [u8; 32]),
+        through: u64,
+    ) -> io::Result<()> {
+        let (db, mut names) = (self.db(), IndexName::all(&store.list()?));
+        names.retain(|name| name.last <= end.0 && through <= end.0);
+        let read = |name| Checked::of(name, IndexFile::open(store, name)?);
+        for names in names.rchunks(READERS_MAX) {
+            let results: Vec<_> = thread::scope(|scope| {
+                let readers = names.iter().map(|name| scope.spawn(move || read(name)));
+                let results = Vec::from_iter(readers).into_iter().map(|one| one.join());
+                let resume = |payload| panic::resume_unwind(payload);
+                results.map(|one| one.unwrap_or_else(resume)).collect()
+            });
+            for result in results.into_iter().rev() {
+                match result {
+                    Ok(checked) if (checked.0.outline.last, checked.0.outline.hash) == end => {
+                        end = (checked.0.outline.first - 1, checked.0.outline.previous);
+                        checked.record(&db, end.0)?;
+                    }
+                    Err(error) if is_outage(&error) => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        if end.0 > 0 {
+            let message = format!(
+                "{url} has no intact index of the segment up to event {}",
+                end.0
+            );
+            return Err(io::Error::new(ErrorKind::NotFound, message));
+        }
+        mark(&db, url, through)
+    }
+
+    /// Store events with their index keys, without applying them, because the rows already include them.
+    pub fn keep_events(&self, events: &[StoredEvent]) -> io::Result<()> {
+        let (db, mut batch) = (self.db(), WriteBatch::default());
+        let new = |stored: &StoredEvent| {
+            let event = super::past::decode(stored)?;
+            Ok(NewEvent::of(stored.clone(), event))
+        };
+        let events = events.iter().map(new).collect::<io::Result<Vec<_>>>()?;
+        commit::put_events(&db, &mut batch, &events, &mut Vec::new())?;
+        db.write(batch, true).map(drop)
+    }
+}
+
+/// Record that events are dropped. This is durable before anything is deleted.
+fn mark(db: &StateDb, url: &str, through: u64) -> io::Result<()> {
+    let (tree, mut batch) = (db.column(columns::TREE)?, WriteBatch::default());
+    batch.put_cf(tree, [URL], url);
+    batch.put_cf(tree, [DROPPED], keys::number(through));
+    db.write(batch, true)?;
+    db.flush()?;
+    db.load_dropped()
+}
+
+/// The size of some columns, on disk and in memory.
+fn bytes_in(db: &StateDb, names: &[&str]) -> io::Result<u64> {
+    let mut bytes = 0;
+    for name in names {
+        for property in [
+            properties::LIVE_SST_FILES_SIZE,
+            properties::CUR_SIZE_ALL_MEM_TABLES,
+        ] {
+            let value = db.raw().property_int_value_cf(db.column(name)?, property);
+            bytes += value
+                .map_err(rocksdb_error("measure the events"))?
+                .unwrap_or(0);
+        }
+    }
+    Ok(bytes)
+}
+
+/// The last position and the size of each file of `log archive`, in order. Files in a shared folder do not count, and
+/// stay, because other nodes may need them.
+fn own_segments(db: &StateDb) -> io::Result<Vec<(u64, u64)>> {
+    let mut own = Vec::new();
+    if !db.segments().may_be_shared() {
+        for (path, (first, last)) in db.segments().list()? {
+            let row = events::logged_segment(db, first)?;
+            if row.is_some_and(|row| (row.first, row.last) == (first, last)) {
+                own.push((last, path.metadata().map_or(0, |file| file.len())));
+            }
+        }
+    }
+    own.sort_unstable();
+    Ok(own)
+}

@@ -150,7 +150,9 @@ pub fn for_replay(event: StoredEvent) -> Result<snakepit_storage::StoredEvent> {
 
 /// Open the state of a stopped node.
 pub(crate) fn open(dir: &Path) -> Result<StateStore> {
-    StateStore::open_read_only(dir).map_err(|error| {
+    let connect = |state: &StateStore| state.connect_archive("", snakepit_bucket::opener());
+    let state = StateStore::open_read_only(dir).inspect(connect);
+    state.map_err(|error| {
         let failure = failed!("cannot open {}: {error}", dir.display());
         match error.kind() {
             std::io::ErrorKind::ResourceBusy => {

@@ -9,7 +9,6 @@ use super::manifest::Manifest;
 use super::{unreadable, unusable};
 use crate::file_store::{ReadAt, Store};
 use crate::segment::SegmentFile;
-use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
 
 /// Size of one read for a checksum, in bytes.
@@ -68,21 +67,6 @@ pub(super) fn covers(file: &SegmentFile, manifest: &Manifest) -> bool {
     first <= manifest.first
         && manifest.position <= last
         && has_end().is_ok_and(|events| events.iter().any(is_same))
-}
-
-/// Read all events of a new file, and return the last one.
-pub(super) fn check_file(store: &Store, manifest: &Manifest) -> io::Result<Option<StoredEvent>> {
-    let file = open_checked(store, manifest)?;
-    let mut last: Option<StoredEvent> = None;
-    loop {
-        let next = last
-            .as_ref()
-            .map_or(manifest.first, |last| last.position + 1);
-        match file.events(next, READ_EVENTS, READ_BYTES)?.pop() {
-            Some(event) => last = Some(event),
-            None => return Ok(last),
-        }
-    }
 }
 
 /// Time of an event, milliseconds since 1970.

@@ -12,6 +12,7 @@ use snakepit_machine::{Command, Outcome, Row};
 use super::BODY_BYTES_MAX;
 use super::meta::ChainMeta;
 use super::segment::Index;
+use super::segment_index::{Entries, IndexHead, RemoteFiles};
 use super::stored_proposal::{FirstProposal, ListProposal};
 use crate::error::CodecError;
 use crate::records::{AppliedState, EntryId, MembershipRecord, VoteRecord};
@@ -45,7 +46,7 @@ macro_rules! framed {
     };
 }
 
-// Each format has its own kind, so that they are not confused. The numbers below 16, from 18, from 33 and from 53 are
+// Each format has its own kind, so that they are not confused. The numbers below 16, from 18, from 33 and from 56 are
 // free for new ones.
 framed! {
     // The payloads of log entries, see `payload.rs`.
@@ -63,6 +64,9 @@ framed! {
     50, "applied state": AppliedState;
     51, "chain head": ChainMeta;
     52, "the index of a segment": Index;
+    53, "the head of an index file": IndexHead;
+    54, "a block of an index file": Entries;
+    55, "the files of dropped events": RemoteFiles;
 }
 
 type Config = Configuration<LittleEndian, Varint, Limit<DECODED_BYTES_MAX>>;

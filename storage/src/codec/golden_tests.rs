@@ -113,6 +113,47 @@ fn golden_frame<T: Framed + PartialEq + Debug>(name: &str, value: &T) {
 }
 
 #[test]
+fn golden_segment_indexes() {
+    use super::segment_index::*;
+    let outline = Outline {
+        first: 300,
+        last: 70_000,
+        previous: [1; 32],
+        hash: [2; 32],
+        time_ms: 1_000,
+        raft_index: 9,
+        calls_ms: Some((990, 999)),
+    };
+    let session = key(SESSION, "s");
+    let entries: Entries = vec![
+        (vec![DIRECTORY], short_hash(&session)),
+        (key(CALL, "c"), encode_positions(300, &[300, 70_000])),
+        (key(POINTS, "s"), encode_positions(300, &[301])),
+        (point_key("s", 301), vec![1]),
+        (session.clone(), encode_positions(300, &[301, 302])),
+    ];
+    golden_frame("index_block", &entries);
+    let blocks = vec![IndexBlock {
+        first_key: session,
+        offset: 5,
+        bytes: 700,
+        hash: [3; 32],
+    }];
+    let files = RemoteFiles {
+        index: "events-300-4fccbaa6.70000-900-ab.index".into(),
+        segment_bytes: 80_000,
+        outline: outline.clone(),
+    };
+    golden_frame("remote_files", &files);
+    let head = IndexHead {
+        outline,
+        segment_bytes: 80_000,
+        blocks,
+    };
+    golden_frame("index_head", &head);
+}
+
+#[test]
 fn golden_payloads() {
     // Later commands have files of their own.
     let mut first = proposal();

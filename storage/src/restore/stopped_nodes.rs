@@ -162,6 +162,15 @@ impl StoppedNodes {
         Ok(Self { nodes })
     }
 
+    /// Say how to open the archive with the events that the nodes have dropped.
+    #[must_use]
+    pub fn with_opener(self, open: &crate::file_store::Opener) -> Self {
+        for node in &self.nodes {
+            node.db.segments().remote().connect("", open.clone());
+        }
+        self
+    }
+
     /// Their history; `None` if they have no events.
     pub(super) fn history(&self) -> io::Result<Option<History>> {
         if let Some(history) = self.nodes.iter().rev().find_map(StoppedNode::history) {

@@ -62,8 +62,9 @@ impl OldEvents {
         }
         let dirs = paths.iter().map(|path| data_dirs(path));
         let dirs = dirs.collect::<Result<Vec<_>>>()?.concat();
+        let nodes = StoppedNodes::open(&dirs).map_err(Error::failed)?;
         Ok(Self {
-            events: RestoreSource::Nodes(StoppedNodes::open(&dirs).map_err(Error::failed)?),
+            events: RestoreSource::Nodes(nodes.with_opener(&snakepit_bucket::opener())),
             moment: None,
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
         })

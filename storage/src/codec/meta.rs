@@ -18,6 +18,8 @@ pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const CHAIN_KEY: &[u8] = b"chain";
 /// Key of the [`History`](crate::History), as JSON. It is missing until a node has computed it.
 pub(crate) const HISTORY_KEY: &[u8] = b"history";
+/// Key of the [`ChainMeta`] at the last event that has left the state.
+pub(crate) const CUT_KEY: &[u8] = b"cut";
 /// Key of the cluster's row.
 pub(crate) const HEAD_KEY: &[u8] = b"head";
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rocksdb::ReadOptions;
-use snakepit_machine::{ID_BYTES_MAX, JobRow, Row, RowKey, SerialGuess, ToolJobsRow};
+use snakepit_machine::{ID_BYTES_MAX, JobRow, JobSteps, Row, RowKey, SerialGuess, ToolJobsRow};
 
 use super::db::StateDb;
 use super::view::StateView;
@@ -95,6 +95,19 @@ impl StateView<'_> {
             self.job_range(RowKey::SerialGuess(first.into())..RowKey::SerialGuess(end.into()))?;
         Ok(rows.map(|row| match row? {
             (RowKey::SerialGuess(guess), _) => Ok(*guess),
+            (key, _) => Err(wrong_type(&key)),
+        }))
+    }
+
+    /// The steps of all jobs that have any.
+    pub(super) fn all_steps(
+        &self,
+    ) -> io::Result<impl Iterator<Item = io::Result<JobSteps>> + use<'_>> {
+        let key = |id, epoch| RowKey::JobSteps(id, epoch, String::new());
+        let end = key(char::MAX.to_string().repeat(ID_BYTES_MAX), u64::MAX);
+        let rows = self.job_range(key(String::new(), 0)..end)?;
+        Ok(rows.map(|row| match row? {
+            (_, Row::JobSteps(steps)) => Ok(steps),
             (key, _) => Err(wrong_type(&key)),
         }))
     }

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use snakepit_machine::{ListItems, Payload, Value, stored};
+use snakepit_machine::{ListItems, Payload, Value, VariableRow, stored};
 
 use super::{StateStore, past};
 use crate::error::invalid_input;
@@ -41,7 +41,76 @@ impl ListCursor {
     }
 }
 
+/// A version of a list, and where its items are in the current version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EarlierList {
+    /// Its number.
+    pub version: u64,
+    /// Its number of items.
+    pub length: u64,
+    /// Number of items at its end that were removed since.
+    removed: u64,
+    /// Number of items at the end of the current version that are newer.
+    newer: u64,
+    current_length: u64,
+}
+
+impl EarlierList {
+    /// For the item with `skip` items after it: how many come after it in the current version. `None` if it is gone.
+    pub fn skip_now(&self, skip: u64) -> Option<u64> {
+        let now = skip.checked_sub(self.removed)?.saturating_add(self.newer);
+        (skip < self.length && now < self.current_length).then_some(now)
+    }
+
+    /// Whether the current version begins with all of its items.
+    pub fn is_kept(&self) -> bool {
+        self.removed == 0 && self.length + self.newer == self.current_length
+    }
+}
+
 impl StateStore {
+    /// Compare the version of a list at a position with the current one, by reading only the changes since. So its
+    /// items can be read from the rows, without their events, which may be years old. `None` if it is no such version, if
+    /// there are too many changes, or if all events are at hand anyway.
+    pub fn earlier_list(
+        &self,
+        row: &VariableRow,
+        position: u64,
+    ) -> io::Result<Option<EarlierList>> {
+        let Some(span) = row.value.list_span() else {
+            return Ok(None);
+        };
+        let mut list = EarlierList {
+            version: row.version,
+            length: span.length(),
+            removed: 0,
+            newer: 0,
+            current_length: span.length(),
+        };
+        let (mut next, mut bytes) = (row.position(), 0);
+        if next == position {
+            return Ok(Some(list));
+        }
+        let moved = self.last_moved()?;
+        for _ in 0..READ_EVENTS_MAX {
+            if moved == 0 || next <= position.max(moved) || bytes >= READ_BYTES_MAX {
+                break;
+            }
+            let event = self.event(next)?;
+            bytes += event.bytes.len();
+            let Payload::ListChanged(change) = past::decode(&event)?.payload else {
+                break;
+            };
+            let added = (change.items_json.len() + change.items_sealed.len()) as u64;
+            list.newer += added.saturating_sub(list.removed);
+            list.removed = list.removed.saturating_sub(added) + change.removed;
+            list.length = (change.length + change.dropped + change.removed).saturating_sub(added);
+            list.version -= 1;
+            next = change.past.unwrap_or_default().previous;
+        }
+        Ok((next == position).then_some(list))
+    }
+
     /// Read the items before a cursor, the newest first, and move it: at most `limit`, and no more after `bytes_max`
     /// bytes. The work is limited, so there can be none although items remain.
     ///

@@ -17,6 +17,7 @@ pub(crate) mod history;
 mod jobs;
 mod lists;
 pub(crate) mod past;
+mod pins;
 mod rows;
 mod scrub;
 mod snapshots;
@@ -55,8 +56,9 @@ use crate::write_buffers;
 
 pub use self::archive::{ArchivedSegment, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, SegmentStanding};
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
-pub use self::lists::ListCursor;
+pub use self::lists::{EarlierList, ListCursor};
 pub use self::past::PastSession;
+pub use self::pins::is_unavailable;
 pub use self::rows::{CachedRows, LatestRows};
 pub use self::scrub::EventCheck;
 pub(crate) use self::snapshots::OlderSnapshot;

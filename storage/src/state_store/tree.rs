@@ -3,10 +3,10 @@
 use std::io;
 
 use super::db::StateDb;
-use super::{StateStore, columns, events};
+use super::{StateStore, columns, events, pins};
 use crate::codec::keys;
 use crate::error::{damaged, invalid_input, rocksdb_error};
-use crate::tree::{self, Hash, StoredTree, Subtree, leaf_hash};
+use crate::tree::{self, Frontier, Hash, StoredTree, Subtree, leaf_hash};
 
 /// The tree and the hash chain of the first events of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,5 +112,9 @@ impl StoredTree for StateDb {
         let value = value.map_err(rocksdb_error("read the tree"))?;
         let hash = value.and_then(|value| Hash::try_from(value.as_ref()).ok());
         hash.ok_or_else(|| damaged(format_args!("{subtree:?} of the tree is missing")))
+    }
+
+    fn cut(&self) -> io::Result<Option<Frontier>> {
+        Ok(pins::cut(self)?.map(|cut| cut.tree))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{Hash, STORED_LEVELS, Subtree, empty_root, node_hash, split};
+use super::{Frontier, Hash, STORED_LEVELS, Subtree, empty_root, node_hash, split};
 use crate::error::invalid_input;
 
 /// The stored hashes of a tree.
@@ -20,6 +20,15 @@ pub trait StoredTree {
     ///
     /// If the hash is missing or cannot be read.
     fn subtree_hash(&self, subtree: Subtree) -> io::Result<Hash>;
+
+    /// An earlier tree whose leaves may be out of reach. Its peaks stand in for them in later trees.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be read.
+    fn cut(&self) -> io::Result<Option<Frontier>> {
+        Ok(None)
+    }
 }
 
 /// Root of the tree of the first `size` leaves, which must exist.
@@ -126,6 +135,21 @@ fn range_hash(tree: &impl StoredTree, start: u64, end: u64) -> io::Result<Hash> 
 fn subtree_hash(tree: &impl StoredTree, subtree: Subtree) -> io::Result<Hash> {
     if subtree.is_stored() {
         return tree.subtree_hash(subtree);
+    }
+    if subtree.level < STORED_LEVELS
+        && let Some(cut) = tree.cut()?
+    {
+        let Subtree { level, index } = subtree;
+        // The number of subtrees of this level that are complete at the cut. If it is odd, the last one is a peak.
+        let complete = cut.size() >> level;
+        if index + 1 == complete && complete & 1 == 1 {
+            return Ok(cut.peaks()[complete.count_ones() as usize - 1]);
+        }
+        if index == complete && index << level < cut.size() {
+            let level = level - 1;
+            let half = |index| subtree_hash(tree, Subtree { level, index });
+            return Ok(node_hash(&half(2 * index)?, &half(2 * index + 1)?));
+        }
     }
     let height = subtree.level % STORED_LEVELS;
     let (level, first, count) = (

@@ -1,0 +1,189 @@
+//! Keeps what live work needs of the events that leave the state, so that it depends on no segment and no bucket: copies
+//! of the events of jobs, and the *cut*, the chain hash and the peaks of the tree at the last of these events.
+//!
+//! Pins are no rows, and can differ between nodes. An event that is no longer needed is never needed again.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+
+use rocksdb::{IteratorMode, WriteBatch};
+
+use super::db::StateDb;
+use super::{StateStore, StateView, columns, events};
+use crate::codec::meta::{CUT_KEY, ChainMeta};
+use crate::codec::{self, keys, stored_event};
+use crate::error::{damaged, rocksdb_error};
+use crate::file_store::is_outage;
+use crate::stored_event::StoredEvent;
+use crate::tree::{self, Frontier};
+
+/// Whether a read has failed because its events are elsewhere, and cannot be reached now.
+pub fn is_unavailable(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound || is_outage(error)
+}
+
+impl StateView<'_> {
+    /// The positions of the events that jobs still need. The steps of a failed job count too, because it can be retried.
+    pub fn live_positions(&self) -> io::Result<BTreeSet<u64>> {
+        let mut positions = BTreeSet::new();
+        for job in self.open_jobs(None, None)? {
+            let job = job?;
+            let result = job.ending.as_ref().map_or(0, |end| end.call_position);
+            positions.extend([job.submitted, job.last_event, result]);
+        }
+        for steps in self.all_steps()? {
+            positions.extend(steps?.values());
+        }
+        positions.remove(&0);
+        Ok(positions)
+    }
+
+    fn pinned_positions(&self) -> io::Result<BTreeSet<u64>> {
+        let (db, options) = self.reader();
+        let family = db.column(columns::PINNED)?;
+        let items = db
+            .raw()
+            .iterator_cf_opt(family, options, IteratorMode::Start);
+        let position = |item: Result<(Box<[u8]>, _), _>| {
+            let (key, _) = item.map_err(rocksdb_error("read pinned events"))?;
+            Ok(keys::decode_number("event", &key)?)
+        };
+        items.map(position).collect()
+    }
+}
+
+impl StateStore {
+    /// Pin what live work needs of a range of events, and release other pins. This must succeed before the last local
+    /// copy of the range is deleted.
+    ///
+    /// # Errors
+    ///
+    /// `StorageFull` if the pins do not fit.
+    pub(super) fn pin_events(&self, db: &StateDb, first: u64, last: u64) -> io::Result<()> {
+        let view = StateView::new(db);
+        let (live, pinned) = (view.live_positions()?, view.pinned_positions()?);
+        drop(view);
+        release(db, &pinned, &live)?;
+        let mut room = self.room();
+        for position in live.range(first..=last).filter(|it| !pinned.contains(it)) {
+            let event = events::read_one(db, *position)?;
+            room = room.checked_sub(event.bytes.len() as u64).ok_or_else(|| {
+                let message = "the disk has no room for the events of unfinished jobs";
+                io::Error::new(ErrorKind::StorageFull, message)
+            })?;
+            pin(db, &event)?;
+        }
+        if cut(db)?.is_none_or(|cut| cut.position < last) {
+            match chain_at(db, last) {
+                // Earlier leaves were lost before there were cuts.
+                Err(error) if is_unavailable(&error) => {}
+                chain => put_cut(db, &chain?)?,
+            }
+        }
+        db.flush()
+    }
+
+    /// Pin events in a state that begins at a base. Its present head becomes the cut.
+    pub fn restore_pins(&self, events: &[StoredEvent]) -> io::Result<()> {
+        let db = self.db();
+        events.iter().try_for_each(|event| pin(&db, event))?;
+        put_cut(&db, &self.summary().chain)
+    }
+
+    /// Delete the pins that no job needs any more.
+    pub(super) fn release_pins(&self) -> io::Result<()> {
+        let db = self.db();
+        let view = StateView::new(&db);
+        let pinned = view.pinned_positions()?;
+        if pinned.is_empty() {
+            return Ok(());
+        }
+        let live = view.live_positions()?;
+        drop(view);
+        release(&db, &pinned, &live)?;
+        // Compacting writes the remaining pins again, which a full disk may not allow.
+        if pinned.is_disjoint(&live) {
+            let family = db.column(columns::PINNED)?;
+            db.raw()
+                .compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+        }
+        Ok(())
+    }
+
+    /// Position of the last event that has left the state, for a segment or a bucket; 0 if there is none.
+    pub fn last_moved(&self) -> io::Result<u64> {
+        let (db, position) = (self.db(), self.head().position);
+        let mut items = db.raw().raw_iterator_cf(db.column(columns::EVENTS)?);
+        items.seek_to_first();
+        items.status().map_err(rocksdb_error("read events"))?;
+        match items.key() {
+            Some(key) => Ok(keys::decode_number("event", key)? - 1),
+            None => Ok(position),
+        }
+    }
+
+    /// Position of the last event that is neither in the state nor in a segment file of this node; 0 if there is none.
+    pub fn last_absent(&self) -> io::Result<u64> {
+        let (db, mut position) = (self.db(), self.last_moved()?);
+        while let Some(row) = events::logged_segment(&db, position)?
+            && db.segments().find((&row).into()).is_some()
+        {
+            position = row.first - 1;
+        }
+        Ok(position)
+    }
+}
+
+/// The pinned event at a position.
+pub(super) fn read(db: &StateDb, position: u64) -> io::Result<Option<StoredEvent>> {
+    // A state of an earlier release lacks the column while it is only read.
+    let Ok(family) = db.column(columns::PINNED) else {
+        return Ok(None);
+    };
+    let value = db.raw().get_pinned_cf(family, keys::number(position));
+    let value = value.map_err(rocksdb_error("read pinned events"))?;
+    value
+        .map(|value| events::decode(position, &value))
+        .transpose()
+}
+
+pub(super) fn cut(db: &StateDb) -> io::Result<Option<ChainMeta>> {
+    let Some(bytes) = db.meta(CUT_KEY)? else {
+        return Ok(None);
+    };
+    let cut: ChainMeta = codec::decode(&bytes)?;
+    match cut.tree.is_consistent() {
+        true => Ok(Some(cut)),
+        false => Err(damaged("the tree of the archived events is inconsistent")),
+    }
+}
+
+fn chain_at(db: &StateDb, position: u64) -> io::Result<ChainMeta> {
+    Ok(ChainMeta {
+        position,
+        hash: events::hash_at(db, position)?,
+        tree: Frontier::of(position, tree::peaks(db, position)?).unwrap_or_default(),
+    })
+}
+
+fn put_cut(db: &StateDb, chain: &ChainMeta) -> io::Result<()> {
+    let family = db.column(columns::META)?;
+    let written = db.raw().put_cf(family, CUT_KEY, codec::encode(chain)?);
+    written.map_err(rocksdb_error("write the state"))
+}
+
+fn pin(db: &StateDb, event: &StoredEvent) -> io::Result<()> {
+    let (family, mut value) = (db.column(columns::PINNED)?, Vec::new());
+    stored_event::encode_into(&event.hash, &event.bytes, &mut value);
+    let written = db.raw().put_cf(family, keys::number(event.position), value);
+    written.map_err(rocksdb_error("pin an event"))
+}
+
+/// Both sets must be from one view, or a later pin would look unneeded.
+fn release(db: &StateDb, pinned: &BTreeSet<u64>, live: &BTreeSet<u64>) -> io::Result<()> {
+    let (family, mut batch) = (db.column(columns::PINNED)?, WriteBatch::default());
+    for position in pinned.difference(live) {
+        batch.delete_cf(family, keys::number(*position));
+    }
+    db.write(batch, true).map(drop)
+}

@@ -167,6 +167,11 @@ impl StateStore {
         if id != SegmentId::from(segment) || !has_root {
             return Err(differs_from_log(segment));
         }
+        match self.pin_events(&db, first, last) {
+            // Archiving must free a full disk, and the segment stays on this node.
+            Err(error) if error.kind() == ErrorKind::StorageFull => {}
+            result => result?,
+        }
         self.delete_events(&db, first, last)?;
         delete_leftovers(&db)
     }

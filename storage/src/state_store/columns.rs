@@ -18,6 +18,7 @@ pub(super) const EVENT_BY_SESSION: &str = "event_by_session";
 pub(super) const TREE: &str = "tree";
 pub(super) const EVENT_BY_CALL: &str = "event_by_call";
 pub(super) const SESSION_POINTS: &str = "session_points";
+pub(super) const PINNED: &str = "pinned_events";
 pub(super) const META: &str = "meta";
 
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
@@ -42,6 +43,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
         TREE,
         EVENT_BY_CALL,
         SESSION_POINTS,
+        PINNED,
     ];
     rows.chain(others)
 }

@@ -7,7 +7,7 @@ use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions};
 use snakepit_machine::{Row, RowsExt as _, SegmentRow};
 
 use super::db::StateDb;
-use super::{StateStore, columns};
+use super::{StateStore, columns, pins};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::{self, stored_event};
 use crate::error::{damaged, rocksdb_error, rows_error};
@@ -207,6 +207,9 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
     if let Some(value) = value.map_err(rocksdb_error("read events"))? {
         return decode(position, &value);
     }
+    if let Some(event) = pins::read(db, position)? {
+        return Ok(event);
+    }
     let archived = match archived_at(db, position)? {
         Some(segment) => segment.events(position, 1, 0)?.pop(),
         None => None,
@@ -218,7 +221,10 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
 pub(super) fn hash_at(db: &StateDb, position: u64) -> io::Result<[u8; 32]> {
     match position {
         0 => Ok(stored_event::GENESIS),
-        _ => Ok(read_one(db, position)?.hash),
+        _ => match pins::cut(db)? {
+            Some(cut) if cut.position == position => Ok(cut.hash),
+            _ => Ok(read_one(db, position)?.hash),
+        },
     }
 }
 
@@ -279,7 +285,7 @@ pub(super) fn logged_segment(db: &StateDb, position: u64) -> io::Result<Option<S
     }
 }
 
-fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
+pub(super) fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
     let (hash, bytes) = stored_event::decode(position, value)?;
     Ok(StoredEvent {
         position,

@@ -45,6 +45,7 @@ impl StateStore {
     /// Free the disk space of deleted rows and archived events. This takes a new snapshot, and deletes all others. If
     /// another node is receiving one of them, it continues with the new one.
     pub fn free_space(&self) -> io::Result<SnapshotRef> {
+        self.release_pins()?;
         self.db().rewrite_deleted()?;
         self.take_snapshot(OtherSnapshots::Delete)
     }

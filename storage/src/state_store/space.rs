@@ -79,7 +79,7 @@ impl StateStore {
         for file in files.map_err(rocksdb_error("list files"))? {
             let name = file.column_family_name;
             let part = match name.as_str() {
-                columns::EVENTS => &mut usage.events,
+                columns::EVENTS | columns::PINNED => &mut usage.events,
                 _ if RowColumn::ALL.iter().any(|rows| rows.family() == name) => &mut usage.rows,
                 _ => &mut usage.indexes,
             };

@@ -7,7 +7,7 @@ use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions};
 use snakepit_machine::{Row, RowsExt as _, SegmentRow};
 
 use super::db::StateDb;
-use super::{StateStore, columns, dropped};
+use super::{StateStore, columns, dropped, pins};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::{self, segment_index, stored_event};
 use crate::error::{damaged, rocksdb_error, rows_error};
@@ -255,6 +255,9 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
     if let Some(value) = value.map_err(rocksdb_error("read events"))? {
         return decode(position, &value);
     }
+    if let Some(event) = pins::read(db, position)? {
+        return Ok(event);
+    }
     let archived = read_archived(db, position, 1, 0)?.and_then(|mut events| events.pop());
     archived.ok_or_else(|| damaged(format_args!("event {position} is missing")))
 }
@@ -263,9 +266,10 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
 pub(super) fn hash_at(db: &StateDb, position: u64) -> io::Result<[u8; 32]> {
     match position {
         0 => Ok(stored_event::GENESIS),
-        _ => match dropped::hash_at(db, position)? {
-            Some(hash) => Ok(hash),
-            None => Ok(read_one(db, position)?.hash),
+        _ => match (pins::cut(db)?, dropped::hash_at(db, position)?) {
+            (Some(cut), _) if cut.position == position => Ok(cut.hash),
+            (_, Some(hash)) => Ok(hash),
+            _ => Ok(read_one(db, position)?.hash),
         },
     }
 }
@@ -327,7 +331,7 @@ pub(super) fn logged_segment(db: &StateDb, position: u64) -> io::Result<Option<S
     }
 }
 
-fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
+pub(super) fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
     let (hash, bytes) = stored_event::decode(position, value)?;
     Ok(StoredEvent {
         position,

@@ -1,5 +1,7 @@
 //! Nodes drop the events that a folder has, and read them from there.
 
+mod bases;
+
 use std::collections::BTreeMap;
 use std::fs;
 

@@ -145,12 +145,12 @@ impl LogSource {
             Self::Node(..) => Vec::new(),
             Self::Backup(backup) => {
                 let files = backup.folder().files();
-                // A file that has grown must fail its checksum.
-                let listed = |base: Base| Base {
-                    bytes: files.get(&base.file).map_or(base.bytes, |file| file.bytes),
-                    ..base
-                };
-                Base::all(files).into_iter().map(listed).collect()
+                let mut bases = Base::all(files);
+                for base in &mut bases {
+                    // A file that has grown must fail its checksum.
+                    base.bytes = files.get(&base.file).map_or(base.bytes, |file| file.bytes);
+                }
+                bases
             }
             Self::Cluster(client) => match client.bases().await {
                 Ok(names) => names.iter().filter_map(|name| Base::parse(name)).collect(),

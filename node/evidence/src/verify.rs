@@ -315,7 +315,7 @@ async fn begin(
         progress.events("verified", event.position, to);
         ready(event.position > base)
     });
-    (node.base, node.events) = (base, Some(Box::pin(events)));
+    (node.base, node.events) = (base, Some(events.boxed()));
     Ok(())
 }
 

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use snakepit_proto::hex;
 
-use super::manifest::chain_after;
 use super::{BackupRun, BackupWriter, Folder, Manifest, Original, Rereading, Run};
+use crate::base::Base;
 use crate::file_store::Store;
 use crate::history::History;
 use crate::identity::now_ms;
@@ -88,6 +88,11 @@ impl Uploader {
         this
     }
 
+    /// The folder as the last round has left it.
+    pub fn folder(&self) -> Option<&Folder> {
+        self.known.as_ref()
+    }
+
     /// The size at which a segment ends. Nodes cannot drop the events of tails, so these must stay well below their limit.
     pub fn segment_bytes(local_bytes_max: u64) -> u64 {
         match (local_bytes_max, Merging::default().bytes) {
@@ -125,7 +130,10 @@ impl Uploader {
             reread: segment.as_ref().map_or(0, |segment| segment.reread),
             ..run.origin.clone()
         };
-        if held < end && leader.has_news(held)? {
+        // A base is of no use until its last event is here, which may be the record of a backup.
+        let awaits = |base: &Base| (held + 1..=end).contains(&base.position);
+        if held < end && (leader.has_news(held)? || Base::all(&run.folder.files).iter().any(awaits))
+        {
             let merges = self.merging.is_due(run.folder, last.as_ref());
             let before = if merges { &segment } else { &last }.as_ref();
             let bytes_max = self.merging.bytes;
@@ -196,7 +204,9 @@ fn write_indexes(
             let is_new = !indexed.contains(&copy.file) && done.insert(&copy.file);
             if is_new && run.folder.files.contains_key(&copy.file) {
                 let (first, last) = (copy.first, copy.position);
-                let previous = chain_after(before.as_ref())?.hash;
+                let previous = blake3::Hash::from_hex(&copy.previous_hash)
+                    .map_err(io::Error::other)?
+                    .into();
                 let content = IndexContent::of(previous, leader.events(first, last))?;
                 let points = |session_id: &str| leader.points(session_id, first, last);
                 content.write(&run.folder.store, (&copy.file, copy.bytes), points)?;

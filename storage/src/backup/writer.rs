@@ -14,6 +14,7 @@ use crate::history::History;
 use crate::segment::SegmentWriter;
 use crate::state_store::LogHead;
 use crate::stored_event::StoredEvent;
+use crate::tree::Frontier;
 
 /// Maximum number of events in a file.
 const FILE_EVENTS_MAX: u64 = 1_000_000;
@@ -106,6 +107,17 @@ impl<'a> BackupWriter<'a> {
         self.chain.position
     }
 
+    /// Set the tree of all events so far, if earlier ones are lost.
+    pub(super) fn replace_tree(&mut self, tree: Frontier) -> io::Result<()> {
+        if tree.size() != self.chain.position {
+            return Err(io::Error::other(
+                "the copied events do not match the cluster's Merkle tree",
+            ));
+        }
+        self.chain.tree = tree;
+        Ok(())
+    }
+
     /// Size of the file so far.
     pub(super) fn bytes(&self) -> u64 {
         self.segment.bytes()
@@ -146,7 +158,9 @@ impl<'a> BackupWriter<'a> {
             file: file_name(first, &self.id),
             bytes: file.bytes,
             sha256: hex(&file.sha256.finalize()),
-            previous: before.map(|before| before.name.clone()),
+            previous: before
+                .map(|before| before.name.clone())
+                .filter(|name| !name.is_empty()),
             previous_hash: hex(&chain_after(before)?.hash),
             sequence: origin.sequence,
             history: origin.history,

@@ -144,7 +144,7 @@ impl Base {
                 Record::Row(row) => rows.row(row.column, &row.key, &row.value),
                 Record::Node(hash) => nodes.push(*hash, |_, _| {}),
                 Record::Pinned(event) => {
-                    drop(pinned.insert(event.position, claims::event_digest(event)))
+                    pinned.extend([(event.position, claims::event_digest(event))])
                 }
                 Record::Index(..) => {}
             }

@@ -75,7 +75,7 @@ fn size_hint(effects: &Effects) -> usize {
     2 * events.sum::<usize>() + BATCH_ROW_BYTES * effects.changes.rows.len()
 }
 
-fn put_rows(
+pub(super) fn put_rows(
     db: &StateDb,
     batch: &mut WriteBatch,
     changes: &Changes,

@@ -21,7 +21,7 @@ use crate::segment::{IndexFile, IndexName};
 use crate::stored_event::StoredEvent;
 
 /// The first version of the state machine whose nodes all can read a snapshot with dropped events.
-const DROPS_SINCE: u32 = 11;
+pub(crate) const DROPS_SINCE: u32 = 11;
 /// Maximum number of index files that are read at the same time.
 const READERS_MAX: usize = 16;
 

@@ -2,6 +2,7 @@
 
 mod apply;
 mod archive;
+mod base;
 mod cache;
 mod chunks;
 mod columns;
@@ -57,7 +58,9 @@ use crate::traits::{JobListener, StateStorage};
 use crate::write_buffers;
 
 pub use self::archive::{ArchivedSegment, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, SegmentStanding};
+pub(crate) use self::base::ScratchRows;
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
+pub(crate) use self::dropping::DROPS_SINCE;
 pub use self::lists::{EarlierList, ListCursor};
 pub use self::past::PastSession;
 pub use self::pins::is_unavailable;
@@ -108,6 +111,8 @@ impl StateStore {
     /// `InvalidData` if the state is damaged, `Unsupported` if this build does not support its format.
     pub fn open(data: &Path) -> io::Result<Self> {
         let data = DataDir::new(data);
+        // A crash may have left it. It only takes space.
+        let _ = std::fs::remove_dir_all(data.scratch());
         let generation = Generation::open(&data.state())?;
         let folder = SnapshotFolder::open(&data.snapshots(), generation.snapshot.as_deref())?;
         let segments = Arc::new(SegmentFolder::open(&data.archive())?);

@@ -1,5 +1,7 @@
 //! A store drops only what the archive verifiably has, and then answers like one that has kept everything.
 
+mod bases;
+
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -68,7 +68,7 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
         loop {
             let value = random_text(1_000);
             if let Ok(set) = client.set_variable("new", "x", &value, None).await {
-                acknowledged.store(set.value.version, Ordering::Relaxed);
+                acknowledged.store(set.value, Ordering::Relaxed);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -34,6 +34,7 @@
 
 mod archive;
 mod backup;
+mod bases;
 mod capacity;
 mod commits;
 mod completeness;

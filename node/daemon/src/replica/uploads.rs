@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::failure::invalid_data;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
+use crate::replica::bases::Bases;
 
 /// Time between two looks at this node's role, and between two updates of the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,6 +123,9 @@ impl Uploads {
         let mut next = Instant::now();
         let mut backoff = Backoff::default();
         while leading_term(&self.replica) == Some(term) {
+            if session.bases.has_ended() {
+                settled = None;
+            }
             let (position, now) = (self.replica.state.head().position, Instant::now());
             let is_idle = settled
                 .is_some_and(|(last, began)| last == position && now < began + IDLE_CHECK_INTERVAL);
@@ -231,6 +235,7 @@ fn oldest_news(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
 #[derive(Default)]
 struct UploadSession {
     uploader: Uploader,
+    bases: Bases,
     /// Opened again after each failure, so that renewed credentials take effect.
     store: Option<Store>,
 }
@@ -275,6 +280,11 @@ impl UploadSession {
         };
         self.uploader.upload(&store, source, origin, round)?;
         self.store = Some(store);
+        if let Some(folder) = self.uploader.folder().filter(|_| !round.is_behind)
+            && let Err(error) = self.bases.begin_if_due(replica, folder)
+        {
+            tracing::warn!(%error, "no base can be made, so restores and audits replay more events");
+        }
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Index files. They find the events of a session or a call in a segment that is only in an archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write as _};
 
 use snakepit_proto::hex;
@@ -12,11 +12,12 @@ use crate::codec::segment_index::{
     PREAMBLE_BYTES, SESSION,
 };
 use crate::file_store::{Listing, ReadAt, Store, is_outage};
+use crate::state_store::past::POINT_EVENTS;
 use crate::stored_event::StoredEvent;
 use crate::{codec, replay};
 
 /// The points of a session, by their positions.
-pub type Points = Vec<(u64, Vec<u8>)>;
+pub type Points = BTreeMap<u64, Vec<u8>>;
 
 /// The name of an index file: `events-<first>-<id>.<last>-<bytes>-<digest>.index`. It follows from the content, so a file
 /// is never replaced by a different one, and a listing shows whether it is complete.
@@ -72,6 +73,8 @@ impl IndexName {
 pub(crate) struct IndexContent {
     outline: Outline,
     entries: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The sessions that are long enough to have points.
+    long: BTreeSet<String>,
 }
 
 impl IndexContent {
@@ -85,6 +88,7 @@ impl IndexContent {
             ..Outline::default()
         };
         let mut positions: BTreeMap<Vec<u8>, Vec<u64>> = BTreeMap::new();
+        let mut long = BTreeSet::new();
         for stored in events {
             let stored = stored?;
             let event = replay::decode(&stored)?;
@@ -102,6 +106,7 @@ impl IndexContent {
                     own.push(stored.position);
                 }
             }
+            long.extend((event.revision >= POINT_EVENTS).then_some(event.session_id));
         }
         let (mut entries, mut directory) = (BTreeMap::new(), Vec::new());
         for (key, own) in positions {
@@ -115,7 +120,11 @@ impl IndexContent {
             entries.insert(key, format::encode_positions(outline.first, &own));
         }
         entries.insert(vec![DIRECTORY], directory);
-        Ok(Self { outline, entries })
+        Ok(Self {
+            outline,
+            entries,
+            long,
+        })
     }
 
     /// Add the points of each session, and write the file beside its segment.
@@ -125,20 +134,17 @@ impl IndexContent {
         (segment, segment_bytes): (&str, u64),
         points_of: impl Fn(&str) -> io::Result<Points>,
     ) -> io::Result<()> {
-        let mut all_points = Vec::new();
-        for (key, _) in self.entries.range(vec![SESSION]..) {
-            let id = String::from_utf8_lossy(&key[1..]);
+        for id in &self.long {
             let mut positions = Vec::new();
-            for (position, point) in points_of(&id)? {
+            for (position, point) in points_of(id)? {
                 positions.push(position);
-                all_points.push((format::point_key(&id, position), point));
+                self.entries.insert(format::point_key(id, position), point);
             }
             if !positions.is_empty() {
                 let positions = format::encode_positions(self.outline.first, &positions);
-                all_points.push((format::key(POINTS, &id), positions));
+                self.entries.insert(format::key(POINTS, id), positions);
             }
         }
-        self.entries.extend(all_points);
         let (stem, last) = (segment.trim_end_matches(".segment"), self.outline.last);
         let (head, blocks) = self.encode(segment_bytes)?;
         let length = u32::try_from(head.len()).map_err(io::Error::other)?;

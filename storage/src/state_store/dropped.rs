@@ -16,7 +16,7 @@ use crate::codec::segment_index::{
 use crate::codec::{self, keys};
 use crate::error::{damaged, rocksdb_error};
 use crate::file_store::Store;
-use crate::segment::{IndexFile, IndexName, Remote, SegmentId};
+use crate::segment::{IndexFile, IndexName, Points, Remote, SegmentId};
 use crate::stored_event::StoredEvent;
 
 /// The dropped events that one segment is read for.
@@ -217,6 +217,18 @@ pub(super) fn visit_positions(
         }
         Ok(true)
     })
+}
+
+/// The points of a session in a range of dropped events.
+pub(super) fn points(db: &StateDb, id: &str, range: RangeInclusive<u64>) -> io::Result<Points> {
+    let (key, mut points) = (format::key(SESSION, id), Points::new());
+    visit_spans(db, &key, range, Direction::Forward, |span| {
+        for at in span.positions(db, &format::key(POINTS, id))? {
+            points.insert(at, span.entry(db, format::point_key(id, at))?);
+        }
+        Ok(true)
+    })?;
+    Ok(points)
 }
 
 /// The last point of a session at or before a dropped event, with its position.

@@ -19,7 +19,7 @@ use crate::segment::Points;
 use crate::stored_event::StoredEvent;
 
 /// Number of events between two points of a small session.
-const POINT_EVENTS: u64 = 256;
+pub(crate) const POINT_EVENTS: u64 = 256;
 /// Maximum size of a point, in bytes per event since the previous one. So points are small compared with the events,
 /// and large sessions have few of them.
 const POINT_BYTES_PER_EVENT: u64 = 64;
@@ -162,7 +162,7 @@ impl StateStore {
         last_between(low, high, is_early_at)
     }
 
-    /// The points of a session that this node has, from one position to another.
+    /// The points of a session, from one position to another.
     pub fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
         let (db, mut options) = (self.db(), ReadOptions::default());
         let key = |position| keys::indexed_event(session_id, position);
@@ -171,11 +171,12 @@ impl StateStore {
         let items = db
             .raw()
             .iterator_cf_opt(family, options, IteratorMode::Start);
-        let points = items.map(|item| {
+        let mut points = dropped::points(&db, session_id, first..=last.min(db.dropped()))?;
+        for item in items {
             let (key, value) = item.map_err(rocksdb_error("read a session's points"))?;
-            Ok((keys::decode_indexed_event(&key)?, value.into_vec()))
-        });
-        points.collect()
+            points.insert(keys::decode_indexed_event(&key)?, value.into_vec());
+        }
+        Ok(points)
     }
 }
 

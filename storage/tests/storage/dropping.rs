@@ -254,7 +254,7 @@ fn dropped_events_give_the_same_answers() {
         node.archive(1, 300);
         node.archive(301, 900);
     }
-    let indexed = node.upload(&node.folder(), 1);
+    let indexed = node.upload(&node.folder(), 20_000);
     assert!(node.indexes().len() > 2, "{:?}", node.indexes());
     for target in [1, 500, node.indexes()[1].last, u64::MAX] {
         assert_eq!(node.drop_through(target).unwrap(), target.min(indexed));
@@ -266,8 +266,19 @@ fn dropped_events_give_the_same_answers() {
     let data = node.dir.path().join("data");
     assert_eq!(fs::read_dir(data.join("archive")).unwrap().count(), 0);
     assert!(!node.state.holds(1, indexed));
-    assert_eq!(node.state.points("a", 1, indexed).unwrap(), []);
-    assert_ne!(whole.state.points("a", 1, indexed).unwrap(), []);
+    let points = |node: &Node| node.state.points("a", 1, indexed).unwrap();
+    assert!(points(&node) == points(&whole) && !points(&node).is_empty());
+    // What is left of the indexes is that of the last events.
+    let indexes = |node: &Node| {
+        node.state.compact().unwrap();
+        node.state.disk_usage().unwrap().indexes
+    };
+    assert!(
+        indexes(&node) < indexes(&whole) / 2,
+        "{} {}",
+        indexes(&node),
+        indexes(&whole)
+    );
 
     // A stopped node knows where its events are, and so does a store that is only told of the archive.
     let Node { state, dir, .. } = node;
@@ -324,11 +335,11 @@ fn nothing_is_dropped_without_an_intact_copy() {
     let node = Node::filled(SEED);
     // Neither an empty archive counts, nor the events of another history.
     assert_eq!(node.drop_through(u64::MAX).unwrap(), 0);
-    Node::filled(SEED + 1).upload(&node.folder(), 1);
+    Node::filled(SEED + 1).upload(&node.folder(), 20_000);
     assert_eq!(node.drop_through(u64::MAX).unwrap(), 0);
     fs::remove_dir_all(node.folder()).unwrap();
 
-    let indexed = node.upload(&node.folder(), 1);
+    let indexed = node.upload(&node.folder(), 20_000);
     let [first, second, ..] = &node.indexes()[..] else {
         panic!("too few segments");
     };
@@ -347,7 +358,7 @@ fn nothing_is_dropped_without_an_intact_copy() {
         assert_eq!(node.drop_through(u64::MAX).unwrap(), first.last);
         fs::write(&path, &intact[..9]).unwrap();
         // The leader writes the file again.
-        node.upload(&node.folder(), 1);
+        node.upload(&node.folder(), 20_000);
         fs::write(&path, &intact).unwrap();
         for other in node.indexes() {
             if other.first == second.first && other != *second {
@@ -360,7 +371,7 @@ fn nothing_is_dropped_without_an_intact_copy() {
     // Earlier releases could not read its snapshots.
     let old = Node::of_version(10);
     old.write(SEED, ENTRIES);
-    old.upload(&old.folder(), 1);
+    old.upload(&old.folder(), 20_000);
     let error = old.drop_through(u64::MAX).unwrap_err();
     assert!(error.to_string().contains("upgrade all nodes"), "{error}");
 }
@@ -368,7 +379,7 @@ fn nothing_is_dropped_without_an_intact_copy() {
 #[test]
 fn a_new_archive_stops_the_dropping_until_it_has_all_events() {
     let [node, whole] = [SEED; 2].map(Node::filled);
-    node.upload(&node.folder(), 1);
+    node.upload(&node.folder(), 20_000);
     let dropped = node.drop_through(1_200).unwrap();
     let other = node.dir.path().join("other");
     for (url, problem) in [
@@ -381,7 +392,7 @@ fn a_new_archive_stops_the_dropping_until_it_has_all_events() {
         assert_eq!(node.state.dropped(), dropped);
     }
     // Its segments end at other events.
-    let indexed = node.upload(&other, 60_000);
+    let indexed = node.upload(&other, 80_000);
     assert_eq!(node.drop_through(0).unwrap(), dropped);
     fs::remove_dir_all(node.folder()).unwrap();
     compare(&node.state, &whole.state);
@@ -394,7 +405,7 @@ fn a_node_drops_a_segment_that_it_lacks() {
     let node = Node::filled(SEED);
     node.archive(1, 1_500);
     let before = node.state.event(7).unwrap();
-    node.upload(&node.folder(), 1);
+    node.upload(&node.folder(), 20_000);
     let Node {
         state,
         dir,
@@ -420,7 +431,7 @@ fn a_node_drops_a_segment_that_it_lacks() {
 #[test]
 fn recent_events_need_no_archive_and_waiting_reads_are_limited() {
     let node = Node::filled(SEED);
-    node.upload(&node.folder(), 1);
+    node.upload(&node.folder(), 20_000);
     node.drop_through(1_000).unwrap();
     let (gate, waiting) = (Arc::new(RwLock::new(())), Arc::new(AtomicUsize::new(0)));
     let (frozen, count) = (gate.clone(), waiting.clone());

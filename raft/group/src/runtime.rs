@@ -22,12 +22,13 @@ pub(crate) async fn next_interval(interval: Duration, stop: &CancellationToken) 
     stop.run_until_cancelled(sleep(interval)).await.is_some()
 }
 
-/// A random id. In a simulation, it depends on the seed.
-pub(crate) fn new_uuid() -> uuid::Uuid {
+/// A random id that begins with a time, by which nodes find its dropped events. In a simulation, it depends on the seed.
+pub(crate) fn new_uuid(time_ms: u64) -> uuid::Uuid {
     let mut bytes = [0; 16];
     let mut random = <Runtime as openraft::AsyncRuntime>::thread_rng();
     rand::Rng::fill_bytes(&mut random, &mut bytes);
-    uuid::Builder::from_random_bytes(bytes).into_uuid()
+    let [_, _, _, _, _, _, random @ ..] = bytes;
+    uuid::Builder::from_unix_timestamp_millis(time_ms, &random).into_uuid()
 }
 
 /// Whether a known bug is enabled. Always false outside the simulation.

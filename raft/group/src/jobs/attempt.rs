@@ -58,7 +58,8 @@ impl<W: Workers> Attempts<W> {
         let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
             return;
         };
-        let call_id = attempt_id(self.group.local().id(), &runtime::new_uuid().to_string());
+        let unique = runtime::new_uuid(self.group.now_ms()).to_string();
+        let call_id = attempt_id(self.group.local().id(), &unique);
         let lease_end = Instant::now() + self.liveness.lease();
         let hold = self.group.inner.job_index.hold(call_id.clone(), lease_end);
         let mut attempt = Attempt {

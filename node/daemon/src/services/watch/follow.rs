@@ -129,15 +129,8 @@ fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Resul
         return Ok(request.after_position);
     }
     // Find the last event whose log index is not after the given one.
-    let (mut low, mut high) = (0, end);
-    while low < high {
-        let middle = low + (high - low).div_ceil(2);
-        if event_at(state, middle)?.raft_index <= request.after_index {
-            low = middle;
-        } else {
-            high = middle - 1;
-        }
-    }
+    let low = state.last_where(0, |_, index| index <= request.after_index)?;
+    let low = low.min(end);
     // The read may have seen events that were left out.
     if low < end
         && let Payload::ClusterRestored(body) = event_at(state, low + 1)?.payload

@@ -270,6 +270,7 @@ impl StateStore {
         if through > dropped {
             // It is computed from events that are about to go.
             self.history()?;
+            self.pin_events(&db, dropped + 1, through)?;
             mark(&db, &url, through)?;
             self.delete_dropped(&db)?;
         } else if dropped > 0 && recorded_url(&db)? != url {

@@ -11,11 +11,12 @@ use snakepit_proto::hex;
 use super::file::{open, open_checked};
 use super::manifest::{self, End, Manifest, position_in_name};
 use super::{unreadable, unusable};
-use crate::base::Base;
+use crate::base::{Base, BaseMaker, BasePlan};
 use crate::codec::stored_event::GENESIS;
 use crate::file_store::{FileInfo, Listing, Store, local};
 use crate::history::History;
 use crate::segment::SegmentFile;
+use crate::state_store::StateStore;
 use crate::stored_event::StoredEvent;
 
 /// Maximum number of manifests that are read at the same time.
@@ -188,8 +189,28 @@ impl Folder {
         &self.files
     }
 
+    /// The next base of a cluster that owns the folder, if one is due.
+    ///
+    /// # Errors
+    ///
+    /// If an event cannot be read.
+    pub fn plan_base(
+        &self,
+        maker: &mut BaseMaker,
+        state: &StateStore,
+        segment_bytes: u64,
+    ) -> io::Result<Option<BasePlan>> {
+        let bytes_after = |position| self.bytes_after(position);
+        maker.plan(
+            (&self.store, &self.files),
+            bytes_after,
+            state,
+            segment_bytes,
+        )
+    }
+
     /// About the size of the events of the latest backup after a position.
-    pub(crate) fn bytes_after(&self, position: u64) -> u64 {
+    fn bytes_after(&self, position: u64) -> u64 {
         let chain = self.latest().and_then(|last| self.chain(last).ok());
         let parts = chain.into_iter().flatten().map(|file| {
             let events = file.position + 1 - file.first;

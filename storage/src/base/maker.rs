@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::{Base, Summed, create, finish};
-use crate::backup::Folder;
 use crate::codec::base::Record;
 use crate::codec::meta::ChainMeta;
-use crate::file_store::Store;
+use crate::file_store::{Listing, Store};
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::state_store::{ScratchRows, StateStore};
 
@@ -32,18 +31,15 @@ pub struct BasePlan {
 
 impl BaseMaker {
     /// A base is due when the uploaded events after the last one are as large as it. So bases at most double the size of
-    /// the archive. The cluster must own the folder.
-    ///
-    /// # Errors
-    ///
-    /// If an event cannot be read.
-    pub fn plan(
+    /// the archive.
+    pub(crate) fn plan(
         &mut self,
-        folder: &Folder,
+        (store, files): (&Store, &Listing),
+        bytes_after: impl Fn(u64) -> u64,
         state: &StateStore,
         segment_bytes: u64,
     ) -> io::Result<Option<BasePlan>> {
-        let (files, mut earlier) = (folder.files(), Base::all(folder.files()));
+        let mut earlier = Base::all(files);
         let marked: BTreeSet<_> = earlier.iter().map(|base| base.file.clone()).collect();
         while let Some(base) = earlier.last() {
             let is_whole = files
@@ -58,7 +54,7 @@ impl BaseMaker {
         let (after, bytes) = earlier
             .last()
             .map_or((0, 0), |last| (last.position, last.bytes));
-        if folder.bytes_after(after) < bytes.max(DISTANCE_BYTES.min(segment_bytes)) {
+        if bytes_after(after) < bytes.max(DISTANCE_BYTES.min(segment_bytes)) {
             return Ok(None);
         }
         let is_leftover = |name: &&String| {
@@ -69,7 +65,7 @@ impl BaseMaker {
             position.is_some_and(|position| position < after) && !marked.contains(*name)
         };
         Ok(Some(BasePlan {
-            store: folder.store().clone(),
+            store: store.clone(),
             earlier,
             leftovers: files.keys().filter(is_leftover).cloned().collect(),
         }))

@@ -10,7 +10,7 @@ use std::sync::{Arc, RwLock};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use snakepit_machine::{ArchiveEvents, Body, Command, VERSIONS, Value};
+use snakepit_machine::{ArchiveEvents, Body, Command, RowKey, VERSIONS, Value};
 use snakepit_storage::backup::{
     BackupRun, Events, IndexName, Leader, Original, Points, Round, Uploader,
 };
@@ -212,6 +212,10 @@ fn compare(state: &StateStore, whole: &StateStore) {
         let time_ms = random.random_range(998..1_004 + 2 * ENTRIES);
         let ask = |state: &StateStore| -> io::Result<_> {
             let past = state.session_at(id, position)?;
+            // These depend on the point at which the replay begins.
+            let is_own = |key: &RowKey| !matches!(key, RowKey::Head | RowKey::Deadline(..));
+            let rows = Vec::from_iter(past.rows.iter().filter(|(key, _)| is_own(key)));
+            let past = (rows, past.position, past.time_ms);
             let events = [
                 state.session_events(id, position, limit, bytes)?,
                 state.session_events_back(id, position, limit, bytes)?,

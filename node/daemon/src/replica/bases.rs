@@ -45,7 +45,7 @@ impl Bases {
             return Ok(());
         }
         let segment_bytes = Uploader::segment_bytes(replica.settings.archive.local_bytes_max);
-        let Some(plan) = self.maker.plan(folder, &replica.state, segment_bytes)? else {
+        let Some(plan) = folder.plan_base(&mut self.maker, &replica.state, segment_bytes)? else {
             return Ok(());
         };
         let (replica, stop) = (replica.clone(), CancellationToken::new());

@@ -21,7 +21,7 @@ impl Node {
     fn base(&self) -> io::Result<Option<Base>> {
         self.upload(&self.folder(), 1);
         let folder = Folder::read(&local(&self.folder()))?;
-        let plan = BaseMaker::default().plan(&folder, &self.state, 1)?;
+        let plan = folder.plan_base(&mut BaseMaker::default(), &self.state, 1)?;
         plan.map(|plan| plan.make(&self.state, &|| Ok(())))
             .transpose()
     }

@@ -93,17 +93,17 @@ impl StateStore {
     /// Delete the pins that no job needs any more.
     pub(super) fn release_pins(&self) -> io::Result<()> {
         let db = self.db();
-        let view = StateView::new(&db);
-        let pinned = view.pinned_positions()?;
-        if pinned.is_empty() {
+        let family = db.column(columns::PINNED)?;
+        let first = db.raw().iterator_cf(family, IteratorMode::Start).next();
+        if first.is_none() {
             return Ok(());
         }
-        let live = view.live_positions()?;
+        let view = StateView::new(&db);
+        let (live, pinned) = (view.live_positions()?, view.pinned_positions()?);
         drop(view);
         release(&db, &pinned, &live)?;
         // Compacting writes the remaining pins again, which a full disk may not allow.
         if pinned.is_disjoint(&live) {
-            let family = db.column(columns::PINNED)?;
             db.raw()
                 .compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
         }

@@ -477,7 +477,7 @@ fn the_root_of_the_newest_tree_is_in_memory() {
     let state = StateStore::open(dir.path()).unwrap();
     let (size, root) = state.tree_head();
     assert_eq!(state.tree_root(size).unwrap(), root);
-    let error = state.tree_root(size - 1).unwrap_err();
+    let error = state.tree_root(EVENTS - 1).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
 }
 

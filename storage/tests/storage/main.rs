@@ -9,6 +9,7 @@ mod identity;
 mod jobs;
 mod kill;
 mod lists;
+mod pins;
 mod reading;
 mod restore;
 mod stores;

@@ -13,8 +13,7 @@ from snakepit import CallOptions, Client, Job, Session, connect
 from tests.jobs import waiting_tools
 from tests.jobs.nodes import Nodes, running, state_at_end
 from tests.jobs.outside import Outside
-from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import FOREVER_S, WAIT_S, growing_limits, wait_until
 
 pytestmark = needs_nodes
@@ -122,24 +121,3 @@ def test_requests_of_a_job_outlast_an_outage(
         time.sleep(2 * waiting_tools.REQUEST_TIMEOUT_S)
     assert [(job.result(WAIT_S), job.status().attempt) for job in jobs] == [(None, 1)] * 2
     assert session["n"] == 2
-
-
-def test_a_job_whose_arguments_are_in_a_missing_segment_is_blocked(tmp_path: Path) -> None:
-    cluster = local_cluster(adapter=waiting_tools, workers=1, dir=tmp_path)
-    with cluster, cluster.connect(timeout_s=WAIT_S) as client:
-        client.pause_jobs()
-        job = client.submit("echo")
-        last = list(client.log())[-1].position
-        snakepit("log", "archive", "--through", str(last), "--endpoints", cluster.endpoints[0])
-        wait_until(lambda: "moved" in snakepit("log", "segments", "--endpoints", cluster.endpoints[0]))
-    for file in tmp_path.glob("**/archive/*"):
-        file.unlink()
-    with cluster, cluster.connect(timeout_s=WAIT_S) as client:
-        client.resume_jobs()
-        wait_until(lambda: list(client.jobs(state="waiting")))
-        [postponed] = client.log(start=last + 1, events=["JobPostponed"])
-        reason = postponed.fields["reason"]
-        assert "segment is not on this node" in reason
-        assert (reason.count("hint:"), reason.endswith("cancel the job")) == (1, True)
-        assert postponed.fields["due_ms"] - round(1000 * postponed.time.timestamp()) == 60_000
-        assert client.job(job.id).cancel()

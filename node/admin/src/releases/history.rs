@@ -95,6 +95,18 @@ impl<'a> History<'a> {
         Ok(None)
     }
 
+    /// The pool and the release with this whole id, if the nodes keep its bundle for exactly one pool. This reads no events.
+    pub fn kept(&self, id: &str) -> Option<(String, Release)> {
+        let has_id = |release: &&Release| {
+            id.len() >= 2 * RELEASE_ID_BYTES && hex(&release.digest).starts_with(id)
+        };
+        let mut found = self.pools.iter().filter_map(|it| {
+            let release = it.current.iter().chain(&it.previous).find(has_id)?;
+            Some((it.pool.clone(), release.clone()))
+        });
+        found.next().filter(|_| found.next().is_none())
+    }
+
     /// The rollouts of the release whose digest begins with `id`, newest first. There is at least one.
     pub async fn find(&mut self, id: &str) -> Result<Vec<Record>> {
         if id.len() < 4 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {

@@ -127,11 +127,14 @@ async fn roll_back(
     id: Option<String>,
 ) -> Result {
     let (pool, release, bundle) = match id {
-        Some(id) => {
-            let records = history.find(&id).await?;
-            let bundle = history.bundle(&records).await?;
-            (records[0].pool.clone(), records[0].release.clone(), bundle)
-        }
+        Some(id) => match history.kept(&id) {
+            Some((pool, release)) => (pool, release, Vec::new()),
+            None => {
+                let records = history.find(&id).await?;
+                let bundle = history.bundle(&records).await?;
+                (records[0].pool.clone(), records[0].release.clone(), bundle)
+            }
+        },
         None => {
             let releases = only_pool(history.pools)?;
             let pool = releases.pool;

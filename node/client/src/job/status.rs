@@ -84,7 +84,7 @@ impl Job {
 
     /// Its arguments, if they were asked for and the caller may see them.
     pub fn arguments(&self) -> Result<Option<Map<String, Json>>> {
-        let Some(submit) = self.submit.as_ref().filter(|_| self.refusal.is_empty()) else {
+        let Some(submit) = self.submit.as_ref().filter(|_| self.has_values()) else {
             return Ok(None);
         };
         let arguments = submit.parameters.iter().map(|(name, any)| {
@@ -93,6 +93,11 @@ impl Job {
             Ok((name.clone(), value))
         });
         arguments.collect::<Result<_>>().map(Some)
+    }
+
+    /// Whether the response has its values. A refusal of the kind `history` is only about earlier attempts.
+    pub fn has_values(&self) -> bool {
+        self.refusal.is_empty() || self.refusal_kind == "history"
     }
 
     /// Options of its submit that the tool also gets as arguments, if it has parameters with their names.

@@ -144,9 +144,14 @@ fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
 }
 
 fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
-    if !job.refusal.is_empty() {
-        let text = format!("Not shown: {}.", without_hint(&job.refusal));
-        return Ok(vec![Block::Text(Text::dim(text))]);
+    let refusal = || {
+        Block::Text(Text::dim(format!(
+            "Not shown: {}.",
+            without_hint(&job.refusal)
+        )))
+    };
+    if !job.has_values() {
+        return Ok(vec![refusal()]);
     }
     let arguments = job.arguments()?.unwrap_or_default();
     let mut blocks = vec![match arguments.is_empty() {
@@ -173,6 +178,7 @@ fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
             }
         }
     }
+    blocks.extend((!job.refusal.is_empty()).then(refusal));
     Ok(blocks)
 }
 

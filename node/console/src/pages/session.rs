@@ -302,9 +302,7 @@ fn row(session: &str, name: &str, (variable, other): Pair<'_>, is_comparison: bo
     };
     let known = variable.filter(|variable| variable.refusal.is_empty());
     let cell = |show: &dyn Fn(&VariableView) -> Text| known.map_or_else(Text::none, show);
-    let cause = known
-        .and_then(|variable| variable.cause.clone())
-        .unwrap_or_default();
+    let cause = known.and_then(|variable| variable.cause.as_ref());
     let mut cells = vec![
         Text::link(name, links::variable(session, name, 0)),
         cell(&|variable| Text::plain(&variable.r#type).unbroken()),
@@ -313,8 +311,8 @@ fn row(session: &str, name: &str, (variable, other): Pair<'_>, is_comparison: bo
         }),
         cell(&|variable| Text::count(variable.version)),
         cell(&|variable| Text::time(variable.time_ms)),
-        author(&cause),
-        through(&cause, session),
+        cell(&|_| cause.map_or_else(|| Text::dim("unknown"), author)),
+        cause.map_or_else(Text::none, |cause| through(cause, session)),
     ];
     if is_comparison {
         let before = other.filter(|_| difference.is_some());

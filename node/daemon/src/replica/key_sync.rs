@@ -183,8 +183,11 @@ impl Subjects {
 }
 
 /// The key ids of the subjects that were added after a position, up to the change of a subject at `through`. `None` if a
-/// subject was erased, or if there are too many events.
+/// subject was erased, or if the events are too many or too old.
 fn added_keys(state: &StateStore, after: u64, through: u64) -> io::Result<Option<Vec<String>>> {
+    if after < state.last_moved()? {
+        return Ok(None);
+    }
     let mut ids = Vec::new();
     for stored in state.session_events("", after + 1, EVENTS_MAX, EVENT_BYTES_MAX)? {
         match events::decode(&stored.bytes).map_err(invalid_data)?.payload {

@@ -97,6 +97,10 @@ impl LastRules {
                 .is_none()
         {
             if self.last_rows.is_none() {
+                // Watches ask about new events, and must not wait for old ones.
+                if (1..variable.position).contains(&state.last_moved()?) {
+                    return Ok(None);
+                }
                 let end = state
                     .last_session_event(session_id)?
                     .map_or(0, |event| event.position);

@@ -49,7 +49,7 @@ mod options;
 mod oversized;
 mod prepare;
 mod principal;
-mod repeats;
+pub(crate) mod repeats;
 mod request;
 mod sealing;
 mod status;

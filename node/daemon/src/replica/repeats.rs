@@ -120,7 +120,7 @@ impl Replica {
 }
 
 /// The error for a repeated request that cannot be compared with its first attempt.
-pub(super) fn not_found(failure: &Failure) -> Failure {
+pub(crate) fn not_found(failure: &Failure) -> Failure {
     ProposeError::Unknown(format!("its first attempt was not found: {failure}")).into()
 }
 

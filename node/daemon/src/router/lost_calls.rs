@@ -48,11 +48,13 @@ struct OpenCalls {
     position: u64,
 }
 
-/// Reads the log backwards, down to a position.
+/// Reads the log backwards, down to a position, as far as it is on this node.
 #[derive(Default)]
 struct Search {
     next: u64,
     known: u64,
+    /// The last event that is not on this node, once it is needed.
+    absent: Option<u64>,
     events: usize,
     bytes: usize,
     /// Calls whose end was read, but not their start.
@@ -63,8 +65,14 @@ struct Search {
 impl Search {
     /// Reads some events. Returns whether the search continues.
     fn read(&mut self, state: &StateStore) -> io::Result<bool> {
-        let events = state.events_back(self.next, READ_EVENTS, READ_BYTES)?;
-        let known = self.known;
+        let absent = self.absent.map_or_else(|| state.last_absent(), Ok)?;
+        self.absent = Some(absent);
+        let known = self.known.max(absent);
+        let count = self.next.saturating_sub(known).min(READ_EVENTS as u64);
+        if count == 0 {
+            return Ok(false);
+        }
+        let events = state.events_back(self.next, count as usize, READ_BYTES)?;
         for stored in events.iter().filter(|stored| stored.position > known) {
             self.add(events::decode(&stored.bytes).map_err(invalid_data)?);
             self.next = stored.position - 1;

@@ -185,7 +185,14 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         ("stdout", Cell::toned(stdout.trim_end(), Tone::Long)),
         ("stderr", Cell::toned(stderr.trim_end(), Tone::Long)),
         ("retry", Cell::text(retried.unwrap_or_default())),
-        ("values hidden", Cell::text(without_hint(&job.refusal))),
+        (
+            if job.has_values() {
+                "not shown"
+            } else {
+                "values hidden"
+            },
+            Cell::text(without_hint(&job.refusal)),
+        ),
     ];
     let fields = titled(COLUMNS, job)
         .filter(|(title, _)| *title != "time")

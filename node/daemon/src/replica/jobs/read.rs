@@ -12,6 +12,7 @@ use snakepit_machine::{
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
 use snakepit_storage::StateStore;
+use snakepit_storage::state_store::is_unavailable;
 
 use super::Jobs;
 use crate::failure::{Failure, invalid_data};
@@ -217,8 +218,7 @@ impl Jobs {
         self.add_values_with(key, request, (row, job)).await
     }
 
-    /// Add the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty. If this
-    /// node lacks the events of the job, that is its `refusal`, so the other jobs can still be shown.
+    /// Add the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty.
     pub(crate) async fn add_submit_and_result(
         &self,
         context: &RequestContext,
@@ -238,20 +238,11 @@ impl Jobs {
             with_submit: true,
             ..GetJobRequest::default()
         };
-        match self
-            .add_values_with(key, &request, (row, job.clone()))
-            .await
-        {
-            Err(Failure::Storage(error)) if error.kind() == io::ErrorKind::NotFound => Ok(Job {
-                refusal: error.to_string(),
-                refusal_kind: RejectionKind::Refused.name().to_owned(),
-                ..job
-            }),
-            result => result,
-        }
+        self.add_values_with(key, &request, (row, job)).await
     }
 
-    /// Like [`Self::add_values`], with the key of a sealed session, or with the reason why the caller sees no values.
+    /// Like [`Self::add_values`], with the key of a sealed session, or with the reason why the caller sees no values. If a
+    /// request for details needs events that are out of reach, it gets the rest, and a `refusal`.
     pub(super) async fn add_values_with(
         &self,
         key: Result<Option<Arc<Key>>, Failure>,
@@ -280,15 +271,34 @@ impl Jobs {
                 return Ok(job);
             }
         }
-        let read = move |state: &StateStore| {
+        let shows_rest = (with_submit || with_history) && request.wait_ms == 0;
+        let add = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
             if let Some(values) = values.as_ref().filter(|_| result_at > 0) {
                 job.result = values.response(&call_ended_at(state, result_at)?)?;
             }
+            *part = "arguments";
             if with_submit {
                 job.submit = Some(submit(state, &row, values.as_ref())?);
             }
+            *part = "earlier attempts";
             if with_history {
-                job.history = history(state, &row, values.as_ref())?;
+                add_history(state, &row, values.as_ref(), &mut job.history)?;
+            }
+            Ok::<_, Failure>(())
+        };
+        let read = move |state: &StateStore| {
+            let mut part = "result and arguments";
+            match add(state, &mut job, &mut part) {
+                Err(Failure::Storage(error)) if shows_rest && is_unavailable(&error) => {
+                    if job.refusal.is_empty() {
+                        job.refusal = format!("its {part} are unavailable: {error}");
+                        job.refusal_kind = match job.submit {
+                            Some(_) => "history".into(),
+                            None => RejectionKind::Refused.name().into(),
+                        };
+                    }
+                }
+                result => result?,
             }
             Ok::<_, Failure>(job)
         };
@@ -384,13 +394,14 @@ fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<S
     })
 }
 
-/// The latest attempts, the oldest one first. Those whose tool has certainly not begun are left out.
-fn history(
+/// Add the latest attempts, the oldest one first. Those whose tool has certainly not begun are left out.
+fn add_history(
     state: &StateStore,
     row: &JobRow,
     values: Option<&Values>,
-) -> Result<Vec<JobAttempt>, Failure> {
-    let (mut attempts, mut bytes) = (Vec::new(), 0);
+    attempts: &mut Vec<JobAttempt>,
+) -> Result<(), Failure> {
+    let mut bytes = 0;
     // The events are read backwards, so the end of an attempt comes before its start.
     let (mut attempt, mut call_position) = (Some(JobAttempt::default()), 0);
     let mut position = row.last_event;
@@ -435,17 +446,19 @@ fn history(
             (attempt.worker, attempt.error_type) = (call.worker, call.error_type);
             (attempt.code, attempt.tool_version) = (call.code, call.tool_version);
         }
-        attempts.push(JobAttempt {
-            number: started.attempt,
-            call_id: started.call_id,
-            node: started.node,
-            pool: started.pool,
-            started_ms: event.time_ms,
-            ..attempt
-        });
+        attempts.insert(
+            0,
+            JobAttempt {
+                number: started.attempt,
+                call_id: started.call_id,
+                node: started.node,
+                pool: started.pool,
+                started_ms: event.time_ms,
+                ..attempt
+            },
+        );
     }
-    attempts.reverse();
-    Ok(attempts)
+    Ok(())
 }
 
 fn shortened(message: String) -> String {

@@ -117,8 +117,7 @@ impl CallJournal {
         let first = KeyIds::new(&shared, 1);
         if let Some(Answer::CallStarted { position, .. }) =
             self.stored_answer(call, &first.start).await?
-            && let Ok(event) = self.event_at(position).await
-            && event.principal.name == call.principal.name
+            && self.event_at(position).await?.principal.name == call.principal.name
         {
             return Ok(shared);
         }

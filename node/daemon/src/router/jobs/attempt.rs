@@ -248,3 +248,19 @@ fn without_arguments(node: u64, failure: Failure) -> Stop {
         failure => Stop::Postponed(failure.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Earlier releases have archived events without pinning them.
+    #[test]
+    fn a_job_whose_arguments_are_in_a_missing_segment_is_blocked() {
+        let error = io::Error::new(io::ErrorKind::NotFound, "it is not here; hint: wait");
+        let Stop::Blocked(reason) = without_arguments(1, error.into()) else {
+            panic!("the job is not blocked");
+        };
+        assert!(reason.contains("it is not here; hint: copy"), "{reason}");
+        assert!(reason.ends_with("cancel the job"), "{reason}");
+    }
+}

@@ -9,6 +9,7 @@ use snakepit_storage::StateStore;
 use super::CallJournal;
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::replica::history::event_at;
+use crate::replica::repeats;
 
 impl CallJournal {
     /// The stored answer to a request for this call's session.
@@ -56,9 +57,11 @@ impl CallJournal {
         }
     }
 
+    /// An event of an earlier attempt. If it cannot be read, that attempt may still have taken effect.
     pub(crate) async fn event_at(&self, position: u64) -> Result<Event, Failure> {
         let read = move |state: &StateStore| event_at(state, position);
-        self.replica.read_blocking(read).await
+        let event = self.replica.read_blocking(read).await;
+        event.map_err(|failure| repeats::not_found(&failure))
     }
 
     /// The response to a call with an idempotency key, as the log has it.

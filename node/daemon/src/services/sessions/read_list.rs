@@ -1,8 +1,8 @@
-//! Reads a part of a list, of any size. The current version comes from the rows, and any other one from the events.
+//! Reads a part of a list, of any size. Items that the list still has come from the rows, and others from the events.
 
 use std::io;
 
-use snakepit_machine::{ListItems, ListKey, Rejection, RowsExt as _, Value, VariableRow};
+use snakepit_machine::{ListItems, ListKey, Rejection, RowsExt as _, Value};
 use snakepit_proto::session::{ReadListRequest, ReadListResponse};
 use snakepit_storage::state_store::ListCursor;
 use snakepit_storage::{StateStore, StateView};
@@ -30,7 +30,7 @@ pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<Read
     let session_id = request.session_id.clone();
     let read = move |state: &StateStore, view: &ViewContext| {
         let reader = Reader::new(&request, token, view);
-        match state.with_view(|rows| reader.current(rows, position))? {
+        match state.with_view(|rows| reader.current(state, rows, position))? {
             Some(response) => Ok(response),
             None => reader.earlier(state, position),
         }
@@ -133,9 +133,10 @@ impl<'a> Reader<'a> {
         self.token.map_or(cursor, |token| token.cursor)
     }
 
-    /// A part of the current version. `None` if the position names another one.
+    /// A part of the version at a position, or of the current one. `None` unless the rows have it.
     fn current(
         &self,
+        state: &StateStore,
         rows: &StateView<'_>,
         position: u64,
     ) -> Result<Option<ReadListResponse>, Failure> {
@@ -144,39 +145,57 @@ impl<'a> Reader<'a> {
         let row = match position {
             0 => readable::find(rows, session_id, identifier)?,
             _ => match rows.variable(session_id, identifier)? {
-                Some(row)
-                    if row.position() == position
-                        && self.view.readable(session_id, &row).is_ok() =>
-                {
-                    row
-                }
-                _ => return Ok(None),
+                Some(row) => row,
+                None => return Ok(None),
             },
         };
-        let readable = self.view.readable(session_id, &row)?;
-        let VariableRow {
-            id,
-            name,
-            value,
-            version,
-            ..
-        } = &*row;
-        let Some(span) = value.list_span() else {
-            let part = self.of_whole(readable, name, value, row.position())?;
-            return part.response(readable, id, *version).map(Some);
+        let (id, name) = (&row.id, &row.name);
+        let watchable = || {
+            self.view
+                .watchable_by(session_id, name, &[&row.access_json])
         };
-        let mut cursor = self.cursor(row.position(), span.length());
-        if cursor.position != row.position() {
+        let readable = match self.view.readable(session_id, &row) {
+            Err(_) if position > 0 => match watchable() {
+                // As in `earlier`. The version has had the same rules.
+                Ok(readable) if row.rules_position <= position => readable,
+                _ => return Ok(None),
+            },
+            readable => readable?,
+        };
+        let position = if position == 0 {
+            row.position()
+        } else {
+            position
+        };
+        let is_current = position == row.position();
+        let Some(span) = row.value.list_span() else {
+            if !is_current {
+                return Ok(None);
+            }
+            let part = self.of_whole(readable, name, &row.value, position)?;
+            return part.response(readable, id, row.version).map(Some);
+        };
+        if self.token.is_some_and(|it| it.cursor.position != position) {
             return Ok(None);
         }
+        let Some(list) = state.earlier_list(&row, position)? else {
+            return Ok(None);
+        };
+        let mut cursor = self.cursor(position, list.length);
+        let Some(skip) = is_current
+            .then_some(cursor.skip)
+            .or(list.skip_now(cursor.skip))
+        else {
+            return Ok(None);
+        };
         let key = ListKey { session_id, name };
         let items = match self.request.newest_first {
-            true => key.last_items(rows, span, cursor.skip, self.limit, self.bytes_max)?,
-            false => key.items(rows, span, cursor.skip, self.limit, self.bytes_max)?,
+            true => key.last_items(rows, span, skip, self.limit, self.bytes_max)?,
+            false => key.items(rows, span, skip, self.limit, self.bytes_max)?,
         };
         cursor.advance(items.len() as u64);
-        let part = self.part(items, span.length(), row.position(), cursor);
-        part.response(readable, id, *version).map(Some)
+        let part = self.part(items, list.length, position, cursor);
+        part.response(readable, id, list.version).map(Some)
     }
 
     /// A part of the version at a position. As in a history, the last rules of the variable apply.

@@ -1,15 +1,16 @@
 //! Shows a session at any moment to people. The work depends on the size of a page, not on that of the session.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
 use snakepit_evidence::format::cut;
 use snakepit_machine::types::ANY;
-use snakepit_machine::{Event, Payload, Row, Rows, RowsExt as _, VariableRow};
+use snakepit_machine::{Event, ListItems, ListKey, Payload, Row, Rows, RowsExt as _, VariableRow};
 use snakepit_proto::events;
 use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
-use snakepit_storage::state_store::ListCursor;
-use snakepit_storage::{StateStore, StoredEvent};
+use snakepit_storage::state_store::{ListCursor, is_unavailable};
+use snakepit_storage::{StateStore, StateView, StoredEvent};
 
 use crate::failure::{Failure, invalid_data};
 use crate::messages::convert::{self, ViewContext};
@@ -50,6 +51,7 @@ pub(crate) async fn handle(scope: Scope, request: ViewSessionRequest) -> Reply<S
             request: &request,
             view: &view,
             size,
+            lacks_events: Cell::new(false),
         };
         Ok(viewer.session())
     });
@@ -61,6 +63,8 @@ struct Viewer<'a> {
     request: &'a ViewSessionRequest,
     view: &'a ViewContext,
     size: usize,
+    /// Whether a read of old events has failed. Each further one could wait for a timeout.
+    lacks_events: Cell<bool>,
 }
 
 impl Viewer<'_> {
@@ -75,16 +79,23 @@ impl Viewer<'_> {
             (0, time_ms) => state.position_at(time_ms)?,
             (position, _) => position,
         };
-        let last_position = state
-            .last_session_event(id)?
-            .map_or(0, |event| event.position);
+        let last_position = match self.optional(|| state.last_session_event(id))? {
+            Some(last) => last.map_or(0, |event| event.position),
+            // The session has not changed since.
+            None => state.last_moved()?,
+        };
         let (position, page) = if moment >= last_position {
             let page = state.with_view(|now| {
                 let first = now
                     .variable_named(id, first_name)?
                     .map(Arc::unwrap_or_clone);
                 let rest = now.find_variables(id, "*", first_name)?;
-                self.page(now, last_position, first.map(Ok).into_iter().chain(rest))
+                self.page(
+                    now,
+                    Some(now),
+                    last_position,
+                    first.map(Ok).into_iter().chain(rest),
+                )
             })?;
             (last_position, page)
         } else {
@@ -98,13 +109,15 @@ impl Viewer<'_> {
             let variables = variables.into_iter().map(|row| Ok(VariableRow::clone(row)));
             (
                 past.position,
-                self.page(&past.rows, past.position, variables)?,
+                self.page(&past.rows, None, past.position, variables)?,
             )
         };
-        let before =
-            decode_all(state.session_events_back(id, position, NEAR_EVENTS, NEAR_BYTES)?)?;
-        let after = decode_all(state.session_events(id, position + 1, NEAR_EVENTS, NEAR_BYTES)?)?;
-        let first = decode_all(state.session_events(id, 1, 1, 0)?)?.pop();
+        let events = |read: &dyn Fn() -> io::Result<Vec<StoredEvent>>| {
+            decode_all(self.optional(read)?.unwrap_or_default())
+        };
+        let before = events(&|| state.session_events_back(id, position, NEAR_EVENTS, NEAR_BYTES))?;
+        let after = events(&|| state.session_events(id, position + 1, NEAR_EVENTS, NEAR_BYTES))?;
+        let first = events(&|| state.session_events(id, 1, 1, 0))?.pop();
         let creation = first
             .as_ref()
             .filter(|first| first.time_ms == page.created_ms);
@@ -124,10 +137,26 @@ impl Viewer<'_> {
         })
     }
 
-    /// The session in these rows, which are of the event at this position, with the first of these variables.
+    /// Reads events that only tell authors and changes. `None` if they are out of reach.
+    fn optional<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<Option<T>> {
+        if self.lacks_events.get() {
+            return Ok(None);
+        }
+        match read() {
+            Err(error) if is_unavailable(&error) => {
+                self.lacks_events.set(true);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// The session in these rows, which are of the event at this position, with the first of these variables. Only the
+    /// `current` rows have the items of lists.
     fn page(
         &self,
         rows: &impl Rows,
+        current: Option<&StateView<'_>>,
         position: u64,
         variables: impl Iterator<Item = io::Result<VariableRow>>,
     ) -> Result<SessionView, Failure> {
@@ -148,7 +177,7 @@ impl Viewer<'_> {
             let row = row?;
             if page.variables.len() < self.size && bytes < rows::PAGE_BYTES {
                 let rules = last_rules.of(self.state, Earlier::of(&row, position))?;
-                let variable = self.variable(&row, &rules)?;
+                let variable = self.variable(current, &row, &rules)?;
                 if room.take(&variable) {
                     bytes += (variable.value_json.len() + variable.constraints_json.len()) as u64;
                     page.variables.push(variable);
@@ -163,7 +192,12 @@ impl Viewer<'_> {
 
     /// The caller must be allowed to read a variable by its rules at the moment, by its last ones, and by those of the
     /// variable that has its name now.
-    fn variable(&self, row: &VariableRow, last_rules: &str) -> Result<VariableView, Failure> {
+    fn variable(
+        &self,
+        current: Option<&StateView<'_>>,
+        row: &VariableRow,
+        last_rules: &str,
+    ) -> Result<VariableView, Failure> {
         let id = &self.request.session_id;
         let now = self.state.rows().variable_named(id, &row.name)?;
         let rules = [
@@ -182,18 +216,22 @@ impl Viewer<'_> {
             }
         };
         readable.note_shown(row.version);
-        let written = event_at(self.state, row.position())?;
+        let read = || event_at(self.state, row.position());
+        let written = match row.position() > self.state.last_moved()? {
+            true => Some(read()?),
+            false => self.optional(read)?,
+        };
         let mut variable = VariableView {
             name: row.name.clone(),
             r#type: row.type_name.clone(),
             constraints_json: row.constraints_json.clone(),
             version: row.version,
-            position: written.position,
+            position: row.position(),
             time_ms: row.updated_ms,
-            cause: Some((&written).into()),
+            cause: written.as_ref().map(Into::into),
             ..VariableView::default()
         };
-        match self.add_value(readable, row, &mut variable) {
+        match self.add_value(current, readable, row, &mut variable) {
             // Its key is missing.
             Ok(()) | Err(Failure::Refused(_)) => Ok(variable),
             Err(failure) => Err(failure),
@@ -202,6 +240,7 @@ impl Viewer<'_> {
 
     fn add_value(
         &self,
+        current: Option<&StateView<'_>>,
         readable: Readable<'_>,
         row: &VariableRow,
         variable: &mut VariableView,
@@ -215,9 +254,26 @@ impl Viewer<'_> {
             Some(span) => {
                 (variable.r#type, variable.length) = ("list".into(), Some(span.length()));
                 let end = ListCursor::at_end(row.position(), span.length());
+                let (session_id, name) = (&self.request.session_id, &row.name);
+                let key = ListKey { session_id, name };
                 let bytes_max = self.view.value_bytes_max.min(chars_max as u64);
-                let Some(items) = self.state.list_items(end, bytes_max)? else {
-                    variable.value_json = self.end_of_list(readable, end, chars_max)?;
+                let items = match current {
+                    Some(rows) => {
+                        Some(key.items(rows, span, 0, u64::MAX, bytes_max.saturating_add(1))?)
+                    }
+                    None => self.state.list_items(end, bytes_max)?,
+                };
+                let Some(items) = items.filter(|items| items.bytes() <= bytes_max) else {
+                    // A character has up to four bytes, and encryption adds some.
+                    let bytes_max = (chars_max as u64).saturating_mul(4).saturating_add(1 << 10);
+                    let bytes_max = bytes_max.min(self.view.value_bytes_max);
+                    let last = match current {
+                        Some(rows) => key.last_items(rows, span, 0, LAST_ITEMS, bytes_max)?,
+                        None => self
+                            .state
+                            .list_items_back(&mut { end }, LAST_ITEMS, bytes_max)?,
+                    };
+                    variable.value_json = end_of_list(readable, last, span.length(), chars_max)?;
                     variable.is_shortened = true;
                     return Ok(());
                 };
@@ -231,34 +287,27 @@ impl Viewer<'_> {
         variable.is_shortened = variable.value_json != text;
         Ok(())
     }
+}
 
-    /// The newest items of a list that is too long to be shown.
-    fn end_of_list(
-        &self,
-        readable: Readable<'_>,
-        mut end: ListCursor,
-        chars_max: usize,
-    ) -> Result<String, Failure> {
-        let length = end.remaining;
-        // A character has up to four bytes, and encryption adds some.
-        let bytes_max = (chars_max as u64).saturating_mul(4).saturating_add(1 << 10);
-        let bytes_max = bytes_max.min(self.view.value_bytes_max);
-        let items = self
-            .state
-            .list_items_back(&mut end, LAST_ITEMS, bytes_max)?;
-        let (mut shown, mut chars) = (Vec::new(), 0);
-        for item in readable.item_texts(items)? {
-            chars += item.chars().count() + 1;
-            if chars > chars_max && !shown.is_empty() {
-                break;
-            }
-            shown.insert(0, cut(&item, chars_max));
+/// The text for a list that is too long to be shown, from its newest items.
+fn end_of_list(
+    readable: Readable<'_>,
+    items: ListItems,
+    length: u64,
+    chars_max: usize,
+) -> Result<String, Failure> {
+    let (mut shown, mut chars) = (Vec::new(), 0);
+    for item in readable.item_texts(items)? {
+        chars += item.chars().count() + 1;
+        if chars > chars_max && !shown.is_empty() {
+            break;
         }
-        if (shown.len() as u64) < length {
-            shown.insert(0, "…".into());
-        }
-        Ok(join_items(&shown))
+        shown.insert(0, cut(&item, chars_max));
     }
+    if (shown.len() as u64) < length {
+        shown.insert(0, "…".into());
+    }
+    Ok(join_items(&shown))
 }
 
 fn decode_all(stored: Vec<StoredEvent>) -> io::Result<Vec<Event>> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use snakepit_machine::{RejectionKind, RowsExt as _, VariableRow};
+use snakepit_machine::{ListKey, RejectionKind, RowsExt as _, VariableRow};
 use snakepit_proto::bridge::{Variable, VariableUpdate};
 use snakepit_storage::{StateStore, StateView};
 
@@ -38,7 +38,11 @@ impl InitialValue {
         let read = move |state: &StateStore| {
             let (name, rules) = (variable.name.clone(), variable.access_control_json.clone());
             let readable = view.watchable_by(&session_id, &name, &[&rules])?;
-            put_version(state, readable, position, &mut variable)?;
+            if !state
+                .with_view(|rows| put_from_rows(state, rows, readable, position, &mut variable))?
+            {
+                put_version(state, readable, position, &mut variable)?;
+            }
             Ok::<_, Failure>(variable)
         };
         update.variable = Some(
@@ -139,6 +143,45 @@ pub(super) fn with_whole_list(
     update.update_type = "value_change".to_owned();
     update.list_step = None;
     Ok(is_allowed.then_some(update))
+}
+
+/// Like [`put_version`], without the events of the value, which may be years old. Returns false if the rows no longer have it.
+fn put_from_rows(
+    state: &StateStore,
+    rows: &StateView<'_>,
+    readable: Readable<'_>,
+    position: u64,
+    variable: &mut Variable,
+) -> Result<bool, Failure> {
+    let session_id = readable.session_id();
+    let Some(row) = rows.variable_named(session_id, &variable.name)? else {
+        return Ok(false);
+    };
+    let (version, shown) = match (row.value.list_span(), state.earlier_list(&row, position)?) {
+        (None, _) if row.position() == position => {
+            (row.version, readable.value(&row.value, &row.type_name)?)
+        }
+        // An earlier value that was not made of items also counts as empty.
+        (Some(span), Some(list))
+            if list.is_kept() && (list.length > 0 || row.position() == position) =>
+        {
+            let (name, bytes_max) = (&row.name, readable.view().value_bytes_max);
+            let key = ListKey { session_id, name };
+            let items = key.items(rows, span, 0, list.length, bytes_max.saturating_add(1))?;
+            if items.bytes() > bytes_max {
+                convert::put_unsent(variable, list.length, position);
+                return Ok(true);
+            }
+            (
+                list.version,
+                readable.value(&readable.list(items)?, &row.type_name)?,
+            )
+        }
+        _ => return Ok(false),
+    };
+    readable.note_shown(version);
+    convert::put_value(variable, shown);
+    Ok(true)
 }
 
 /// Give a variable the value that the event at a position has made.

@@ -1,0 +1,145 @@
+"""Live work goes on while the old events are out of reach."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+import grpc
+import pytest
+
+from snakepit import LocalCluster, errors
+from snakepit._local import _ports
+from snakepit._proto.session_v1_pb2 import SessionView, ViewSessionRequest
+from snakepit_bridge_pb2 import DeleteVariableRequest
+from tests.client.test_long_lists import disturbed
+from tests.deploy.projects import Deployer, fails, version
+from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+
+MORE_TOOLS = """
+    @tool
+    def steps(self, folder: str) -> str:
+        answer = pay(folder)
+        if not pathlib.Path(folder, "open").exists():
+            raise RetryLater(0.2)
+        return answer
+
+from snakepit import RetryLater, step
+
+@step
+def pay(folder: str) -> str:
+    with open(pathlib.Path(folder, "paid"), "a") as file:
+        file.write("x")
+    return "answer"
+"""
+ITEMS = [str(number).ljust(300_000, "x") for number in range(8)]
+# Together, they are too large for the first read of a watch.
+LARGE = {f"a{number}": str(number).ljust(950_000, "x") for number in range(10)}
+
+
+def project(name: str) -> dict[str, str | bytes]:
+    files = version(name)
+    return files | {"app.py": f"{files['app.py']}{MORE_TOOLS}"}
+
+
+def lose_old_events(cluster: LocalCluster, deployer: Deployer) -> None:
+    """Put all events so far out of reach, and restart the node."""
+    deployer.ask("log", "archive", "--through", "0s")
+    wait_until(
+        lambda: {each["standing"] for each in deployer.ask("log", "segments")["segments"]} == {"moved"}
+    )
+    files = list(cluster.dir.glob("*/data/archive/*"))
+    cluster.stop()
+    for file in files:
+        file.unlink()
+    cluster.start()
+
+
+def delete_once(cluster: LocalCluster) -> None:
+    request = DeleteVariableRequest(session_id="s", variable_identifier="value")
+    stub = bridge_stub(cluster.endpoints[0])
+    stub.DeleteVariable(request, timeout=WAIT_S, metadata=[("x-snakepit-request-id", "once")])
+
+
+def console_view(cluster: LocalCluster) -> SessionView:
+    request = ViewSessionRequest(session_id="s", value_chars_max=100)
+    with grpc.insecure_channel(cluster.endpoints[0]) as channel:
+        send = channel.unary_unary("/snakepit.session.v1.Sessions/ViewSession")
+        return SessionView.FromString(send(request.SerializeToString(), WAIT_S))
+
+
+def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
+    deployer = Deployer(tmp_path)
+    settings = {"SNAKEPIT_LIMITS__VALUE_BYTES_MAX": str(1 << 20), "SNAKEPIT_RAFT__LOG_ENTRIES_KEPT": "0"}
+    with contextlib.ExitStack() as stack:
+        cluster = local_cluster(
+            dir=tmp_path / "cluster",
+            base_port=_ports.reserve_base(2, stack),
+            environment=deployer.node_environment | settings,
+        )
+        deployer.endpoints = stack.enter_context(cluster).endpoints
+        client = stack.enter_context(cluster.connect(timeout_s=WAIT_S))
+        first, _ = deployer.deploy(project("v1")), deployer.deploy(project("v2"))
+        session, sealed = client.create_session("s"), client.create_session("sealed:s", subject="ada")
+        for name, value in LARGE.items():
+            session[name] = value
+        for item in ITEMS:
+            session.append("long", item)
+        session.append("short", 1)
+        session["value"] = "deleted"
+        delete_once(cluster)
+        session["value"] = "old"
+        client.call_with("atomic", {"name": "once"}, session, idempotency_key="key")
+        done = session.submit("atomic", name="done")
+        done.result(WAIT_S)
+        stepping = sealed.submit("steps", folder=str(tmp_path))
+        wait_until(lambda: stepping.status().attempt > 1)
+        client.pause_jobs()
+        wait_until(lambda: stepping.status().state != "running")
+        session.submit("atomic", name="cron", job_name="cron", cron="0 0 29 2 *")
+
+        lose_old_events(cluster, deployer)
+        assert fails(deployer.start("var", "history", "value", "--session", "s"))
+        deployer.ask("log", "checkpoint")
+
+        variables = {each.name: each for each in console_view(cluster).variables}
+        assert (variables["short"].value_json, variables["long"].length) == ("[1]", len(ITEMS))
+        assert not variables["value"].HasField("cause")
+
+        assert disturbed(session, lambda number: session.append("long", number))["long"] == ITEMS
+        expected = dict(session.items())
+        with session.watch() as watch:
+            initial = [next(watch)]
+            session.append("short", 2)
+            initial += [next(watch) for _ in range(len(expected) - 1)]
+        assert {update.name: update.value for update in initial} == expected
+
+        shown = deployer.ask("job", "show", done.id)
+        assert (shown["state"], "unavailable" in shown["hidden"]) == ("succeeded", True)
+        assert deployer.ask("job", "show", "cron@s")["arguments"] == {"name": "cron"}
+        shown = deployer.ask("job", "show", stepping.id)
+        assert (shown["arguments"], "earlier attempts" in shown["hidden"]) == (
+            {"folder": str(tmp_path)},
+            True,
+        )
+        assert [job.arguments for job in session.jobs(arguments=True) if job.id == done.id] == [None]
+
+        with pytest.raises(errors.Unknown):
+            client.call_with("atomic", {"name": "once"}, session, idempotency_key="key", timeout_s=2)
+        with pytest.raises(grpc.RpcError, match="its first attempt was not found"):
+            delete_once(cluster)
+        assert (session.variable("once").version, session["value"]) == (1, "old")
+
+        assert deployer.ask("release", "rollback", first)["release"] == first
+        assert client.call("about").value["version"] == "v1"
+
+        # The new node gets a snapshot, installs the release, and finishes the job.
+        client.resume_jobs()
+        client.pause_jobs(node=1)
+        cluster._running.run("add")
+        wait_until(lambda: stepping.status().node_id == 2)
+        (tmp_path / "open").touch()
+        assert (stepping.result(WAIT_S), (tmp_path / "paid").read_text()) == ("answer", "x")

@@ -51,7 +51,7 @@ mod options;
 mod oversized;
 mod prepare;
 mod principal;
-mod repeats;
+pub(crate) mod repeats;
 mod request;
 mod sealing;
 mod status;

@@ -135,7 +135,7 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         "SNAKEPIT_ARCHIVE__INTERVAL_S": "1",
         "SNAKEPIT_ARCHIVE__LOCAL_BYTES_MAX": "200000",
     }
-    values, history_bytes = random.Random(61), 12_000_000
+    values, history_bytes = random.Random(61), 8_000_000
     acknowledged = 0
     with local_cluster(3, environment=environment) as cluster, cluster.connect() as client:
         client.create_session("sealed:ada", subject="ada")["x"] = "secret"
@@ -144,8 +144,8 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         client.create_session("sealed:bob", subject="bob")["x"] = "lost"
         session = client.create_session("load")
 
-        for _ in range(12):
-            session["x"] = values.randbytes(history_bytes // 12)
+        for _ in range(80):
+            session["x"] = values.randbytes(history_bytes // 80)
         session["x"] = b""
         filled = run("log", "checkpoint", cluster=cluster)[0]["size"]
 
@@ -153,10 +153,12 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
             nonlocal acknowledged
             with contextlib.suppress(errors.SnakepitError):
                 while True:
-                    session["x"] = values.randbytes(1000)
+                    # The first writes make a base due. Later ones are small and rare, so the size hardly depends on time.
+                    size, pause_s = (2000, 0.0) if acknowledged < 70 else (1, 0.5)
+                    session["x"] = values.randbytes(size)
                     session["count"] = acknowledged + 1
                     acknowledged += 1
-                    time.sleep(0.02)
+                    time.sleep(pause_s)
 
         threading.Thread(target=write, daemon=True).start()
         wait_until(lambda: acknowledged and indexed_before_a_base(server) > filled, seconds=200)
@@ -181,7 +183,9 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         assert verified["events"] >= end
         assert run("var", "get", "count", "-s", "load", *node)[0]["value"] >= count
         assert f"stay in s3://{BUCKET}" in notes
-        assert size_of(new / "node-1/data") < history_bytes / 5
+        size = size_of(new / "node-1/data")
+        print("SIZE", size)
+        assert size < history_bytes / 5
         assert "sealed:ada" in run("log", "state", "--at", str(filled), *node)[0][-1].values()
         run("log", "verify", *node)
         assert run("log", "verify", "--since", "0s", *node)[0][0]["base"] > filled

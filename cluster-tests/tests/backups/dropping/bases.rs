@@ -1,11 +1,12 @@
 //! Restores and audits that begin at a base.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::Value as Json;
-use snakepit_cluster_tests::command::fail;
+use snakepit_cluster_tests::command::{fail, printed};
 use snakepit_cluster_tests::deadline::within;
 
 use super::*;
@@ -32,11 +33,17 @@ fn files(folder: &Path, extension: &str) -> Vec<std::path::PathBuf> {
         .collect()
 }
 
-fn bytes(path: &Path) -> u64 {
+/// The sizes of all files by inode, because snapshots are hard links.
+fn sizes(path: &Path) -> BTreeMap<u64, u64> {
+    let file = path.metadata().unwrap();
     match fs::read_dir(path) {
-        Ok(entries) => entries.map(|entry| bytes(&entry.unwrap().path())).sum(),
-        Err(_) => path.metadata().unwrap().len(),
+        Ok(entries) => entries.flat_map(|entry| sizes(&entry.unwrap().path())).collect(),
+        Err(_) => [(file.ino(), file.len())].into(),
     }
+}
+
+fn bytes(path: &Path) -> u64 {
+    sizes(path).values().sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,9 +62,9 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
     cluster.succeed(&["backup", folder, "--keys", keys, "--config", settings]);
     write(&cluster, "new", 0).await;
     let client = cluster.client();
-    for _ in 0..30 {
+    for _ in 0..64 {
         let set = client
-            .set_variable("new", "x", &random_text(500_000), None)
+            .set_variable("new", "x", &random_text(100_000), None)
             .await;
         set.unwrap();
     }
@@ -65,12 +72,14 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
 
     let acknowledged = AtomicU64::new(0);
     let load = async {
-        loop {
-            let value = random_text(1_000);
+        for number in 0.. {
+            // The first writes make a base due. Later ones are small and rare, so that a slow machine gives the same size.
+            let (length, pause_ms) = if number < 150 { (1_000, 5) } else { (1, 200) };
+            let value = random_text(length);
             if let Ok(set) = client.set_variable("new", "x", &value, None).await {
                 acknowledged.store(set.value, Ordering::Relaxed);
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
     };
     let confirm = async {
@@ -125,7 +134,8 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
         .map(|path| bytes(path))
         .sum();
     let size = bytes(&cluster.node_ref(1).data());
-    assert!(size < history / 5, "{size} of {history} bytes");
+    println!("the restored directory has {size} bytes, the history {history}");
+    assert!(size < history / 5);
     cluster.succeed(&["log", "verify", "--dir", folder]);
     cluster.restart(&[1]).await;
     let client = cluster.client_of(1);
@@ -172,7 +182,9 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
         same == diff && notes.contains("a base cannot be used"),
         "{notes}"
     );
-    let printed = fail(cluster.command(&["log", "verify", "--dir", folder]), 1);
+    let (output, _) = cluster.run(&["log", "verify", "--dir", folder]);
+    let printed = printed(&output);
+    assert_eq!(output.status.code(), Some(1), "{printed}");
     assert!(printed.contains(".base is missing or damaged"), "{printed}");
 }
 

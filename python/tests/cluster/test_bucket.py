@@ -148,6 +148,7 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
             session["x"] = values.randbytes(history_bytes // 80)
         session["x"] = b""
         filled = run("log", "checkpoint", cluster=cluster)[0]["size"]
+        state, _ = run("log", "state", "--at", str(filled), cluster=cluster)
 
         def write() -> None:
             nonlocal acknowledged
@@ -186,7 +187,7 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         size = size_of(new / "node-1/data")
         print("SIZE", size)
         assert size < history_bytes / 5
-        assert "sealed:ada" in run("log", "state", "--at", str(filled), *node)[0][-1].values()
+        assert run("log", "state", "--at", str(filled), *node)[0] == state
         run("log", "verify", *node)
         assert run("log", "verify", "--since", "0s", *node)[0][0]["base"] > filled
 

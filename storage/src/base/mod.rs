@@ -146,7 +146,8 @@ impl Base {
                 Record::Pinned(event) => {
                     pinned.extend([(event.position, claims::event_digest(event))])
                 }
-                Record::Index(..) => {}
+                Record::Index(..) if header.lost.is_some() => {}
+                Record::Index(..) => return Err(unusable(invalid("it has an unexpected record"))),
             }
             visit(record)?;
         }

@@ -9,7 +9,7 @@ use rocksdb::{Direction, IteratorMode, WriteBatch};
 use snakepit_machine::{Overlay, RowsExt as _};
 
 use super::db::{StateDb, decode_or_default};
-use super::dropped::Directory;
+use super::dropped::{Directory, recorded_url};
 use super::pins::is_unavailable;
 use super::{RowBytes, RowsDigest, StateStore, StateView, columns, commit, events};
 use crate::codec;
@@ -61,7 +61,8 @@ impl StateStore {
             return Ok(None);
         }
         // An archive that does not respond has lost nothing.
-        let files = remote.store(&remote.url())?.list()?;
+        let url = Some(remote.url()).filter(|url| !url.is_empty());
+        let files = remote.store(&url.map_or_else(|| recorded_url(&db), Ok)?)?.list()?;
         for span in Directory::of(&db)?.spans(dropped)?.iter().rev() {
             let size = files.get(&span.name()?.segment).map(|file| file.bytes);
             let last = dropped.min(*span.positions.end());

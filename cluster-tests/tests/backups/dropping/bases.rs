@@ -37,7 +37,9 @@ fn files(folder: &Path, extension: &str) -> Vec<std::path::PathBuf> {
 fn sizes(path: &Path) -> BTreeMap<u64, u64> {
     let file = path.metadata().unwrap();
     match fs::read_dir(path) {
-        Ok(entries) => entries.flat_map(|entry| sizes(&entry.unwrap().path())).collect(),
+        Ok(entries) => entries
+            .flat_map(|entry| sizes(&entry.unwrap().path()))
+            .collect(),
         Err(_) => [(file.ino(), file.len())].into(),
     }
 }

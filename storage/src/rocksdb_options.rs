@@ -7,6 +7,9 @@ use rocksdb::{BlockBasedOptions, DB, LogLevel, Options};
 const BACKGROUND_JOBS: i32 = 2;
 const INFO_LOGS_KEPT: usize = 2;
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
+/// The MANIFEST is rewritten once it exceeds this size, and six times its live content. Each flush adds to it, and each
+/// snapshot has a copy, so the default of 1 GiB would let them grow with the history.
+const MANIFEST_BYTES_MIN: usize = 64 << 10;
 /// Format of table files. A newer RocksDB may have a newer default, which the previous release could not read. So raise
 /// this one release after the update of RocksDB.
 const TABLE_FORMAT: i32 = 7;
@@ -18,6 +21,7 @@ pub(crate) fn instance(wal_bytes_max: u64) -> Options {
     options.create_missing_column_families(true);
     options.set_max_background_jobs(BACKGROUND_JOBS);
     options.set_max_total_wal_size(wal_bytes_max);
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MIN);
     options.set_paranoid_checks(true);
     options.set_keep_log_file_num(INFO_LOGS_KEPT);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);

@@ -127,6 +127,12 @@ async fn problems_and_uncopied_keys_are_reported_and_tails_are_merged() {
     })
     .await;
     assert_eq!(findings(&cluster, "key backup"), "");
-    // The command has added a file, its manifest, and the record of the keys.
-    assert_eq!(names(&folder).len(), segment.len() + 3);
+    // The command has added a file, its manifest, and the record of the keys. The leader adds the index.
+    eventually("the new segment has an index", || async {
+        let names = names(&folder);
+        (names.len() == segment.len() + 4)
+            .then_some(())
+            .ok_or(names)
+    })
+    .await;
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
-use snakepit_client::Registration;
+use snakepit_client::{ClientOptions, Registration};
 use snakepit_cluster_tests::command::{output_of, text};
 use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
@@ -125,16 +126,18 @@ async fn an_archive_that_lacks_dropped_events_is_reported() {
     cluster.restart(&[1]).await;
     wait_for_problem(&cluster, 1, "lacks dropped events").await;
     assert!(findings(&cluster, "archive").contains("has stopped dropping events"));
-    let error = cluster
-        .client()
-        .prove_inclusion(7, 0)
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains(&format!("only in the archive {}", text(&folder))),
-        "{error}"
-    );
+    // Clients retry until their timeout.
+    let options = ClientOptions {
+        timeout: Duration::from_secs(1),
+        ..ClientOptions::default()
+    };
+    let client = cluster.client_from(1, options);
+    eventually("the error names the archive", || async {
+        let error = client.prove_inclusion(7, 0).await.unwrap_err().to_string();
+        let is_named = error.contains(&format!("only in the archive {}", text(&folder)));
+        is_named.then_some(()).ok_or(error)
+    })
+    .await;
     cluster.succeed(&["var", "set", "x", "still", "-s", "old"]);
     cluster.succeed(&["var", "get", "x", "-s", "old"]);
     fs::rename(&away, &folder).unwrap();

@@ -159,6 +159,25 @@ def test_large_files_and_long_listings(server: Server, cluster: LocalCluster) ->
     assert run("log", "verify", "--dir", copied["manifest"])[0][0]["events"] == copied["last"]
 
 
+def test_dropped_events_are_read_from_the_bucket(server: Server) -> None:
+    environment = KEYS | {
+        "SNAKEPIT_ARCHIVE__URL": f"s3://{BUCKET}/dropped?{server.parameters}",
+        "SNAKEPIT_ARCHIVE__INTERVAL_S": "1",
+        "SNAKEPIT_ARCHIVE__LOCAL_BYTES_MAX": "200000",
+    }
+    with local_cluster(environment=environment) as cluster, cluster.connect() as client:
+        old, new = client.create_session("old"), client.create_session("new")
+        for number in range(5):
+            old["x"] = number
+        blamed, _ = run("var", "blame", "x", "-s", "old", cluster=cluster)
+        position = cluster.status()[0]["position"]
+        for seed in range(20):
+            new["x"] = random.Random(seed).randbytes(50_000)
+        wait_until(lambda: cluster.status()[0]["dropped_position"] >= position)
+        assert run("var", "blame", "x", "-s", "old", cluster=cluster)[0] == blamed
+        run("log", "verify", cluster=cluster)
+
+
 def test_writes_continue_with_a_wrong_key_and_a_frozen_server(server: Server, tmp_path: Path) -> None:
     file = tmp_path / "credentials"
     file.write_text(f"aws_access_key_id = {KEY_ID}\naws_secret_access_key = wrong-secret\n")

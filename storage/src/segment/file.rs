@@ -119,6 +119,13 @@ impl SegmentFile {
         self.iter().try_fold(None, |_, event| event.map(Some))
     }
 
+    /// An event of the block that was read last. This reads nothing.
+    pub(crate) fn cached_event(&self, position: u64) -> Option<StoredEvent> {
+        let (_, block) = lock(&self.last_block).clone()?;
+        let index = position.checked_sub(block.first()?.position)?;
+        block.get(usize::try_from(index).ok()?).cloned()
+    }
+
     fn block(&self, index: usize) -> io::Result<Arc<[StoredEvent]>> {
         if let Some((cached_index, block)) = &*lock(&self.last_block)
             && *cached_index == index

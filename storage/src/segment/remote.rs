@@ -10,8 +10,9 @@ use std::{fmt, thread};
 
 use snakepit_machine::wording::split_hint;
 
-use super::SegmentFile;
+use super::{SegmentFile, SegmentId};
 use crate::file_store::{FileStore, Listing, NewFile, Opener, ReadAt, Store, is_outage, local};
+use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
 /// Timeout of one read.
@@ -135,7 +136,11 @@ impl Remote {
                     .store(&url)
                     .and_then(|store| read(this, &cached(store)))
                 {
-                    Ok(result) => return drop(sender.send(Ok(result))),
+                    Ok(result) => {
+                        // Even if its caller has given up, this shows that the archive responds.
+                        lock(&this.state).outage = None;
+                        return drop(sender.send(Ok(result)));
+                    }
                     Err(error) => {
                         if url == own_url && !is_outage(&error) {
                             lock(&this.state).suspects.insert(index.clone());
@@ -174,6 +179,13 @@ impl Remote {
                 Ok(Permit(self.clone()))
             }
         }
+    }
+
+    /// An event of a segment, if it is in memory. Histories are read event by event, and these need no thread.
+    pub(crate) fn cached_event(&self, id: SegmentId, position: u64) -> Option<StoredEvent> {
+        let state = lock(&self.state);
+        let (_, file) = state.segments.iter().rfind(|open| open.1.id() == id)?;
+        file.cached_event(position)
     }
 
     /// Open a segment, or take it from those that are open.

@@ -148,9 +148,15 @@ pub(super) fn events(
     let span = Directory::of(db)?.dropped_span(position)?;
     let (outline, bytes) = (&span.files.outline, span.files.segment_bytes);
     let (first, last, hash) = (outline.first, outline.last, outline.hash);
+    let id = SegmentId { first, last, hash };
+    if limit == 1
+        && let Some(event) = db.segments().remote().cached_event(id, position)
+    {
+        return Ok(vec![event]);
+    }
     span.read(db, move |remote, store, name| {
         let file = remote.segment(store, &name.segment, bytes)?;
-        if file.id() != (SegmentId { first, last, hash }) {
+        if file.id() != id {
             return Err(damaged(format_args!("{} has other events", name.segment)));
         }
         file.events(position, limit, bytes_max)

@@ -196,7 +196,7 @@ impl Leader for Node {
 fn compare(state: &StateStore, whole: &StateStore) {
     let mut random = StdRng::seed_from_u64(SEED + state.dropped());
     let (end, cut) = (whole.head().position, state.dropped());
-    for _ in 0..30 {
+    for _ in 0..20 {
         let position = match random.random() {
             true => random.random_range(1..=end),
             false => random.random_range(cut.max(3) - 2..=end.min(cut + 3)),

@@ -264,3 +264,10 @@ fn an_invalid_archive_url_is_refused_and_not_repeated() {
         assert!(!problems.contains("hunter2"), "{problems}");
     }
 }
+
+#[test]
+fn dropping_needs_an_archive() {
+    let mut settings = super::Settings::default();
+    settings.archive.local_bytes_max = 1;
+    assert!(settings.validate().join("\n").contains("needs archive.url"));
+}

@@ -155,7 +155,9 @@ impl LogSource {
             Self::Cluster(client) => match client.bases().await {
                 Ok(names) => names.iter().filter_map(|name| Base::parse(name)).collect(),
                 // The node has an earlier release, or reading the events will report the same.
-                Err(ClientError::Other(_) | ClientError::Denied(_) | ClientError::Unavailable(_)) => Vec::new(),
+                Err(
+                    ClientError::Other(_) | ClientError::Denied(_) | ClientError::Unavailable(_),
+                ) => Vec::new(),
                 Err(error) => return Err(io::Error::new(ErrorKind::NotConnected, as_io(error))),
             },
         })

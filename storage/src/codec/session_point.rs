@@ -5,6 +5,9 @@
 use super::keys::RowColumn;
 use crate::error::CodecError;
 
+/// Number of events between two points of a small session.
+pub(crate) const POINT_EVENTS: u64 = 256;
+
 const VERSION: u8 = 1;
 const WHAT: &str = "session point";
 

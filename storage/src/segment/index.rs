@@ -11,8 +11,8 @@ use crate::codec::segment_index::{
     self as format, CALL, DIRECTORY, Entries, IndexBlock, IndexHead, Outline, POINT, POINTS,
     PREAMBLE_BYTES, SESSION,
 };
+use crate::codec::session_point::POINT_EVENTS;
 use crate::file_store::{Listing, ReadAt, Store, is_outage};
-use crate::state_store::past::POINT_EVENTS;
 use crate::stored_event::StoredEvent;
 use crate::{codec, replay};
 

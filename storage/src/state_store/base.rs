@@ -62,7 +62,9 @@ impl StateStore {
         }
         // An archive that does not respond has lost nothing.
         let url = Some(remote.url()).filter(|url| !url.is_empty());
-        let files = remote.store(&url.map_or_else(|| recorded_url(&db), Ok)?)?.list()?;
+        let files = remote
+            .store(&url.map_or_else(|| recorded_url(&db), Ok)?)?
+            .list()?;
         for span in Directory::of(&db)?.spans(dropped)?.iter().rev() {
             let size = files.get(&span.name()?.segment).map(|file| file.bytes);
             let last = dropped.min(*span.positions.end());

@@ -7,8 +7,9 @@ use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions};
 use snakepit_machine::{Row, RowsExt as _, SegmentRow};
 
 use super::db::StateDb;
-use super::{StateStore, columns, dropped, pins};
+use super::{StateStore, columns, dropped};
 use crate::codec::keys::{self, RowColumn};
+use crate::codec::meta::{CUT_KEY, ChainMeta};
 use crate::codec::{self, segment_index, stored_event};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::segment::SegmentFile;
@@ -255,18 +256,41 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
     if let Some(value) = value.map_err(rocksdb_error("read events"))? {
         return decode(position, &value);
     }
-    if let Some(event) = pins::read(db, position)? {
+    if let Some(event) = read_pinned(db, position)? {
         return Ok(event);
     }
     let archived = read_archived(db, position, 1, 0)?.and_then(|mut events| events.pop());
     archived.ok_or_else(|| damaged(format_args!("event {position} is missing")))
 }
 
+/// The pinned event at a position.
+fn read_pinned(db: &StateDb, position: u64) -> io::Result<Option<StoredEvent>> {
+    // A state of an earlier release lacks the column while it is only read.
+    let Ok(family) = db.column(columns::PINNED) else {
+        return Ok(None);
+    };
+    let value = db.raw().get_pinned_cf(family, keys::number(position));
+    let value = value.map_err(rocksdb_error("read pinned events"))?;
+    value.map(|value| decode(position, &value)).transpose()
+}
+
+/// The chain at the last event that has left the state, see `pins.rs`.
+pub(super) fn cut(db: &StateDb) -> io::Result<Option<ChainMeta>> {
+    let Some(bytes) = db.meta(CUT_KEY)? else {
+        return Ok(None);
+    };
+    let cut: ChainMeta = codec::decode(&bytes)?;
+    match cut.tree.is_consistent() {
+        true => Ok(Some(cut)),
+        false => Err(damaged("the tree of the archived events is inconsistent")),
+    }
+}
+
 /// Hash of the event at a position, or the hash before the first event.
 pub(super) fn hash_at(db: &StateDb, position: u64) -> io::Result<[u8; 32]> {
     match position {
         0 => Ok(stored_event::GENESIS),
-        _ => match (pins::cut(db)?, dropped::hash_at(db, position)?) {
+        _ => match (cut(db)?, dropped::hash_at(db, position)?) {
             (Some(cut), _) if cut.position == position => Ok(cut.hash),
             (_, Some(hash)) => Ok(hash),
             _ => Ok(read_one(db, position)?.hash),
@@ -331,7 +355,7 @@ pub(super) fn logged_segment(db: &StateDb, position: u64) -> io::Result<Option<S
     }
 }
 
-pub(super) fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
+fn decode(position: u64, value: &[u8]) -> io::Result<StoredEvent> {
     let (hash, bytes) = stored_event::decode(position, value)?;
     Ok(StoredEvent {
         position,

@@ -11,15 +11,14 @@ use snakepit_machine::{
 use super::db::StateDb;
 use super::dropped::{self, Directory};
 use super::{StateStore, columns, events};
+use crate::codec;
 use crate::codec::keys::{self, RowColumn};
-use crate::codec::{self, session_point};
+use crate::codec::session_point::{self, POINT_EVENTS};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::fold::Effects;
 use crate::segment::Points;
 use crate::stored_event::StoredEvent;
 
-/// Number of events between two points of a small session.
-pub(crate) const POINT_EVENTS: u64 = 256;
 /// Maximum size of a point, in bytes per event since the previous one. So points are small compared with the events,
 /// and large sessions have few of them.
 const POINT_BYTES_PER_EVENT: u64 = 64;

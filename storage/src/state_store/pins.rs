@@ -12,7 +12,7 @@ use super::db::StateDb;
 use super::{StateStore, StateView, columns, events};
 use crate::codec::meta::{CUT_KEY, ChainMeta};
 use crate::codec::{self, keys, stored_event};
-use crate::error::{damaged, rocksdb_error};
+use crate::error::rocksdb_error;
 use crate::file_store::is_outage;
 use crate::stored_event::StoredEvent;
 use crate::tree::{self, Frontier};
@@ -73,7 +73,7 @@ impl StateStore {
             })?;
             pin(db, &event)?;
         }
-        if cut(db)?.is_none_or(|cut| cut.position < last) {
+        if events::cut(db)?.is_none_or(|cut| cut.position < last) {
             match chain_at(db, last) {
                 // Earlier leaves were lost before there were cuts.
                 Err(error) if is_unavailable(&error) => {}
@@ -131,30 +131,6 @@ impl StateStore {
             position = row.first - 1;
         }
         Ok(position)
-    }
-}
-
-/// The pinned event at a position.
-pub(super) fn read(db: &StateDb, position: u64) -> io::Result<Option<StoredEvent>> {
-    // A state of an earlier release lacks the column while it is only read.
-    let Ok(family) = db.column(columns::PINNED) else {
-        return Ok(None);
-    };
-    let value = db.raw().get_pinned_cf(family, keys::number(position));
-    let value = value.map_err(rocksdb_error("read pinned events"))?;
-    value
-        .map(|value| events::decode(position, &value))
-        .transpose()
-}
-
-pub(super) fn cut(db: &StateDb) -> io::Result<Option<ChainMeta>> {
-    let Some(bytes) = db.meta(CUT_KEY)? else {
-        return Ok(None);
-    };
-    let cut: ChainMeta = codec::decode(&bytes)?;
-    match cut.tree.is_consistent() {
-        true => Ok(Some(cut)),
-        false => Err(damaged("the tree of the archived events is inconsistent")),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::db::StateDb;
-use super::{StateStore, columns, events, pins};
+use super::{StateStore, columns, events};
 use crate::codec::keys;
 use crate::error::{damaged, invalid_input, rocksdb_error};
 use crate::tree::{self, Frontier, Hash, StoredTree, Subtree, leaf_hash};
@@ -115,6 +115,6 @@ impl StoredTree for StateDb {
     }
 
     fn cut(&self) -> io::Result<Option<Frontier>> {
-        Ok(pins::cut(self)?.map(|cut| cut.tree))
+        Ok(events::cut(self)?.map(|cut| cut.tree))
     }
 }

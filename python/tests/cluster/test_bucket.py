@@ -184,9 +184,7 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
         assert verified["events"] >= end
         assert run("var", "get", "count", "-s", "load", *node)[0]["value"] >= count
         assert f"stay in s3://{BUCKET}" in notes
-        size = size_of(new / "node-1/data")
-        print("SIZE", size)
-        assert size < history_bytes / 5
+        assert size_of(new / "node-1/data") < history_bytes / 5
         assert run("log", "state", "--at", str(filled), *node)[0] == state
         run("log", "verify", *node)
         assert run("log", "verify", "--since", "0s", *node)[0][0]["base"] > filled

@@ -154,7 +154,7 @@ def test_all_nodes_are_lost_under_load(server: Server, tmp_path: Path, examples:
             nonlocal acknowledged
             with contextlib.suppress(errors.SnakepitError):
                 while True:
-                    # The first writes make a base due. Later ones are small and rare, so the size hardly depends on time.
+                    # The first writes make a base due. Later ones add little, however long this takes.
                     size, pause_s = (2000, 0.0) if acknowledged < 70 else (1, 0.5)
                     session["x"] = values.randbytes(size)
                     session["count"] = acknowledged + 1

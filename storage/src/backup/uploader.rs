@@ -30,6 +30,10 @@ pub trait Leader: Original {
     fn has_news(&self, after: u64) -> io::Result<bool>;
     /// If a restore began this history: the position at which its source ended when the restore read it.
     fn source_end(&self) -> io::Result<Option<u64>>;
+    /// The last event that it has dropped.
+    fn dropped(&self) -> u64 {
+        0
+    }
     /// The stored points of a session, from one position to another.
     fn points(&self, _session_id: &str, _first: u64, _last: u64) -> io::Result<Points> {
         Ok(Points::new())
@@ -126,7 +130,10 @@ impl Uploader {
             ..run.origin.clone()
         };
         if held < end && leader.has_news(held)? {
-            let merges = self.merging.is_due(run.folder, last.as_ref());
+            // A new archive can replace the old one only once segments have all dropped events.
+            let merged = segment.as_ref().map_or(0, |segment| segment.position);
+            let merges =
+                merged < leader.dropped() || self.merging.is_due(run.folder, last.as_ref());
             let before = if merges { &segment } else { &last }.as_ref();
             let bytes_max = self.merging.bytes;
             let is_full =

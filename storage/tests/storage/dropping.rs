@@ -187,6 +187,10 @@ impl Leader for Node {
         Ok(None)
     }
 
+    fn dropped(&self) -> u64 {
+        self.state.dropped()
+    }
+
     fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
         self.state.points(session_id, first, last)
     }
@@ -398,6 +402,10 @@ fn a_new_archive_stops_the_dropping_until_it_has_all_events() {
     compare(&node.state, &whole.state);
     assert_eq!(node.drop_through(u64::MAX).unwrap(), indexed);
     compare(&node.state, &whole.state);
+    // These are too few events for a segment, but a tail would not do.
+    node.connect(&node.folder());
+    node.upload(&node.folder(), 64 << 20);
+    assert_eq!(node.drop_through(0).unwrap(), indexed);
 }
 
 #[test]

@@ -324,6 +324,10 @@ impl Leader for LeadingNode {
         Ok(after < state.dropped() || oldest_news(state, after)?.is_some())
     }
 
+    fn dropped(&self) -> u64 {
+        self.replica.state.dropped()
+    }
+
     fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
         self.state()?.points(session_id, first, last)
     }

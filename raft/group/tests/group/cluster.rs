@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt as _};
 use snakepit_machine::{
     Answer, Body, Command, CreateSession, Origin, RegisterVariable, RowsExt, Value,
 };
@@ -15,7 +16,7 @@ use snakepit_raft::{
 };
 use snakepit_storage::{Identity, LogStore, NodeAddress, StateStore};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -102,6 +103,17 @@ pub fn no_timeouts() -> RaftOptions {
         election_timeout_max_ms: 600_000,
         ..options()
     }
+}
+
+/// Like a real node, serve a connection only from its first byte on. A request that is cancelled while it connects leaves
+/// a silent connection behind, and a graceful stop would wait for its HTTP/2 handshake forever.
+fn connections(listener: TcpListener) -> impl Stream<Item = std::io::Result<TcpStream>> {
+    let opened = TcpListenerStream::new(listener).map(|stream| async {
+        let stream = stream?;
+        let _ = stream.peek(&mut [0]).await;
+        Ok(stream)
+    });
+    opened.buffer_unordered(usize::MAX)
 }
 
 impl Cluster {
@@ -207,7 +219,7 @@ impl Cluster {
             let server = tonic::transport::Server::builder()
                 .add_routes(services)
                 .serve_with_incoming_shutdown(
-                    TcpListenerStream::new(listener),
+                    connections(listener),
                     stop_serving.clone().cancelled_owned(),
                 );
             (group, store, address, stop_serving, tokio::spawn(server))

@@ -47,7 +47,8 @@ impl Pool {
         child: &Child,
         is_renewal: bool,
     ) -> Option<Box<RunningWorker>> {
-        let permit = tokio::select! {
+        // It is held until a failure is recorded. Otherwise, the next child would start without a pause.
+        let _permit = tokio::select! {
             () = child.stop.cancelled() => return None,
             permit = self.throttle.wait_for_permit(child) => permit,
         };
@@ -65,7 +66,6 @@ impl Pool {
         let result = self
             .try_start(child, credentials, standby, renewals, is_renewal)
             .await;
-        drop(permit);
         match result {
             Ok(worker) => {
                 self.throttle.clear();

@@ -69,9 +69,11 @@ async fn while_an_adapter_does_not_load_only_one_worker_starts() {
         "{} imports",
         imports() - before
     );
-    let states: Vec<_> = node.pools.workers().into_iter().map(|w| w.state).collect();
-    let waiting = states.iter().filter(|state| *state == "waiting").count();
-    assert!(waiting >= 5, "{states:?}");
+    wait_for("five waiting children", || {
+        let workers = node.pools.workers();
+        (workers.iter().filter(|it| it.state == "waiting").count() >= 5).then_some(())
+    })
+    .await;
     // After the adapter is corrected, the workers start automatically.
     let source = "from snakepit import tool\n\n@tool\ndef one() -> int:\n    return 1\n";
     std::fs::write(node.path("broken.py"), source).unwrap();

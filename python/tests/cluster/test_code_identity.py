@@ -213,8 +213,7 @@ def test_waiting_succeeds_only_with_ready_workers(
 
         _, error = cli.run("pool", "set", "q", "env.MODEL=missing", "--wait", "60s", code=1)
         assert "FileNotFoundError" in error
-        [shown] = cli.json("pool", "show", "q")
-        assert "MODEL" not in shown["definition"]["env"]
+        assert "MODEL" not in cli.json("pool", "show", "q")["definition"]["env"]
         cli.run("pool", "set", "q", "env.LOAD_S=1000", "--wait", "200ms", code=1)
 
 

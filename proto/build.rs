@@ -37,6 +37,9 @@ fn main() {
         .bytes(".")
         // Only the last chunk of a stream has it.
         .boxed(".snakepit.bridge.ToolChunk.result")
+        // The channel of each open stream has room for 32 updates, and most of them have no job.
+        .boxed(".snakepit.session.v1.JobUpdate.end")
+        .boxed(".snakepit.session.v1.WatchUpdate.job")
         // Session exports contain these messages as JSON.
         .type_attribute("bridge.SessionConfig", SERDE)
         .type_attribute("bridge.Dependency", SERDE)

@@ -116,7 +116,8 @@ impl Client {
     }
 
     async fn update(&self, session: &str, update: WatchUpdate) -> Result<Update> {
-        let (update, job) = (update.update.unwrap_or_default(), update.job.map(Job));
+        let job = update.job.map(|job| Job(*job));
+        let update = update.update.unwrap_or_default();
         let variable = match job {
             None => {
                 self.whole_variable(session, update.variable.unwrap_or_default())

@@ -28,7 +28,7 @@ pub(crate) async fn follow(context: &Context, id: &JobId, offset: &str) -> Resul
             None => break Error::unavailable("the stream has ended before its job"),
         };
         offset.clone_from(&update.offset);
-        let Some(job) = update.end.take().map(Job) else {
+        let Some(job) = update.end.take().map(|job| Job(*job)) else {
             print(context, &update)?;
             continue;
         };

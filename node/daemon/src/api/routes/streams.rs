@@ -135,7 +135,7 @@ fn job_events(
         Ok(update) if update.items.is_empty() => {
             let id = id(&update.offset);
             vec![match update.end {
-                Some(job) => named("end", id, &Job::with_values(job)),
+                Some(job) => named("end", id, &Job::with_values(*job)),
                 None if update.restart => named("restart", id, &json!({})),
                 None if update.gap => named("gap", id, &json!({})),
                 None => named("job", id, &json!({"id": update.job_id})),

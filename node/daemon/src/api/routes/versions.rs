@@ -223,7 +223,7 @@ fn event(
     let id = some(update.position)
         .map(|position| format!("{position}.{}", index.max(update.raft_index)));
     if let Some(job) = job {
-        let text = serde_json::to_string(&Job::with_values(job)).unwrap_or_default();
+        let text = serde_json::to_string(&Job::with_values(*job)).unwrap_or_default();
         return Ok(Event::Job(id, Value::of_text(text)?));
     }
     let mut variable = update.variable.unwrap_or_default();

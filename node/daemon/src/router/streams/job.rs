@@ -161,7 +161,7 @@ impl Reader {
                     job.result = Some(converted.await);
                 }
                 self.job.check_not_erased().await?;
-                self.send(|update| update.end = Some(job)).await;
+                self.send(|update| update.end = Some(Box::new(job))).await;
                 return Ok(());
             }
             if self.deadline.is_some_and(|end| end <= Instant::now()) {

@@ -398,7 +398,7 @@ impl Watch {
 
     async fn send(&self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
         self.check_call()?;
-        let update = Some(update);
+        let (update, job) = (Some(update), job.map(Box::new));
         let sent = self.updates.send(Ok(WatchUpdate { update, job })).await;
         sent.map_err(|_| Failure::Refused("the client closed the watch".into()))
     }

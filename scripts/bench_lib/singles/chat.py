@@ -66,6 +66,8 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Row]:
     jobs = Cell("jobs", CALLERS)
     previous = "The previous release, its defaults" if flags.previous else "This release, one slot per worker"
     short, long = "A chat of 200", "Last 20 of 2,000 messages"
+    # A session prefers one worker, and those of the leader respond sooner. So both sides use all of them.
+    workers = 3 * flags.workers
     return {
         "chat": versus(f"Chat, {flags.chats} at once", chat, 1.5),
         "minute": versus(f"The same for {flags.long:g} s", chat, flags.long / flags.duration),
@@ -78,8 +80,8 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Row]:
             f"Atomic tool, {CALLERS} callers in one session", atomic._replace(sessions=1)
         ),
         "jobs": Row("Jobs of an ordinary tool", ("snakepit 3", jobs), ("previous", jobs), previous),
-        "history-plain": latency(f"{long}, plain tool", "last_plain_long", "last_plain", short, 1),
-        "history-atomic": latency(f"{long}, atomic tool", "last_atomic_long", "last_atomic", short, 1),
+        "history-plain": latency(f"{long}, plain tool", "last_plain_long", "last_plain", short, workers),
+        "history-atomic": latency(f"{long}, atomic tool", "last_atomic_long", "last_atomic", short, workers),
         "single-chat": versus("Chat, one node", chat, 1.5, copies=1),
         "single-stream": versus("Streaming chat, one node", stream, 1.5, copies=1),
         "single-atomic": versus(f"Atomic tool, {CALLERS} sessions, one node", atomic, copies=1),
@@ -172,7 +174,7 @@ def faults(runs: list[Run]) -> list[str]:
 def main(parser: argparse.ArgumentParser) -> None:
     """Print the table. Exit with an error if a system has failed or lost a step."""
     add_binary(parser)
-    names = ["memory", *rows_of(argparse.Namespace(chats=1, long=1, duration=1, previous=None))]
+    names = ["memory", *rows_of(argparse.Namespace(chats=1, long=1, duration=1, workers=1, previous=None))]
     add = parser.add_argument
     add("--rows", default=",".join(names), help=f"some of {', '.join(names)}, with commas between them")
     add("--rounds", type=int, default=3, help="number of turns of each side (3)")

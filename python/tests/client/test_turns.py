@@ -19,6 +19,8 @@ from snakepit import LocalCluster, errors, testing, until_stopped
 from snakepit._client._ops.watches import JobsWatchState
 from snakepit._client._scope import Scope
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._running import StopRequest
+from snakepit._tools._until_stopped import _read_async
 from tests.api.client import Api
 from tests.client import turn_tools
 from tests.support import surfaces
@@ -168,6 +170,28 @@ def test_outside_a_job_any_stream_is_read_and_closed() -> None:
     asyncio.run(read(Both()))
     asyncio.run(read(request()))
     assert len(closed) == 3
+
+
+@pytest.mark.parametrize("is_also_cancelled", [False, True])
+def test_a_stop_hides_only_its_own_cancellation(is_also_cancelled: bool) -> None:
+    async def model() -> Any:
+        yield "token"
+        await asyncio.Event().wait()
+
+    async def read(request: StopRequest) -> list[str]:
+        return [token async for token in _read_async(model(), request)]
+
+    async def main() -> None:
+        task = asyncio.create_task(read(request := StopRequest()))
+        await asyncio.sleep(0)
+        request.set()
+        if is_also_cancelled:
+            asyncio.get_running_loop().call_soon(task.cancel)
+        await asyncio.wait([task])
+        assert (task.cancelled(), task.cancelling()) == (is_also_cancelled, is_also_cancelled)
+        assert is_also_cancelled or task.result() == ["token"]
+
+    asyncio.run(main())
 
 
 def test_a_status_has_its_arguments_on_request(session: Any) -> None:

@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
-from snakepit import AsyncTransaction, RetryLater, Transaction, current_job, durable, tool
+from snakepit import AsyncTransaction, RetryLater, Transaction, connect, current_job, durable, tool
 
 
 async def model(messages: list[dict[str, str]]) -> AsyncIterator[str]:
@@ -35,6 +35,16 @@ def spell(session: Transaction, text: str, failures: int = 0) -> Iterator[str]:
     if current_job().attempt <= failures:
         raise ConnectionError("the model is down")
     session.append("spelled", text)
+
+
+@durable(serial=True, retries=1, retry_delay_s=0)
+def contested(session: Transaction, endpoints: str) -> Iterator[str]:
+    """Another client always changes what this has read."""
+    runs = session.get("runs", 0)
+    with connect(endpoints) as client:
+        client.session(session.id).put("runs", runs + 1)
+    yield "token"
+    session["won"] = True
 
 
 @durable(serial=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
@@ -14,7 +15,9 @@ import grpc
 import pytest
 
 from snakepit import CallOptions, LocalCluster, StreamEvent, connect, errors, testing
+from snakepit._transport._channels import wants_grpcio
 from snakepit._transport._endpoints import Stream
+from snakepit._transport._http2.aio_stream import StreamCall
 from snakepit._transport._http2.failure import Failure
 from tests.api.client import Api
 from tests.jobs import chat_tools
@@ -91,6 +94,28 @@ def test_editing_the_chat_restarts_the_answer(client: Any, session: Any, gate: G
     with pytest.raises(errors.StreamInterrupted) as caught:
         list(plain)
     assert (caught.value.reason, caught.value.job_id, list(plain)) == ("restart", job.id, ["2 ", "messages"])
+
+
+@on_a_node
+def test_three_conflicts_use_an_attempt(local: LocalCluster, session: Any) -> None:
+    job = session.submit("contested", endpoints=",".join(local.endpoints))
+    with pytest.raises(errors.ToolError, match="Conflict"):
+        job.result(WAIT_S)
+    assert (job.status().attempt, session.get("runs"), session.get("won", None)) == (2, 6, None)
+
+
+@needs_nodes
+def test_later_async_streams_of_a_serial_tool_need_no_grpcio(local: LocalCluster) -> None:
+    async def main() -> None:
+        async with local.connect_async() as client:
+            session, own = await client.create_session(f"s-{uuid.uuid4().hex[:8]}"), []
+            for tool, arguments in [("spell", {"text": "ab"}), ("keyed", {"idempotency_key": "ab"})] * 2:
+                stream = client.stream(tool, session, **arguments)
+                assert "".join([item async for item in stream]) == "ab"
+                own.append(isinstance(stream._stream._call, StreamCall))
+            assert own == [False, False, not wants_grpcio(), False]
+
+    asyncio.run(main())
 
 
 def test_a_stream_ends_with_the_outcome_of_its_job(client: Any, session: Any) -> None:

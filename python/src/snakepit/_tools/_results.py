@@ -83,6 +83,12 @@ class Results:
         """Whether `apply` has nothing to do."""
         return not self.typed and self._samples_left <= 0
 
+    @property
+    def sends_text_as_is(self) -> bool:
+        """Whether `apply` returns each item that is a `str` unchanged."""
+        item = self.item
+        return not self.typed or item.kind == "any" or (item.kind == "class" and item.origin is str)
+
     def apply(self, value: Any, *, item: bool = False) -> Any:
         """The value to send. Raises Invalid if results are typed, and it does not match its annotation."""
         # The result of a job is one of its items, unless the annotation says otherwise.

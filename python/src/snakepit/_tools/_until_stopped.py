@@ -43,12 +43,17 @@ def until_stopped(stream: Any, /) -> Any:
 async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
     loop = asyncio.get_running_loop()
     items: Any = None
-    # A timeout cancels the wait in the tool's own task, and tells this apart from other cancellations.
-    wait: asyncio.Timeout | None = None
+    # The task that is waiting for an item, and the one that a stop has cancelled. `asyncio.timeout` does the
+    # same, but takes longer than all other work for an item.
+    waiting: asyncio.Task[Any] | None = None
+    interrupted: asyncio.Task[Any] | None = None
+    earlier_cancels = 0
 
     def interrupt() -> None:
-        if wait is not None and not wait.expired():
-            wait.reschedule(0)
+        nonlocal interrupted, earlier_cancels
+        if waiting is not None and interrupted is None:
+            interrupted, earlier_cancels = waiting, waiting.cancelling()
+            waiting.cancel()
 
     def listener() -> None:
         # The tool may have made its own loop, and closed it.
@@ -58,21 +63,27 @@ async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
     request.listeners.append(listener)
     try:
         while not request.is_set:
+            waiting = asyncio.current_task(loop)
             try:
-                async with asyncio.timeout(None) as wait:
-                    if items is None:
-                        stream = stream if isinstance(stream, AsyncIterable) else await stream
-                        items = aiter(stream)
-                    item = await anext(items)
+                if items is None:
+                    stream = stream if isinstance(stream, AsyncIterable) else await stream
+                    items = aiter(stream)
+                item = await anext(items)
             except StopAsyncIteration:
+                return
+            except asyncio.CancelledError:
+                if interrupted is None or interrupted.cancelling() > earlier_cancels + 1:
+                    raise
                 return
             except Exception:
                 # A library may turn the cancellation into an error of its own.
-                if wait is not None and wait.expired():
-                    return
-                raise
+                if interrupted is None:
+                    raise
+                return
             finally:
-                wait = None
+                waiting = None
+                if interrupted is not None:
+                    interrupted.uncancel()
             yield item
     finally:
         request.listeners.remove(listener)

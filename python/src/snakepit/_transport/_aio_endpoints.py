@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Self
 
@@ -11,6 +12,7 @@ import grpc
 import grpc.aio
 
 from snakepit._proto import cluster_v1_pb2 as cluster
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
 from snakepit._transport import _attempts, _methods, _status
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
 from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
@@ -20,6 +22,7 @@ from snakepit._transport._channels import (
     open_async_channel,
 )
 from snakepit._transport._http2.aio_channel import AsyncChannel
+from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
 from snakepit._transport._http2.dialer import can_dial
 from snakepit._transport._http2.failure import Failure
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
@@ -30,10 +33,11 @@ from snakepit.errors import Invalid, SnakepitError
 class _Channels:
     """The channels of one event loop, and their methods. A channel belongs to the loop that opened it."""
 
-    __slots__ = ("callables", "http2", "opened")
+    __slots__ = ("callables", "http2", "opened", "streams")
 
     def __init__(self) -> None:
         self.http2: dict[str, AsyncChannel] = {}
+        self.streams: dict[str, AsyncChannel] = {}
         self.opened: dict[tuple[str, bool], grpc.aio.Channel] = {}
         self.callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
 
@@ -44,6 +48,8 @@ class AsyncEndpoints(BaseEndpoints):
     def __init__(self, targets: Sequence[str], tls: Tls | None = None, **options: Any) -> None:
         super().__init__(targets, tls, **options)
         self._channels: dict[asyncio.AbstractEventLoop, _Channels] = {}
+        # The tools whose latest stream was a job.
+        self._job_tools: set[str] = set()
 
     async def unary(
         self,
@@ -89,7 +95,12 @@ class AsyncEndpoints(BaseEndpoints):
         request_id: str = "",
     ) -> AsyncStream[A]:
         """Send a request to one node and return its responses. Does not retry a broken stream."""
-        return AsyncStream(*self._open_stream(method, request, timeout_s, metadata, request_id))
+        stream: AsyncStream[A] = AsyncStream(
+            *self._open_stream(method, request, timeout_s, metadata, request_id)
+        )
+        if isinstance(request, ExecuteToolRequest):
+            stream.on_first = functools.partial(self._note_tool, request.tool_name)
+        return stream
 
     async def unary_all(
         self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
@@ -112,7 +123,7 @@ class AsyncEndpoints(BaseEndpoints):
         own = self._channels.pop(asyncio.get_running_loop(), _Channels())
         # Only its own loop can close a channel. The others close when nothing uses them any more.
         self._channels.clear()
-        for http2 in own.http2.values():
+        for http2 in (*own.http2.values(), *own.streams.values()):
             http2.close()
         for channel in own.opened.values():
             await channel.close()
@@ -161,6 +172,25 @@ class AsyncEndpoints(BaseEndpoints):
         self._histories.read(await call.initial_metadata())
         return response
 
+    def _note_tool(self, name: str, first: ToolChunk) -> None:
+        (self._job_tools.add if first.job_update else self._job_tools.discard)(name)
+
+    def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
+        """Jobs use `_http2`, which is faster, but can't answer pings while the program blocks its loop.
+
+        The node then closes the connection. Only the stream of a job can always continue after that.
+        """
+        is_job = method.path == _methods.STREAM_JOB.path or (
+            isinstance(request, ExecuteToolRequest) and request.tool_name in self._job_tools
+        )
+        if not is_job or self._wants_grpcio or not can_dial(target):
+            return super()._streamer(target, method, request)
+        channels = (self._channels.get(asyncio.get_running_loop()) or self._add_loop()).streams
+        if target not in channels:
+            bytes_max = self._message_bytes_max
+            channels[target] = AsyncChannel(target, self._tls, bytes_max, self._histories, WINDOW_BYTES)
+        return functools.partial(StreamCall, channels[target], method)
+
     def _callable(
         self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
     ) -> Callable[..., Any]:
@@ -191,7 +221,8 @@ class AsyncEndpoints(BaseEndpoints):
 class AsyncStream(BaseStream, Generic[A]):
     """The responses of one node, as they arrive. `aclose` cancels the call."""
 
-    __slots__ = ()
+    # Gets the first response.
+    on_first: Callable[[Any], None] | None = None
 
     def __aiter__(self) -> Self:
         return self
@@ -213,6 +244,8 @@ class AsyncStream(BaseStream, Generic[A]):
             self._has_headers = True
             # They have arrived before the response, so a cancellation cannot lose it here.
             self._histories.read(await self._call.initial_metadata())
+            if self.on_first is not None and response is not grpc.aio.EOF:
+                self.on_first(response)
         if response is grpc.aio.EOF:
             raise StopAsyncIteration
         message: A = response

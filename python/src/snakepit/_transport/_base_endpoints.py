@@ -34,7 +34,7 @@ class BaseEndpoints(ABC):
 
     A call goes to the nodes in turn until one accepts it, always with the same request id. With `spread`,
     successive calls begin at successive nodes, otherwise at the node that answered last. Calls with one
-    response use `_http2`, and streams use grpcio.
+    response use `_http2`, and so do the async streams of jobs. Other streams use grpcio.
     """
 
     def __init__(
@@ -129,14 +129,16 @@ class BaseEndpoints(ABC):
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
         headers = self._headers(method, request, metadata, request_id)
-        call = self._callable(
-            self._targets[index], method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES
-        )(
+        call = self._streamer(self._targets[index], method, request)(
             request,
             timeout=None if math.isinf(limit_s) else limit_s,
             metadata=headers + self._histories.headers,
         )
         return call, lambda: self._avoid(index), self._histories
+
+    def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
+        """The function that opens the stream for this request."""
+        return self._callable(target, method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES)
 
     def _begin(self) -> int:
         if self._is_of_client and (call := current.get()) is not None:

@@ -25,6 +25,7 @@ import contextlib
 import json
 import math
 from collections.abc import Callable, Sequence
+from json.encoder import encode_basestring
 from typing import Any as Value
 from typing import Final
 
@@ -52,6 +53,7 @@ _ARRAY_TAG: Final = "__snakepit_array__"
 _PREFIX: Final = "__snakepit_"
 _ESCAPED_PREFIX: Final = "__snakepit_="
 _SPECIAL: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_STRING_URL: Final = URL_PREFIX + "string"
 _NULL: Final = Any(type_url=URL_PREFIX + "null", value=b"null")
 _WRAPPERS: Final[dict[str, type[Message]]] = {
     "google.protobuf.StringValue": wrappers_pb2.StringValue,
@@ -103,6 +105,11 @@ def encode(
     except MisfitError as error:
         raise error.as_invalid(name) from error.__cause__
     return _any(type_name or inferred, text), None
+
+
+def encode_text(text: str) -> Any:
+    """A faster `encode` for a string."""
+    return Any(type_url=_STRING_URL, value=_utf8(encode_basestring(text)))
 
 
 def encode_json(value: object, *, name: str = "value", hook: Hook = None) -> bytes:

@@ -46,10 +46,14 @@ class ItemQueue:
     def take(self, message_bytes_max: int) -> list[list[Progress]]:
         """Remove each call's share of a message, or at least one item. Call `written` afterwards.
 
-        Returns them grouped into messages. Calls with few bytes come first.
+        Returns them grouped into messages. If one is not enough, calls with few bytes come first.
         """
         items: list[tuple[Progress, int]] = []
         with self._lock:
+            if self._bytes <= message_bytes_max:
+                whole = [item for queue in self._items.values() for item, _ in queue]
+                self._items, self._sizes, self._bytes = {}, {}, 0
+                return [whole] if whole else []
             share = message_bytes_max // max(len(self._sizes), 1)
             for sequence in sorted(self._sizes, key=self._sizes.__getitem__):
                 rest = max(self._sizes[sequence] - share, 0)

@@ -90,9 +90,11 @@ class Items:
         self._invocation = invocation
         self._outbox = outbox
         self._encode = encode
-        self._last: Encoded | None = None
+        self._last: tuple[WireAny, bytes | None] | None = None
         self._sends_all = invocation.call.job.wants_items
         entry = invocation.entry
+        # Whether strings need no check and no conversion. Models yield thousands of them.
+        self._takes_text = entry.results is not None and entry.results.sends_text_as_is
         # A decorator can hide that an atomic tool yields. Such jobs have always had their last item.
         is_declared = entry.supports_streaming or (entry.results is not None and entry.results.is_stream)
         self._texts: list[str] | None = [] if entry.is_atomic and is_declared else None
@@ -132,7 +134,7 @@ class Items:
         # Without any item, only the annotation can tell.
         is_text = self._texts or any(one.hint is str or one.kind == "any" for one in types)
         if self._texts is None or not is_text:
-            return self._last
+            return None if self._last is None else Encoded(*self._last)
         return Encoded(*_encoding.encode("".join(self._texts), name="result"))
 
     def _must_stop(self, items: object) -> bool:
@@ -147,9 +149,13 @@ class Items:
         return invocation.stop_reason is not None
 
     def _show(self, item: Any) -> None:
-        invocation, data = self._invocation, _chunks.parts(item)[0]
+        invocation = self._invocation
+        is_token = type(item) is str and self._takes_text
+        data = item if is_token else _chunks.parts(item)[0]
         try:
-            value, payload = self._last = Encoded(*self._encode(data))
+            value, payload = self._last = (
+                (_encoding.encode_text(data), None) if is_token else self._encode(data)
+            )
         except Invalid as error:
             mark_final(error)
             raise
@@ -158,8 +164,9 @@ class Items:
         else:
             self._texts = None
         invocation.item_count += 1
-        progress = Progress(sequence=invocation.sequence, value=value, binary_value=payload or b"")
-        size = len(value.value) + len(payload or b"")
+        progress, size = Progress(sequence=invocation.sequence, value=value), len(value.value)
+        if payload:
+            progress.binary_value, size = payload, size + len(payload)
         if self._sends_all:
             progress.number = invocation.item_count
             self._outbox.send_item(progress, size)

@@ -176,7 +176,9 @@ class Outbox:
     async def _write_items(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
         try:
             for items in self._items.take(self._batch_bytes_max):
-                await write(FromWorker(results=Results(progress=items)))
+                message = FromWorker()
+                message.results.progress.extend(items)
+                await write(message)
         finally:
             self._items.written()
         # A generator can keep this busy, and writing need not suspend it.

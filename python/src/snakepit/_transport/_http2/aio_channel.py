@@ -23,15 +23,22 @@ from snakepit._transport._methods import HISTORY, A, Headers, Method, Q
 
 
 class AsyncChannel:
-    """The connection of the running event loop to one node."""
+    """The connection of the running event loop to one node. With `window_bytes`, it is for streams."""
 
-    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int, histories: Histories) -> None:
+    def __init__(
+        self,
+        target: str,
+        tls: Tls | None,
+        message_bytes_max: int,
+        histories: Histories,
+        window_bytes: int = 0,
+    ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._dialer = Dialer(target, tls, message_bytes_max)
+        self.dialer = Dialer(target, tls, message_bytes_max, window_bytes)
         self._histories = histories
-        self._current: _Driver | None = None
+        self._current: Driver | None = None
         # Also has connections that take no new calls, but still finish some.
-        self._drivers: set[_Driver] = set()
+        self._drivers: set[Driver] = set()
         # The attempt to connect, and a future for its problem, which is empty after a success.
         self._dialing: tuple[Dial, asyncio.Future[str]] | None = None
         self._closed = False
@@ -52,12 +59,10 @@ class AsyncChannel:
         if timeout_s is not None and not timeout_s > 0:
             raise failure.too_late()
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
-        block = self._dialer.block(method.path, metadata)
-        body = encode_message(request, self._dialer.message_bytes_max)
+        block = self.dialer.block(method.path, metadata)
+        body = encode_message(request, self.dialer.message_bytes_max)
         for _ in range(SENDS_MAX):
-            driver = self._current
-            if driver is None or not driver.connection.is_open:
-                driver = await self._connect(deadline)
+            driver = await self.driver(deadline)
             call = Call(block, body, deadline, last_deadline, is_patient)
             call.waiter = self._loop.create_future()
             driver.add(call)
@@ -72,18 +77,23 @@ class AsyncChannel:
             self._histories.read(history)
         return call.response(method.response)
 
+    async def driver(self, deadline: float) -> Driver:
+        """A connection that takes calls. Raises Failure."""
+        driver = self._current
+        return driver if driver is not None and driver.connection.is_open else await self._connect(deadline)
+
     def close(self) -> None:
         """Close the connections. Running calls fail. Only for the channel's own loop."""
         self._closed = True
         _close(self._drivers)
 
-    async def _connect(self, deadline: float) -> _Driver:
+    async def _connect(self, deadline: float) -> Driver:
         if self._closed:
             raise failure.closed()
         if self._dialing is None:
             if self._current is not None:
                 self._current.close_if_finished()
-            dial = self._dialer.start()
+            dial = self.dialer.start()
             self._dialing = dial, self._loop.create_future()
             dial.result.add_done_callback(self._on_dialed)
         dial, problem = self._dialing
@@ -108,15 +118,15 @@ class AsyncChannel:
             if self._closed:
                 result.close()
             else:
-                self._current = _Driver(self._loop, result, self._drivers)
+                self._current = Driver(self._loop, result, self._drivers)
         if dialing is not None:
             dialing[1].set_result(result if isinstance(result, str) else "")
 
 
-class _Driver:
+class Driver:
     """Runs one link on an event loop. It is a member of `drivers` until it is closed."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, link: Link, drivers: set[_Driver]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, link: Link, drivers: set[Driver]) -> None:
         self.connection = link.connection
         self._loop = loop
         self._link = link
@@ -146,6 +156,11 @@ class _Driver:
     def cancel(self, call: Call) -> None:
         """End a call whose task was cancelled."""
         self.connection.cancel(call)
+        self._flush_soon()
+
+    def grant(self, call: Call, size: int) -> None:
+        """Let the node send this many more bytes of a stream."""
+        self.connection.grant(call, size)
         self._flush_soon()
 
     def close_if_finished(self) -> None:
@@ -215,12 +230,12 @@ def _wake(call: Call) -> None:
         call.waiter.set_result(None)
 
 
-def _close(drivers: set[_Driver]) -> None:
+def _close(drivers: set[Driver]) -> None:
     for driver in list(drivers):
         driver.close()
 
 
-def _close_later(loop: asyncio.AbstractEventLoop, drivers: set[_Driver]) -> None:
+def _close_later(loop: asyncio.AbstractEventLoop, drivers: set[Driver]) -> None:
     """Close connections from any thread."""
     if drivers:
         try:

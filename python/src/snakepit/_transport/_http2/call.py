@@ -57,6 +57,18 @@ def decode_message(body: bytes, kind: type[A], bytes_max: int) -> A:
         raise _not_valid(error) from None
 
 
+def take_message(data: bytearray, kind: type[A], bytes_max: int) -> A | None:
+    """Remove the first message from the data of a stream; None if it is incomplete. Raises Failure."""
+    size = int.from_bytes(data[1 : _PREFIX.size])
+    if size > bytes_max:
+        raise _too_large("Received", size, bytes_max)
+    if len(data) < (end := _PREFIX.size + size):
+        return None
+    body = bytes(data[:end])
+    del data[:end]
+    return decode_message(body, kind, bytes_max)
+
+
 def failure_of(trailers: Metadata, deadline: float) -> Failure:
     """The error in the trailers of a response."""
     values = dict(trailers)
@@ -115,6 +127,11 @@ class Call:
 
     def response(self, kind: type[A]) -> A:
         """The response of a call that is done. Raises Failure."""
+        self.check_end()
+        return decode_message(b"".join(self.parts), kind, NUMBER_MAX)
+
+    def check_end(self, rest: bytes | bytearray = b"") -> None:
+        """Raise Failure unless the call has succeeded. `rest` is what is left after a stream's messages."""
         if self.failure is not None:
             raise self.failure
         try:
@@ -123,7 +140,8 @@ class Call:
                 raise self._status(trailers)
         except ProtocolError as error:
             raise _not_valid(error) from None
-        return decode_message(b"".join(self.parts), kind, NUMBER_MAX)
+        if rest:
+            raise _not_valid("its last message is incomplete")
 
     def is_late(self, now: float) -> bool:
         """Whether the time is over. A response that has grown since the last limit gets more time."""

@@ -37,29 +37,29 @@ _PORTION_BYTES: Final = 256 * 1024
 # Received bytes after which the connection's window is opened again.
 _REFILL_BYTES: Final = 16 * 1024 * 1024
 
-# The client reads every response at once and limits its size, so it needs no flow control of its own.
-_GREETING: Final = (
-    frames.PREFACE
-    + frames.encode(
-        frames.SETTINGS,
-        0,
-        0,
-        _SETTING.pack(_HEADER_TABLE_SIZE, 0)
-        + _SETTING.pack(_ENABLE_PUSH, 0)
-        + _SETTING.pack(_INITIAL_WINDOW_SIZE, NUMBER_MAX),
+
+def _greeting(window_bytes: int) -> bytes:
+    settings = (_HEADER_TABLE_SIZE, 0), (_ENABLE_PUSH, 0), (_INITIAL_WINDOW_SIZE, window_bytes)
+    return (
+        frames.PREFACE
+        + frames.encode(frames.SETTINGS, 0, 0, b"".join(_SETTING.pack(*setting) for setting in settings))
+        + frames.encode(frames.WINDOW_UPDATE, 0, 0, (NUMBER_MAX - _DEFAULT_WINDOW).to_bytes(4))
     )
-    + frames.encode(frames.WINDOW_UPDATE, 0, 0, (NUMBER_MAX - _DEFAULT_WINDOW).to_bytes(4))
-)
 
 
 class Connection:
-    """Turns calls into bytes, and bytes into the ends of calls. All times are of the monotonic clock."""
+    """Turns calls into bytes, and bytes into the ends of calls. All times are of the monotonic clock.
 
-    def __init__(self, target: str, message_bytes_max: int, now: float) -> None:
+    A single response is read at once and has a size limit, so it needs no flow control. With `window_bytes`,
+    all calls are streams: `on_done` also reports their data, and their readers must `grant` room for more.
+    """
+
+    def __init__(self, target: str, message_bytes_max: int, now: float, window_bytes: int = 0) -> None:
         self._target = target
         self._message_bytes_max = message_bytes_max
         self._parser = frames.Parser()
-        self._control = [_GREETING]
+        self._has_streams = bool(window_bytes)
+        self._control = [_greeting(window_bytes or NUMBER_MAX)]
         self._waiting: deque[Call] = deque()
         self._streams: dict[int, Call] = {}
         # Calls of which a part of the request is not sent yet.
@@ -99,6 +99,11 @@ class Connection:
         else:
             self._waiting.remove(call)
         self._finish(call, failure)
+
+    def grant(self, call: Call, size: int) -> None:
+        """Widen the window of a stream."""
+        if not call.is_done:
+            self._control.append(frames.encode(frames.WINDOW_UPDATE, 0, call.stream, size.to_bytes(4)))
 
     def fail(self, reason: str, code: StatusCode = StatusCode.UNAVAILABLE) -> None:
         """End all calls, because the connection has ended."""
@@ -230,9 +235,12 @@ class Connection:
             call.parts.append(payload)
             call.received_bytes += len(payload)
         bytes_max = self._message_bytes_max
-        if call.received_bytes > bytes_max and (failure := call.check_size(bytes_max)):
+        if self._has_streams and self.on_done is not None:
+            self.on_done(call)
+        elif call.received_bytes > bytes_max and (failure := call.check_size(bytes_max)):
             self.cancel(call, failure)
-        elif flags & frames.END_STREAM:
+            return
+        if flags & frames.END_STREAM:
             self._end(call)
 
     def _on_control(self, kind: int, flags: int, payload: bytes) -> None:

@@ -69,8 +69,9 @@ class Dial:
 class Dialer:
     """Connects to one node, and remembers for a while if this fails. Safe to share between threads."""
 
-    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int) -> None:
+    def __init__(self, target: str, tls: Tls | None, message_bytes_max: int, window_bytes: int = 0) -> None:
         self._target = target
+        self._window_bytes = window_bytes
         self._tls = tls
         self.message_bytes_max = message_bytes_max
         self._authority = authority_of(target) if tls is None else tls.server_name or target
@@ -155,7 +156,10 @@ class Dialer:
                 cleanup.enter_context(stream)
                 if stream.selected_alpn_protocol() != "h2":
                     raise ConnectionError("the server does not offer HTTP/2")
-            link = Link(stream, Connection(self._target, self.message_bytes_max, time.monotonic()))
+            connection = Connection(
+                self._target, self.message_bytes_max, time.monotonic(), self._window_bytes
+            )
+            link = Link(stream, connection)
             # The kernel also accepts connections for a frozen node. Only a running node sends settings.
             link.send()
             while not link.connection.is_greeted and not link.problem:

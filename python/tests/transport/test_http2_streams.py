@@ -1,0 +1,109 @@
+"""Streams over our own HTTP/2 client, against a server of grpcio."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+
+import grpc
+import grpc.aio
+import pytest
+
+from snakepit import errors
+from snakepit._proto.session_v1_pb2 import JobUpdate, StreamJobRequest
+from snakepit._transport._aio_endpoints import AsyncEndpoints
+from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
+from snakepit._transport._methods import STREAM_JOB
+from tests.support.waiting import WAIT_S
+
+
+@contextlib.asynccontextmanager
+async def serving(handler, **options):
+    """Yields a function that opens a stream of `handler`."""
+    method = grpc.unary_stream_rpc_method_handler(handler, response_serializer=JobUpdate.SerializeToString)
+    service, name = STREAM_JOB.path.strip("/").split("/")
+    server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(service, {name: method})])
+    endpoints = AsyncEndpoints([f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"], **options)
+    await server.start()
+
+    def stream(timeout_s=WAIT_S):
+        opened = endpoints.stream(STREAM_JOB, StreamJobRequest(), timeout_s=timeout_s)
+        assert isinstance(opened._call, StreamCall)
+        return opened
+
+    try:
+        async with asyncio.timeout(WAIT_S):
+            yield stream
+    finally:
+        await endpoints.close()
+        await server.stop(0)
+
+
+@pytest.fixture(autouse=True)
+def own_transport(monkeypatch):
+    monkeypatch.delenv("SNAKEPIT_TRANSPORT", raising=False)
+
+
+def test_a_reader_that_pauses_holds_up_only_its_own_stream():
+    sizes = [1, 0, *[100_000] * 100, 2 * WINDOW_BYTES, 1]
+
+    async def handler(_request, _context):
+        for size in sizes:
+            yield JobUpdate(offset="x" * size)
+
+    async def main():
+        async with serving(handler) as stream:
+            paused = stream()
+            await anext(paused)
+            assert [len(update.offset) async for update in stream()] == sizes
+            assert paused._call._sent[1].received_bytes <= 2 * WINDOW_BYTES
+            assert [len(update.offset) async for update in paused] == sizes[1:]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("size", "error"), [(1, "no such job"), (2000, "limit of a message is 1000")])
+def test_an_error_comes_after_the_earlier_responses(size, error):
+    async def handler(_request, context):
+        yield JobUpdate(offset="first")
+        yield JobUpdate(offset="x" * size)
+        await context.abort(grpc.StatusCode.NOT_FOUND, "no such job")
+
+    async def main():
+        async with serving(handler, message_bytes_max=1000) as stream:
+            updates = stream()
+            assert (await anext(updates)).offset == "first"
+            with pytest.raises(errors.SnakepitError, match=error):
+                [update async for update in updates]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("how", ["close", "cancel", "forget"])
+def test_the_server_notices_that_the_reader_has_left(how):
+    async def main():
+        left = asyncio.Event()
+
+        async def handler(_request, context):
+            context.add_done_callback(lambda _: left.set())
+            yield JobUpdate()
+            await asyncio.Event().wait()
+
+        async with serving(handler) as stream:
+            updates = stream(timeout_s=2 * WAIT_S)
+            await anext(updates)
+            if how == "forget":
+                del updates
+                gc.collect()
+            else:
+                reading = asyncio.ensure_future(anext(updates, "end"))
+                await asyncio.sleep(0)
+                if how == "close":
+                    await updates.aclose()
+                    assert await reading == "end"
+                else:
+                    reading.cancel()
+            await left.wait()
+
+    asyncio.run(main())

@@ -13,6 +13,7 @@ MODULES = {
     "chat": "an LLM chat, tools and jobs beside Postgres with the same number of copies",
     "compare": "several builds or settings, in turn",
     "flood": "a client beside a flood of requests",
+    "growth": "disk, joins, restores and diffs with ten times the history, and calls beside uploads",
     "many_sessions": "the memory, disk and start time of a node with a million sessions",
     "operations": "changes of members, a new node with data, backups and restores",
     "deploy": "the time of a code-only deploy and of a rollback, on three nodes",

@@ -172,8 +172,10 @@ def test_outside_a_job_any_stream_is_read_and_closed() -> None:
     assert len(closed) == 3
 
 
-@pytest.mark.parametrize("is_also_cancelled", [False, True])
-def test_a_stop_hides_only_its_own_cancellation(is_also_cancelled: bool) -> None:
+@pytest.mark.parametrize("cancel", ["never", "before", "after"])
+def test_a_stop_hides_only_its_own_cancellation(cancel: str) -> None:
+    is_also_cancelled = cancel != "never"
+
     async def model() -> Any:
         yield "token"
         await asyncio.Event().wait()
@@ -185,7 +187,9 @@ def test_a_stop_hides_only_its_own_cancellation(is_also_cancelled: bool) -> None
         task = asyncio.create_task(read(request := StopRequest()))
         await asyncio.sleep(0)
         request.set()
-        if is_also_cancelled:
+        if cancel == "before":
+            task.cancel()
+        elif cancel == "after":
             asyncio.get_running_loop().call_soon(task.cancel)
         await asyncio.wait([task])
         assert (task.cancelled(), task.cancelling()) == (is_also_cancelled, is_also_cancelled)

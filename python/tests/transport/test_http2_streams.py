@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import math
 
 import grpc
 import grpc.aio
+import hpack
 import pytest
 
 from snakepit import errors
 from snakepit._proto.session_v1_pb2 import JobUpdate, StreamJobRequest
 from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
+from snakepit._transport._http2.call import Call
+from snakepit._transport._http2.failure import Failure
 from snakepit._transport._methods import STREAM_JOB
 from tests.support.waiting import WAIT_S
 
@@ -107,3 +111,36 @@ def test_the_server_notices_that_the_reader_has_left(how):
             await left.wait()
 
     asyncio.run(main())
+
+
+def test_readers_share_a_stream_and_let_other_tasks_run():
+    async def handler(_request, _context):
+        for number in range(200):
+            yield JobUpdate(offset=str(number))
+
+    async def read(updates):
+        return [int(update.offset) async for update in updates]
+
+    async def main():
+        async with serving(handler) as stream:
+            shared = stream()
+            first, second = await asyncio.gather(read(shared), read(shared))
+            assert sorted(first + second) == list(range(200))
+
+            backlog = stream()
+            await anext(backlog)
+            while not backlog._call._sent[1].is_done:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0):
+                    await read(backlog)
+
+    asyncio.run(main())
+
+
+def test_the_error_page_of_a_proxy_is_no_message():
+    call = Call(b"", b"", math.inf)
+    call.headers = hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(":status", "503")])
+    with pytest.raises(Failure) as caught:
+        call.take_message(bytearray(b"<html>"), JobUpdate, 1000)
+    assert caught.value.code() is grpc.StatusCode.UNAVAILABLE

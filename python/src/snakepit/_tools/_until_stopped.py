@@ -47,12 +47,11 @@ async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
     # same, but takes longer than all other work for an item.
     waiting: asyncio.Task[Any] | None = None
     interrupted: asyncio.Task[Any] | None = None
-    earlier_cancels = 0
 
     def interrupt() -> None:
-        nonlocal interrupted, earlier_cancels
+        nonlocal interrupted
         if waiting is not None and interrupted is None:
-            interrupted, earlier_cancels = waiting, waiting.cancelling()
+            interrupted = waiting
             waiting.cancel()
 
     def listener() -> None:
@@ -64,6 +63,7 @@ async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
     try:
         while not request.is_set:
             waiting = asyncio.current_task(loop)
+            earlier_cancels = 0 if waiting is None else waiting.cancelling()
             try:
                 if items is None:
                     stream = stream if isinstance(stream, AsyncIterable) else await stream

@@ -183,7 +183,7 @@ class AsyncEndpoints(BaseEndpoints):
         is_job = method.path == _methods.STREAM_JOB.path or (
             isinstance(request, ExecuteToolRequest) and request.tool_name in self._job_tools
         )
-        if not is_job or self._wants_grpcio or not can_dial(target):
+        if not is_job or request.ByteSize() >= LARGE_BYTES or self._wants_grpcio or not can_dial(target):
             return super()._streamer(target, method, request)
         channels = (self._channels.get(asyncio.get_running_loop()) or self._add_loop()).streams
         if target not in channels:

@@ -12,7 +12,7 @@ import grpc.aio
 
 from snakepit._transport._http2 import failure, headers
 from snakepit._transport._http2.aio_channel import AsyncChannel, Driver
-from snakepit._transport._http2.call import SENDS_MAX, Call, encode_message, take_message
+from snakepit._transport._http2.call import SENDS_MAX, Call, encode_message
 from snakepit._transport._http2.failure import Failure, NotBegun
 from snakepit._transport._methods import HISTORY, Headers, Metadata, Method
 
@@ -52,13 +52,16 @@ class StreamCall:
         """The next response, or grpcio's EOF. Raises Failure. If the task is cancelled, so is the call."""
         kind, bytes_max = self._method.response, self._channel.dialer.message_bytes_max
         try:
+            if self._data:
+                # Otherwise, a reader with a backlog would starve other tasks, and its own timeouts.
+                await asyncio.sleep(0)
             while not self._is_cancelled:
-                if self._data and (message := take_message(self._data, kind, bytes_max)) is not None:
-                    return message
                 if self._sent is None:
                     await self._send()
                     continue
                 driver, call = self._sent
+                if self._data and (message := call.take_message(self._data, kind, bytes_max)) is not None:
+                    return message
                 if call.parts:
                     self._data += b"".join(call.parts)
                     call.parts.clear()
@@ -66,7 +69,8 @@ class StreamCall:
                         self._granted_bytes += size
                         driver.grant(call, size)
                 elif not call.is_done:
-                    call.waiter = self._loop.create_future()
+                    if call.waiter.done():
+                        call.waiter = self._loop.create_future()
                     await call.waiter
                 elif isinstance(call.failure, NotBegun) and self._sends < SENDS_MAX:
                     self._sent = None
@@ -97,10 +101,10 @@ class StreamCall:
             raise failure.too_late()
         dialer = self._channel.dialer
         body = encode_message(self._request, dialer.message_bytes_max)
-        call = Call(dialer.block(self._method.path, self._metadata), body, self._deadline, is_patient=True)
+        call = Call(dialer.block(self._method.path, self._metadata), body, self._deadline)
         call.waiter = self._loop.create_future()
         driver = await self._channel.driver(self._deadline)
-        if not self._is_cancelled:
+        if not self._is_cancelled and self._sent is None:
             self._sends += 1
             self._sent = driver, call
             driver.add(call)

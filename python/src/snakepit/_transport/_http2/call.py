@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import struct
 import time
 from typing import TYPE_CHECKING, Final
@@ -55,18 +56,6 @@ def decode_message(body: bytes, kind: type[A], bytes_max: int) -> A:
         return kind.FromString(body[_PREFIX.size :])
     except DecodeError as error:
         raise _not_valid(error) from None
-
-
-def take_message(data: bytearray, kind: type[A], bytes_max: int) -> A | None:
-    """Remove the first message from the data of a stream; None if it is incomplete. Raises Failure."""
-    size = int.from_bytes(data[1 : _PREFIX.size])
-    if size > bytes_max:
-        raise _too_large("Received", size, bytes_max)
-    if len(data) < (end := _PREFIX.size + size):
-        return None
-    body = bytes(data[:end])
-    del data[:end]
-    return decode_message(body, kind, bytes_max)
 
 
 def failure_of(trailers: Metadata, deadline: float) -> Failure:
@@ -129,6 +118,21 @@ class Call:
         """The response of a call that is done. Raises Failure."""
         self.check_end()
         return decode_message(b"".join(self.parts), kind, NUMBER_MAX)
+
+    def take_message(self, data: bytearray, kind: type[A], bytes_max: int) -> A | None:
+        """Remove the first message from the data of a stream; None if it is incomplete. Raises Failure."""
+        size = int.from_bytes(data[1 : _PREFIX.size])
+        if size > bytes_max:
+            # Any text looks like this, such as the error page of a proxy.
+            with contextlib.suppress(ProtocolError):
+                if (":status", "200") not in headers.decode(self.headers):
+                    raise self._status(())
+            raise _too_large("Received", size, bytes_max)
+        if len(data) < (end := _PREFIX.size + size):
+            return None
+        body = bytes(data[:end])
+        del data[:end]
+        return decode_message(body, kind, bytes_max)
 
     def check_end(self, rest: bytes | bytearray = b"") -> None:
         """Raise Failure unless the call has succeeded. `rest` is what is left after a stream's messages."""

@@ -137,6 +137,7 @@ impl Installer {
             rollout: release.rollout.clone(),
             desired,
             stage,
+            orphaned_tools: Mutex::default(),
             _task: Some(AbortOnDropHandle::new(task)),
         }
     }

@@ -33,6 +33,8 @@ struct Preparation {
     rollout: String,
     desired: u32,
     stage: Arc<Mutex<Stage>>,
+    /// The last that were reported before the switch. The deployer may not have asked in time.
+    orphaned_tools: Mutex<Vec<String>>,
     _task: Option<AbortOnDropHandle<()>>,
 }
 
@@ -161,6 +163,7 @@ impl NodeReleases {
                 reason,
                 log: String::new(),
             }))),
+            orphaned_tools: Mutex::default(),
             _task: None,
         };
         let is_foreign = releases.current.is_none() && self.pools.affinity(name).is_some();
@@ -217,7 +220,13 @@ impl NodeReleases {
                 let is_current = local.and_then(|it| it.current.as_ref());
                 let is_current = is_current.is_some_and(|it| it.rollout == rollout);
                 let mut stage = preparation.stage.locked();
-                self.describe(pool, &mut stage, is_current, &mut progress)
+                let state = self.describe(pool, &mut stage, is_current, &mut progress);
+                let mut orphaned_tools = preparation.orphaned_tools.locked();
+                match is_current {
+                    true => progress.orphaned_tools.clone_from(&orphaned_tools),
+                    false => orphaned_tools.clone_from(&progress.orphaned_tools),
+                }
+                state
             }
             None if local.is_some_and(|it| it.not_placed == rollout) => "not_placed",
             None => "waiting",

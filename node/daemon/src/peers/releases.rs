@@ -7,10 +7,12 @@ use snakepit_proto::cluster::{
 };
 use tokio::time::timeout;
 
-use super::{Peers, RESPONSE_TIMEOUT};
+use super::Peers;
 
 /// For a plan, the node must run Python.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that installs a release and starts workers is busy, and must not be taken for one that is down.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
     /// `None` if the node does not answer.
@@ -26,7 +28,7 @@ impl Peers {
             rollout: rollout.to_owned(),
         });
         Some(
-            timeout(RESPONSE_TIMEOUT, request)
+            timeout(PROGRESS_TIMEOUT, request)
                 .await
                 .ok()?
                 .ok()?

@@ -65,8 +65,8 @@ impl JobStreams {
         let key = (request.session_id, request.name);
         let mut job = FollowedJob::new(self.jobs.clone(), context, key);
         // So that a rejection comes before the stream begins.
-        job.read().await?;
-        Ok(self.start(job, permit, arrays, offset, None))
+        let position = job.read().await?.position;
+        Ok(self.start(job, Some(position), permit, arrays, offset, None))
     }
 
     /// The stream of a job that this request has submitted. Its id comes before any error.
@@ -80,12 +80,13 @@ impl JobStreams {
         let (arrays, deadline) = (context.arrays, deadline.map(Instant::from_std));
         let key = (submitted.session_id, submitted.name);
         let job = FollowedJob::new(self.jobs.clone(), context, key).submitted_at(submitted.index);
-        self.start(job, permit, arrays, Offset::default(), deadline)
+        self.start(job, None, permit, arrays, Offset::default(), deadline)
     }
 
     fn start(
         self: &Arc<Self>,
         job: FollowedJob,
+        position: Option<u64>,
         permit: Share,
         arrays: Arrays,
         offset: Offset,
@@ -102,7 +103,7 @@ impl JobStreams {
         };
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let _permit = permit;
-            if let Err(failure) = reader.run().await {
+            if let Err(failure) = reader.run(position).await {
                 let status = reader.streams.replica.status(failure);
                 let status = Failure::Remote(status).of_job(&reader.job.id());
                 let _ = reader.updates.send(Err(status.into_status())).await;
@@ -123,13 +124,13 @@ impl JobStreams {
 }
 
 impl Reader {
-    async fn run(&mut self) -> Result<(), Failure> {
+    /// `position` is that of the job's submit, if the job has been read already.
+    async fn run(&mut self, mut position: Option<u64>) -> Result<(), Failure> {
         let job_id = self.job.id();
         self.send(|update| update.job_id = job_id).await;
         // The ids of the attempt that `batches` reads, and of the last one that was read to its end.
         let (mut running, mut finished) = (String::new(), String::new());
         let mut batches = stream::empty().boxed();
-        let mut position = None;
         loop {
             let mut job = self.job.read().await?;
             // Another job has taken the name. This concerns even a client without items.

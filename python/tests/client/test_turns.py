@@ -115,10 +115,11 @@ def test_a_stopped_turn_does_not_run_again_after_a_crash(session: Any, tmp_path:
 
 @on_a_node
 def test_a_tool_that_ignores_the_stop_is_cancelled(client: Any, session: Any, tmp_path: Path) -> None:
-    put_pool(client, "hasty", 0.1)
+    # After the cancellation, the worker has the same time again before it is killed.
+    put_pool(client, "hasty", 2)
     status = stopped(session, tmp_path, "deaf", pool="hasty")
     assert (status.state, status.attempt) == ("cancelled", 1)
-    assert "did not return within 100ms" in status.reason
+    assert "did not return within 2s" in status.reason
     wait_until((tmp_path / "closed").exists)
     client.remove_pool("hasty")
     wait_until(lambda: all(worker.pool != "hasty" for worker in client.workers()))

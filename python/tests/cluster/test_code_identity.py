@@ -196,6 +196,7 @@ def test_waiting_succeeds_only_with_ready_workers(
 ) -> None:
     with pool(cli, folder, "q", "--env", "LOAD_S=1000", "--wait", "200ms", code=1) as message:
         assert "still starting" in message
+        wait_until(lambda: all(any(it.pool == "q" and it.id for it in node.workers()) for node in each))
         queries = ("", "?pools", "?pools=q", "?pools=other")
         assert [probe(nodes, query) for query in queries] == [200, 503, 503, 503]
         cli.run("worker", "restart", "--pool", "q", "--wait", "200ms", code=1)

@@ -49,8 +49,9 @@ def test_starved_pools_name_their_remedy(gate: Gate, tmp_path: Path) -> None:
             wait_until(lambda: {"default", "calls"} <= starved())
 
             remedy = "snakepit pool set calls slots=100 concurrency=thread"
-            log = (folder / "node-1/log").read_text()
-            for text in (run("pool", "stats").stderr, run("doctor").stdout, log):
+            log = folder / "node-1/log"
+            wait_until(lambda: log.read_text().count("mostly idle on CPU") >= 2)
+            for text in (run("pool", "stats").stderr, run("doctor").stdout, log.read_text()):
                 assert remedy in text
                 assert "snakepit cluster up --slots 100" in text
                 assert text.count("mostly idle on CPU") == 2, text

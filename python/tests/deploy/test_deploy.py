@@ -193,6 +193,8 @@ def test_pools_without_workers(deployer: Deployer, tmp_path: Path) -> None:
         assert "idle has no previous release" in fails(deployer.start("release", "rollback"))
 
 
+# It takes minutes on a busy machine, where the nodes install at the lowest priority.
+@pytest.mark.timeout(900)
 def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
     with running(deployer, 3) as cluster, cluster.connect() as client:
         releases = {"v1": deployer.deploy(V1)}
@@ -254,7 +256,8 @@ def test_kills_at_each_step(deployer: Deployer, victim: str) -> None:
                 if step == "uploading":
                     next(event for event in events if event.kind == "ReleasePartPut")
                 else:
-                    read_until(process, step)
+                    # An installation can end between two polls, so any first report must do.
+                    read_until(process, "\nnode " if step == "installing" else step)
             if victim == "cli":
                 process.kill()
             else:

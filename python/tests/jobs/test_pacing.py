@@ -14,7 +14,7 @@ from tests.jobs.nodes import Nodes, running, state_at_end
 from tests.jobs.outside import Outside
 from tests.jobs.pacing_tools import paid
 from tests.support.real_nodes import needs_nodes
-from tests.support.waiting import wait_until
+from tests.support.waiting import growing_limits, wait_until
 
 pytestmark = needs_nodes
 
@@ -33,6 +33,11 @@ def test_a_provider_rejects_few_requests_of_three_nodes_while_the_leader_changes
             nodes.try_transfer(node)
         assert [state_at_end(job) for job in jobs] == ["succeeded"] * 150
         assert len(outside.texts("rejected")) < 15
+        events, other = nodes.client.log(events=["JobStarted"]), hourly.status().position
+        starts = [event.time for event in events if event.fields["submitted"] != other]
+        assert (
+            min(last - first for first, last in zip(starts, starts[30:], strict=False)).total_seconds() >= 1
+        )
         assert (hourly.status().state, hourly.status().attempt) == ("ready", 1)
 
 
@@ -41,8 +46,13 @@ def test_a_retry_waits_for_the_rate_limit_without_a_slot(nodes: Nodes, client: C
     reason = "waits for the rate limit of hourly, which is 1/h"
     wait_until(lambda: (status := job.status()).attempt == 1 and status.reason == reason)
     assert client.submit("ping").result() == "pong"
-    with pytest.raises(errors.Unknown, match="continues and is ready"):
-        client.call("hourly", timeout_s=0.2)
+    # On a busy machine, the limit can pass before the node waits for the job.
+    for limit_s in growing_limits(0.2):
+        with pytest.raises(errors.SnakepitError) as raised:
+            client.call("hourly", timeout_s=limit_s)
+        if "continues and is ready" in str(raised.value):
+            break
+    assert isinstance(raised.value, errors.Unknown)
     with client.stream("hourly") as stream:
         assert next(stream.events()).kind == "job"
         wait_until(lambda: client.job(stream.job_id).status().reason == reason)

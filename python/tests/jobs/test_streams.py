@@ -221,8 +221,8 @@ def test_a_slow_reader_holds_up_nothing_and_is_told_of_gaps(session: Any) -> Non
 @on_a_node
 def test_a_killed_worker_restarts_the_answer(client: Any, session: Any, gate: Gate) -> None:
     events = first_token(client.stream("answer", session, text=gate.path))
-    for pid in filter(None, (worker.pid for worker in client.workers())):
-        os.kill(pid, signal.SIGKILL)
+    [pid] = (worker.pid for worker in client.workers() if worker.state == "busy")
+    os.kill(pid, signal.SIGKILL)
     assert shown([next(events), next(events)]) == ["restart", "1 "]
     gate.open()
     assert (shown(events), len(session["chat"])) == (["messages"], 2)

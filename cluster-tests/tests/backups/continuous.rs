@@ -35,7 +35,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// What `doctor` has found in the checks with this name.
-fn findings(cluster: &Cluster, name: &str) -> String {
+pub(super) fn findings(cluster: &Cluster, name: &str) -> String {
     let (output, _) = cluster.run(&["doctor", "--python", "false"]);
     let checks: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
     let checks = checks.iter().filter(|check| check["name"] == name);
@@ -109,7 +109,7 @@ async fn problems_and_uncopied_keys_are_reported_and_tails_are_merged() {
     })
     .await;
     let segment = names(&folder);
-    assert_eq!((segment.len(), uploaded(&cluster).await), (2, merged));
+    assert_eq!((segment.len(), uploaded(&cluster).await), (3, merged));
 
     let settings = cluster.node_ref(1).settings();
     let (copied, _) = cluster.succeed(&[
@@ -127,6 +127,12 @@ async fn problems_and_uncopied_keys_are_reported_and_tails_are_merged() {
     })
     .await;
     assert_eq!(findings(&cluster, "key backup"), "");
-    // The command has added a file, its manifest, and the record of the keys.
-    assert_eq!(names(&folder).len(), segment.len() + 3);
+    // The command has added a file, its manifest, and the record of the keys. The leader adds the index.
+    eventually("the new segment has an index", || async {
+        let names = names(&folder);
+        (names.len() == segment.len() + 4)
+            .then_some(())
+            .ok_or(names)
+    })
+    .await;
 }

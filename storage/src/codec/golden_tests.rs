@@ -113,6 +113,47 @@ fn golden_frame<T: Framed + PartialEq + Debug>(name: &str, value: &T) {
 }
 
 #[test]
+fn golden_segment_indexes() {
+    use super::segment_index::*;
+    let outline = Outline {
+        first: 300,
+        last: 70_000,
+        previous: [1; 32],
+        hash: [2; 32],
+        time_ms: 1_000,
+        raft_index: 9,
+        calls_ms: Some((990, 999)),
+    };
+    let session = key(SESSION, "s");
+    let entries: Entries = vec![
+        (vec![DIRECTORY], short_hash(&session)),
+        (key(CALL, "c"), encode_positions(300, &[300, 70_000])),
+        (key(POINTS, "s"), encode_positions(300, &[301])),
+        (point_key("s", 301), vec![1]),
+        (session.clone(), encode_positions(300, &[301, 302])),
+    ];
+    golden_frame("index_block", &entries);
+    let blocks = vec![IndexBlock {
+        first_key: session,
+        offset: 5,
+        bytes: 700,
+        hash: [3; 32],
+    }];
+    let files = RemoteFiles {
+        index: "events-300-4fccbaa6.70000-900-ab.index".into(),
+        segment_bytes: 80_000,
+        outline: outline.clone(),
+    };
+    golden_frame("remote_files", &files);
+    let head = IndexHead {
+        outline,
+        segment_bytes: 80_000,
+        blocks,
+    };
+    golden_frame("index_head", &head);
+}
+
+#[test]
 fn golden_payloads() {
     // Later commands have files of their own.
     let mut first = proposal();
@@ -304,4 +345,41 @@ fn the_applied_state_of_the_first_release_is_read() {
     };
     let decoded = first_applied::decode(&golden_bytes("first_applied"));
     assert_eq!(decoded, Ok(expected));
+}
+
+#[test]
+fn golden_base() {
+    use super::base::{Header, Reader, Record, Writer};
+    use crate::state_store::RowBytes;
+    let header = Header {
+        time_ms: 1_000,
+        entry: Some(EntryId { term: 2, index: 9 }),
+        lost: Some((300, [1; 32])),
+        ..Header::default()
+    };
+    let (column, key, value) = (keys::RowColumn::Sessions, b"s".to_vec(), vec![2; 3]);
+    let records = vec![
+        Record::Row(RowBytes { column, key, value }),
+        Record::Node([3; 32]),
+        Record::Pinned(crate::StoredEvent::new(7, vec![4; 5], &[5; 32])),
+        Record::Index(1, vec![6], vec![7]),
+    ];
+    // The file has the records without compression, which may change.
+    let encode = |(header, records): &(Header, Vec<Record>)| {
+        let mut writer = Writer::new(Vec::new(), header).unwrap();
+        records
+            .iter()
+            .for_each(|record| writer.push(record).unwrap());
+        let bytes = writer.finish().unwrap();
+        [&bytes[..8], &zstd::decode_all(&bytes[8..]).unwrap()].concat()
+    };
+    let decode = |bytes: &[u8]| {
+        let bytes = [&bytes[..8], &zstd::encode_all(&bytes[8..], 1).unwrap()].concat();
+        let (mut reader, header) = Reader::new(&*bytes).unwrap();
+        (
+            header,
+            std::iter::from_fn(|| reader.record().unwrap()).collect(),
+        )
+    };
+    golden("base", &(header, records), encode, decode);
 }

@@ -6,6 +6,7 @@
 //! golden` writes the files of new formats. `scripts/verify` fails if a file changes.
 
 mod answer;
+pub(crate) mod base;
 pub(crate) mod first_applied;
 mod frame;
 pub mod keys;
@@ -13,6 +14,7 @@ pub(crate) mod log_entry;
 pub(crate) mod meta;
 pub mod payload;
 pub(crate) mod segment;
+pub(crate) mod segment_index;
 pub(crate) mod session_point;
 pub mod stored_event;
 mod stored_proposal;

@@ -2,6 +2,7 @@
 
 mod apply;
 mod archive;
+mod base;
 mod cache;
 mod chunks;
 mod columns;
@@ -10,6 +11,8 @@ mod configs;
 pub(crate) mod db;
 mod deleted_ranges;
 mod digest;
+mod dropped;
+mod dropping;
 mod due;
 pub(crate) mod events;
 pub(crate) mod generation;
@@ -17,6 +20,7 @@ pub(crate) mod history;
 mod jobs;
 mod lists;
 pub(crate) mod past;
+mod pins;
 mod rows;
 mod scrub;
 mod snapshots;
@@ -54,15 +58,19 @@ use crate::traits::{JobListener, StateStorage};
 use crate::write_buffers;
 
 pub use self::archive::{ArchivedSegment, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, SegmentStanding};
+pub(crate) use self::base::ScratchRows;
 pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
-pub use self::lists::ListCursor;
+pub(crate) use self::dropping::DROPS_SINCE;
+pub use self::lists::{EarlierList, ListCursor};
 pub use self::past::PastSession;
+pub use self::pins::is_unavailable;
 pub use self::rows::{CachedRows, LatestRows};
 pub use self::scrub::EventCheck;
 pub(crate) use self::snapshots::OlderSnapshot;
 pub use self::space::{DiskUsage, free_bytes};
 pub use self::tree::LogHead;
 pub use self::view::StateView;
+pub use crate::segment::is_unreachable;
 
 /// The state of one node. Clones share the same state.
 #[derive(Clone)]
@@ -103,6 +111,8 @@ impl StateStore {
     /// `InvalidData` if the state is damaged, `Unsupported` if this build does not support its format.
     pub fn open(data: &Path) -> io::Result<Self> {
         let data = DataDir::new(data);
+        // A crash may have left it. It only takes space.
+        let _ = std::fs::remove_dir_all(data.scratch());
         let generation = Generation::open(&data.state())?;
         let folder = SnapshotFolder::open(&data.snapshots(), generation.snapshot.as_deref())?;
         let segments = Arc::new(SegmentFolder::open(&data.archive())?);

@@ -19,6 +19,8 @@ from snakepit import LocalCluster, errors, testing, until_stopped
 from snakepit._client._ops.watches import JobsWatchState
 from snakepit._client._scope import Scope
 from snakepit._proto import session_v1_pb2 as pb
+from snakepit._running import StopRequest
+from snakepit._tools._until_stopped import _read_async
 from tests.api.client import Api
 from tests.client import turn_tools
 from tests.support import surfaces
@@ -113,10 +115,11 @@ def test_a_stopped_turn_does_not_run_again_after_a_crash(session: Any, tmp_path:
 
 @on_a_node
 def test_a_tool_that_ignores_the_stop_is_cancelled(client: Any, session: Any, tmp_path: Path) -> None:
-    put_pool(client, "hasty", 0.1)
+    # After the cancellation, the worker has the same time again before it is killed.
+    put_pool(client, "hasty", 2)
     status = stopped(session, tmp_path, "deaf", pool="hasty")
     assert (status.state, status.attempt) == ("cancelled", 1)
-    assert "did not return within 100ms" in status.reason
+    assert "did not return within 2s" in status.reason
     wait_until((tmp_path / "closed").exists)
     client.remove_pool("hasty")
     wait_until(lambda: all(worker.pool != "hasty" for worker in client.workers()))
@@ -168,6 +171,32 @@ def test_outside_a_job_any_stream_is_read_and_closed() -> None:
     asyncio.run(read(Both()))
     asyncio.run(read(request()))
     assert len(closed) == 3
+
+
+@pytest.mark.parametrize("cancel", ["never", "before", "after"])
+def test_a_stop_hides_only_its_own_cancellation(cancel: str) -> None:
+    is_also_cancelled = cancel != "never"
+
+    async def model() -> Any:
+        yield "token"
+        await asyncio.Event().wait()
+
+    async def read(request: StopRequest) -> list[str]:
+        return [token async for token in _read_async(model(), request)]
+
+    async def main() -> None:
+        task = asyncio.create_task(read(request := StopRequest()))
+        await asyncio.sleep(0)
+        request.set()
+        if cancel == "before":
+            task.cancel()
+        elif cancel == "after":
+            asyncio.get_running_loop().call_soon(task.cancel)
+        await asyncio.wait([task])
+        assert (task.cancelled(), task.cancelling()) == (is_also_cancelled, is_also_cancelled)
+        assert is_also_cancelled or task.result() == ["token"]
+
+    asyncio.run(main())
 
 
 def test_a_status_has_its_arguments_on_request(session: Any) -> None:

@@ -124,7 +124,8 @@ def grow(binary: str, events: int) -> None:
         node = Node(binary, Path(folder))
         with node.cluster:
             for total in (events, 10 * events):
-                node.write(total - node.events)
+                # The samples lie on both sides of the total.
+                node.write(total - node.events - SAMPLE_EVENTS * (SAMPLES + 1) // 2)
                 samples = [
                     node.sample() | {"The archive (MB)": size_mb(node.archive)} for _ in range(SAMPLES)
                 ]

@@ -69,6 +69,8 @@ class Node:
                 session = client.session(f"s{number}")
                 if not self.events:
                     await client.create_session(session.id)
+                    for variable in range(VARIABLES):
+                        await session.put(f"v{variable}", "")
                 for _ in range(number, commits, SESSIONS):
                     await session.update({f"v{n}": secrets.token_hex(64) for n in range(VARIABLES)})
 

@@ -36,7 +36,7 @@ LOCAL_BYTES = 16 << 20
 SAMPLES, SAMPLE_EVENTS = 4, 30_000
 # A minute of 100 calls a second.
 MINUTE_EVENTS = 18_000
-QUIET_S = 4
+QUIET_S = 2
 
 
 class Node:
@@ -55,12 +55,15 @@ class Node:
         self.events = 0
 
     def write(self, events: int) -> None:
-        """Add about this many events, and wait until the archive has stopped changing."""
+        """Add about this many events, and wait until uploads, bases and dropping have caught up."""
         asyncio.run(self._write(events // VARIABLES))
         self.events += events
-        files = None
-        while files != (files := sorted(self.archive.rglob("*"))):
+        while True:
+            files, before_s = sorted(self.archive.rglob("*")), used_s(self.cluster.pids)
             time.sleep(QUIET_S)
+            is_idle = used_s(self.cluster.pids) - before_s < QUIET_S / 10
+            if is_idle and files == sorted(self.archive.rglob("*")):
+                return
 
     async def _write(self, commits: int) -> None:
         async with self.cluster.connect_async() as client:

@@ -298,12 +298,15 @@ fn damage(path: &str, reason: &str) -> io::Error {
 fn unreadable(path: &str) -> impl FnOnce(io::Error) -> io::Error {
     move |error| match error.kind() {
         _ if is_outage(&error) => error,
-        kind @ ErrorKind::PermissionDenied => {
-            io::Error::new(kind, format!("cannot read {path}: {error}"))
-        }
-        _ => damage(
+        // A changed byte can also look like an unknown version or an excessive length.
+        ErrorKind::NotFound
+        | ErrorKind::UnexpectedEof
+        | ErrorKind::InvalidData
+        | ErrorKind::InvalidInput
+        | ErrorKind::Unsupported => damage(
             path,
             snakepit_machine::wording::without_hint(&error.to_string()),
         ),
+        kind => io::Error::new(kind, format!("cannot read {path}: {error}")),
     }
 }

@@ -58,6 +58,8 @@ struct State {
     outage: Option<(Instant, String)>,
     /// The index files that, or whose segments, `url` has failed to deliver, although it has responded.
     suspects: BTreeSet<String>,
+    /// The dropped events up to here have been read back from `url`. This matters until the store has recorded that URL.
+    read_back: u64,
 }
 
 impl fmt::Debug for Remote {
@@ -70,6 +72,7 @@ impl Remote {
     pub(crate) fn connect(&self, url: &str, open: Opener) {
         let mut state = lock(&self.state);
         (state.url, state.open, state.outage) = (url.to_owned(), Some(open), None);
+        state.read_back = 0;
         drop(state);
         self.forget();
     }
@@ -109,6 +112,18 @@ impl Remote {
         lock(&self.state).suspects.clone()
     }
 
+    pub(crate) fn add_suspect(&self, index: String) {
+        lock(&self.state).suspects.insert(index);
+    }
+
+    pub(crate) fn read_back(&self) -> u64 {
+        lock(&self.state).read_back
+    }
+
+    pub(crate) fn set_read_back(&self, position: u64) {
+        lock(&self.state).read_back = position;
+    }
+
     pub(crate) fn clear_suspect(&self, index: &str) {
         lock(&self.state).suspects.remove(index);
     }
@@ -143,7 +158,7 @@ impl Remote {
                     }
                     Err(error) => {
                         if url == own_url && !is_outage(&error) {
-                            lock(&this.state).suspects.insert(index.clone());
+                            this.add_suspect(index.clone());
                         }
                         first_error.get_or_insert(error);
                     }

@@ -137,18 +137,27 @@ impl Listed<'_> {
 
     /// Make sure that the archive has all dropped events. It may have them in other files than before: after a repair, or
     /// because the leader has filled a new archive from the old one. Returns where these files end.
-    fn check_dropped(&self) -> io::Result<u64> {
+    fn check_dropped(&self, target: u64) -> io::Result<u64> {
         let (dropped, remote) = (self.db.dropped(), self.db.segments().remote());
         let (suspects, mut covered) = (remote.suspects(), 0);
+        // Names and sizes are enough only for files that were read in this archive.
+        let read_back = match recorded_url(self.db)? == remote.url() {
+            true => u64::MAX,
+            false => remote.read_back(),
+        };
         for span in Directory::of(self.db)?.spans(dropped)? {
             let last = *span.positions.end();
             let needed = last.min(dropped);
-            if self.has(&span) && !suspects.contains(&span.files.index) {
+            // The rest of a partly dropped segment may have been damaged since.
+            let loses_copy = last.min(target) > dropped;
+            let is_trusted = last <= read_back && !suspects.contains(&span.files.index);
+            if self.has(&span) && is_trusted && !loses_copy {
                 covered = covered.max(last);
                 continue;
             }
             let result;
             (covered, result) = self.cover(covered, needed);
+            remote.set_read_back(covered.max(remote.read_back()));
             result?;
             if covered < needed {
                 let (url, files) = (self.store.locate(""), span.name()?.segment);
@@ -187,6 +196,23 @@ impl StateStore {
     /// Whether a read has found a file of `archive.url` missing or damaged. [`Self::drop_through`] checks it.
     pub fn doubts_archive(&self) -> bool {
         !self.db().segments().remote().suspects().is_empty()
+    }
+
+    /// Let [`Self::drop_through`] read the dropped segment after a position again. The first one follows the last one.
+    /// Returns where it ends.
+    pub fn doubt_segment_after(&self, position: u64) -> io::Result<u64> {
+        let db = self.db();
+        let next = if position < db.dropped() {
+            position + 1
+        } else {
+            1
+        };
+        let span = Directory::of(&db)?.span_at(next)?;
+        let Some(span) = span.filter(|_| next <= db.dropped()) else {
+            return Ok(0);
+        };
+        db.segments().remote().add_suspect(span.files.index);
+        Ok(*span.positions.end())
     }
 
     /// The last event to drop next, so that events, indexes and own segment files take less than `bytes_max`. It aims at
@@ -265,7 +291,7 @@ impl StateStore {
             indexes,
             is_stopped,
         };
-        let (covered, result) = listed.cover(listed.check_dropped()?, target);
+        let (covered, result) = listed.cover(listed.check_dropped(target)?, target);
         let through = covered.min(target);
         if through > dropped {
             // It is computed from events that are about to go.

@@ -16,7 +16,7 @@ use crate::codec::keys::{self, RowColumn};
 use crate::codec::session_point::{self, POINT_EVENTS};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::fold::Effects;
-use crate::segment::Points;
+use crate::segment::{Points, is_unreachable};
 use crate::stored_event::StoredEvent;
 
 /// Maximum size of a point, in bytes per event since the previous one. So points are small compared with the events,
@@ -161,7 +161,7 @@ impl StateStore {
         last_between(low, high, is_early_at)
     }
 
-    /// The points of a session, from one position to another.
+    /// The points of a session, from one position to another. They only save time, so unreachable ones are left out.
     pub fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
         let (db, mut options) = (self.db(), ReadOptions::default());
         let key = |position| keys::indexed_event(session_id, position);
@@ -170,7 +170,11 @@ impl StateStore {
         let items = db
             .raw()
             .iterator_cf_opt(family, options, IteratorMode::Start);
-        let mut points = dropped::points(&db, session_id, first..=last.min(db.dropped()))?;
+        let mut points = match dropped::points(&db, session_id, first..=last.min(db.dropped())) {
+            // Their index may be the one that is being written again.
+            Err(error) if is_unreachable(&error) => Points::new(),
+            points => points?,
+        };
         for item in items {
             let (key, value) = item.map_err(rocksdb_error("read a session's points"))?;
             points.insert(keys::decode_indexed_event(&key)?, value.into_vec());

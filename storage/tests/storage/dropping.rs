@@ -415,6 +415,57 @@ fn a_new_archive_stops_the_dropping_until_it_has_all_events() {
 }
 
 #[test]
+fn the_only_copy_is_read_again_and_its_index_can_be_replaced() {
+    let [node, whole] = [SEED; 2].map(Node::filled);
+    let indexed = node.upload(&node.folder(), 20_000);
+    let names = node.indexes();
+    let last = names.last().unwrap();
+    let dropped = node.drop_through(last.first).unwrap();
+    let flip = |path: PathBuf| flip_a_byte(&path, |bytes| bytes / 2);
+    let finds_damage = |target| {
+        let error = node.drop_through(target).unwrap_err();
+        assert!(error.to_string().contains(&last.segment), "{error}");
+        assert_eq!(node.state.dropped(), dropped);
+    };
+
+    // Before the rest of a segment is dropped, and when it is its turn.
+    flip(node.folder().join(&last.segment));
+    finds_damage(u64::MAX);
+    let mut position = indexed;
+    for name in &names {
+        node.drop_through(0).unwrap();
+        position = node.state.doubt_segment_after(position).unwrap();
+        assert_eq!(position, name.last);
+    }
+    finds_damage(0);
+    flip(node.folder().join(&last.segment));
+    node.drop_through(0).unwrap();
+
+    // A damaged copy does not replace the archive.
+    let copy = node.dir.path().join("copy");
+    fs::create_dir(&copy).unwrap();
+    for name in local(&node.folder()).list().unwrap().keys() {
+        fs::copy(node.folder().join(name), copy.join(name)).unwrap();
+    }
+    flip(copy.join(&last.segment));
+    node.connect(&copy);
+    finds_damage(0);
+    node.connect(&node.folder());
+
+    // An error of the file system says nothing about the file.
+    let index = node.folder().join(&last.name);
+    fs::remove_file(&index).unwrap();
+    fs::create_dir(&index).unwrap();
+    let error = last.check(&local(&node.folder())).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::IsADirectory, "{error}");
+    fs::remove_dir(&index).unwrap();
+
+    assert_eq!(node.upload(&node.folder(), 20_000), indexed);
+    assert_eq!(node.drop_through(u64::MAX).unwrap(), indexed);
+    compare(&node.state, &whole.state);
+}
+
+#[test]
 fn a_node_drops_a_segment_that_it_lacks() {
     let node = Node::filled(SEED);
     node.archive(1, 1_500);

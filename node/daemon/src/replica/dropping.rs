@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use snakepit_storage::StateStore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The limit of the backoff after damaged files. Each round reads them again.
 const BACKOFF_MAX: Duration = Duration::from_secs(900);
-/// While there is nothing to drop, the archive is listed after this many upload intervals.
+/// While there is nothing to drop, the archive is listed after this many upload intervals. One dropped segment is read
+/// again just as often, because the archive has its only copy.
 const CHECK_INTERVALS: u32 = 60;
 
 /// Drops events, and reports why it cannot.
@@ -47,6 +49,8 @@ impl Dropper {
         // The last dropped event at the last successful check, and the time of that.
         let mut checked: Option<(u64, Instant)> = None;
         let (mut pause, mut backoff) = (Duration::ZERO, retry);
+        // The end of the segment that was last read again, and the time of that.
+        let (mut reread, mut reread_at) = (None, Instant::now());
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             pause = POLL_INTERVAL;
             let dropped = state.dropped();
@@ -55,6 +59,13 @@ impl Dropper {
             });
             if self.replica.check_in_service().is_err() {
                 continue;
+            }
+            if dropped > 0 && reread_at.elapsed() >= interval * CHECK_INTERVALS {
+                // Nodes begin at different segments, and so do restarts.
+                let after = reread.unwrap_or_else(|| rand::random_range(0..dropped));
+                let doubt = move |state: &StateStore| state.doubt_segment_after(after);
+                reread = self.replica.read_blocking(doubt).await.ok();
+                reread_at = Instant::now();
             }
             let is_due = !is_checked || state.doubts_archive();
             let Some(result) = self.round(is_due, stop.clone()).await else {

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from pathlib import Path
 
 import grpc
 import pytest
+from google.protobuf.message import Message
 
-from snakepit import LocalCluster, errors
+from snakepit import Client, LocalCluster, errors
 from snakepit._local import _ports
-from snakepit._proto.session_v1_pb2 import SessionView, ViewSessionRequest
+from snakepit._proto.cluster_v1_pb2 import ListSessionsRequest
+from snakepit._proto.session_v1_pb2 import GetJobRequest, SessionView, ViewSessionRequest
 from snakepit_bridge_pb2 import DeleteVariableRequest
 from tests.client.test_long_lists import disturbed
-from tests.deploy.projects import Deployer, fails, version
+from tests.deploy.projects import Deployer, version
 from tests.support.real_nodes import bridge_stub, local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
@@ -35,6 +38,7 @@ def pay(folder: str) -> str:
         file.write("x")
     return "answer"
 """
+LOCAL_BYTES = 200_000
 ITEMS = [str(number).ljust(300_000, "x") for number in range(8)]
 # Together, they are too large for the first read of a watch.
 LARGE = {f"a{number}": str(number).ljust(950_000, "x") for number in range(10)}
@@ -45,35 +49,46 @@ def project(name: str) -> dict[str, str | bytes]:
     return files | {"app.py": f"{files['app.py']}{MORE_TOOLS}"}
 
 
-def lose_old_events(cluster: LocalCluster, deployer: Deployer) -> None:
-    """Put all events so far out of reach, and restart the node."""
-    deployer.ask("log", "archive", "--through", "0s")
-    wait_until(
-        lambda: {each["standing"] for each in deployer.ask("log", "segments")["segments"]} == {"moved"}
-    )
-    files = list(cluster.dir.glob("*/data/archive/*"))
+def lose_old_events(cluster: LocalCluster, client: Client, archive: Path) -> None:
+    """Let the node drop all events so far, and restart it without its archive."""
+    filler, position = client.create_session("filler"), cluster.status()[0]["position"]
+
+    def has_dropped() -> bool:
+        filler["noise"] = os.urandom(LOCAL_BYTES // 4).hex()
+        return cluster.status()[0]["dropped_position"] >= position
+
+    wait_until(has_dropped)
     cluster.stop()
-    for file in files:
-        file.unlink()
+    archive.rename(archive.with_name("away"))
     cluster.start()
 
 
-def delete_once(cluster: LocalCluster) -> None:
-    request = DeleteVariableRequest(session_id="s", variable_identifier="value")
+def delete_once(cluster: LocalCluster, name: str) -> None:
+    request = DeleteVariableRequest(session_id="s", variable_identifier=name)
     stub = bridge_stub(cluster.endpoints[0])
-    stub.DeleteVariable(request, timeout=WAIT_S, metadata=[("x-snakepit-request-id", "once")])
+    stub.DeleteVariable(request, timeout=WAIT_S, metadata=[("x-snakepit-request-id", f"delete-{name}")])
+
+
+def send(cluster: LocalCluster, method: str, request: Message) -> bytes:
+    """Send a request once. Clients would retry it until their timeout."""
+    with grpc.insecure_channel(cluster.endpoints[0]) as channel:
+        return channel.unary_unary(f"/snakepit.{method}")(request.SerializeToString(), WAIT_S)
 
 
 def console_view(cluster: LocalCluster) -> SessionView:
     request = ViewSessionRequest(session_id="s", value_chars_max=100)
-    with grpc.insecure_channel(cluster.endpoints[0]) as channel:
-        send = channel.unary_unary("/snakepit.session.v1.Sessions/ViewSession")
-        return SessionView.FromString(send(request.SerializeToString(), WAIT_S))
+    return SessionView.FromString(send(cluster, "session.v1.Sessions/ViewSession", request))
 
 
 def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
-    deployer = Deployer(tmp_path)
+    deployer, archive = Deployer(tmp_path), tmp_path / "archive"
+    archive.mkdir()
     settings = {"SNAKEPIT_LIMITS__VALUE_BYTES_MAX": str(1 << 20), "SNAKEPIT_RAFT__LOG_ENTRIES_KEPT": "0"}
+    settings |= {
+        "SNAKEPIT_ARCHIVE__URL": str(archive),
+        "SNAKEPIT_ARCHIVE__INTERVAL_S": "1",
+        "SNAKEPIT_ARCHIVE__LOCAL_BYTES_MAX": str(LOCAL_BYTES),
+    }
     with contextlib.ExitStack() as stack:
         cluster = local_cluster(
             dir=tmp_path / "cluster",
@@ -90,7 +105,7 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
             session.append("long", item)
         session.append("short", 1)
         session["value"] = "deleted"
-        delete_once(cluster)
+        delete_once(cluster, "value")
         session["value"] = "old"
         client.call_with("atomic", {"name": "once"}, session, idempotency_key="key")
         done = session.submit("atomic", name="done")
@@ -101,8 +116,14 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
         wait_until(lambda: stepping.status().state != "running")
         session.submit("atomic", name="cron", job_name="cron", cron="0 0 29 2 *")
 
-        lose_old_events(cluster, deployer)
-        assert fails(deployer.start("var", "history", "value", "--session", "s"))
+        lose_old_events(cluster, client, archive)
+        # Neither "no such job" nor a shorter list would be true.
+        for method, request in [
+            ("session.v1.Jobs/GetJob", GetJobRequest(session_id="s", name="old", with_history=True)),
+            ("cluster.v1.Cluster/ListSessions", ListSessionsRequest(pattern="s", idle_ms_min=1)),
+        ]:
+            with pytest.raises(grpc.RpcError, match=r"(?s)UNAVAILABLE.*only in the archive"):
+                send(cluster, method, request)
         deployer.ask("log", "checkpoint")
 
         variables = {each.name: each for each in console_view(cluster).variables}
@@ -130,7 +151,11 @@ def test_live_work_needs_no_old_events(tmp_path: Path) -> None:
         with pytest.raises(errors.Unknown):
             client.call_with("atomic", {"name": "once"}, session, idempotency_key="key", timeout_s=2)
         with pytest.raises(grpc.RpcError, match="its first attempt was not found"):
-            delete_once(cluster)
+            delete_once(cluster, "value")
+        # A recent request still gets its stored answer.
+        session["fresh"] = 1
+        delete_once(cluster, "fresh")
+        delete_once(cluster, "fresh")
         assert (session.variable("once").version, session["value"]) == (1, "old")
 
         assert deployer.ask("release", "rollback", first)["release"] == first

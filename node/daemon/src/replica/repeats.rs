@@ -146,7 +146,12 @@ pub(super) fn find_back(
     mut is_wanted: impl FnMut(&Event) -> bool,
 ) -> io::Result<Option<Event>> {
     loop {
-        let stored = state.session_events_back(session_id, position, READ_EVENTS, READ_BYTES)?;
+        // Reading ahead could need the archive, although the wanted event is here.
+        let limit = match (1..position).contains(&state.dropped()) {
+            true => 1,
+            false => READ_EVENTS,
+        };
+        let stored = state.session_events_back(session_id, position, limit, READ_BYTES)?;
         if stored.is_empty() {
             return Ok(None);
         }

@@ -1,6 +1,7 @@
 //! Requests of operators: status, sessions, tools, workers and pools.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use prost::Message as _;
@@ -217,7 +218,7 @@ pub(crate) async fn list_sessions(
                     .is_alive(&row, barrier.time_ms)
                     .map_err(invalid_data)?;
                 let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
-                if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms))
+                if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms)?)
                 {
                     continue;
                 }
@@ -245,25 +246,30 @@ fn is_selected(
     session: &SessionRow,
     request: &ListSessionsRequest,
     now_ms: u64,
-) -> bool {
+) -> io::Result<bool> {
     let has = |(key, value): (&String, &String)| session.metadata.get(key) == Some(value);
-    request.metadata.iter().all(has)
+    Ok(request.metadata.iter().all(has)
         && session.created_ms >= request.created_after_ms
         && (request.created_before_ms == 0 || session.created_ms < request.created_before_ms)
-        && is_idle(store, session, request.idle_ms_min, now_ms)
+        && is_idle(store, session, request.idle_ms_min, now_ms)?)
 }
 
 /// Whether a session was not used for this long. Its row records a use only once in a tenth of its TTL, which can be years,
 /// so its last event counts too.
-fn is_idle(store: &StateStore, session: &SessionRow, idle_ms: u64, now_ms: u64) -> bool {
+fn is_idle(
+    store: &StateStore,
+    session: &SessionRow,
+    idle_ms: u64,
+    now_ms: u64,
+) -> io::Result<bool> {
     let is_old = |time_ms: u64| now_ms.saturating_sub(time_ms) >= idle_ms;
-    let has_old_events = || {
-        let last = store.last_session_event(&session.id).ok().flatten();
+    let has_old_events = || -> io::Result<bool> {
+        let last = store.last_session_event(&session.id)?;
         let last = last.and_then(|last| snakepit_proto::events::decode(&last.bytes).ok());
-        last.is_some_and(|last| is_old(last.time_ms))
+        Ok(last.is_some_and(|last| is_old(last.time_ms)))
     };
-    is_old(session.touched_ms)
-        && (is_old(session.touched_ms + session.ttl_ms / 10) || has_old_events())
+    Ok(is_old(session.touched_ms)
+        && (is_old(session.touched_ms + session.ttl_ms / 10) || has_old_events()?))
 }
 
 pub(crate) async fn list_tools(

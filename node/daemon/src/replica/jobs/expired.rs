@@ -7,6 +7,7 @@ use snakepit_machine::wording::without_hint;
 use snakepit_machine::{JobRow, Payload, RowsExt as _};
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_storage::StateStore;
+use snakepit_storage::state_store::is_unreachable;
 
 use super::Jobs;
 use super::past::job_after;
@@ -37,8 +38,10 @@ impl Jobs {
         });
         let (row, subject) = match read.await {
             Ok(Some(found)) => found,
-            // This node may lack the segment with these events, and the job may never have existed.
-            Err(Failure::Storage(error)) if error.kind() == io::ErrorKind::NotFound => {
+            // This node may lack the segment with these events, and the job may never have existed. An archive comes back.
+            Err(Failure::Storage(error))
+                if error.kind() == io::ErrorKind::NotFound && !is_unreachable(&error) =>
+            {
                 return Ok(None);
             }
             other => return other.map(|_| None),

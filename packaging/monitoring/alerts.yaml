@@ -68,6 +68,13 @@ groups:
         annotations:
           summary: "The uploads of {{ $labels.job }} keep failing; `snakepit cluster status` shows the cause"
           runbook: docs/operations/operating.md#back-up
+      - alert: SnakepitDroppingFailing
+        expr: max by (job, instance) (snakepit_dropping_failing) == 1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot drop events, or the archive lacks dropped ones; `snakepit doctor` shows the cause"
+          runbook: docs/operations/operating.md#back-up
 
       # Will the disk fill up?
       - alert: SnakepitDiskFillsUp

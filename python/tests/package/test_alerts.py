@@ -167,3 +167,10 @@ def test_uploads_that_keep_failing_are_reported_without_a_lag(check: Check) -> N
         f"snakepit_archive_failing{{{labels}}}": "1+0x4 0+0x4 1+0x14 0+0x15",
     }
     check(series, {15: [], 22: [alert("UploadsFailing", "warning", job="a")], 27: []})
+
+
+def test_an_archive_that_lacks_dropped_events_is_reported(check: Check) -> None:
+    series = running("a", 40) | {
+        'snakepit_dropping_failing{job="a",instance="a1"}': "1+0x4 0+0x4 1+0x14 0+0x15"
+    }
+    check(series, {15: [], 22: [alert("DroppingFailing", job="a", instance="a1")], 27: []})

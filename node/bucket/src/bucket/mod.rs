@@ -185,7 +185,22 @@ fn explain(error: &object_store::Error) -> (ErrorKind, String) {
         _ if response.contains("responded 401") || response.contains("responded 403") => {
             "check the SNAKEPIT_S3_* credentials, and that they may list, read, write and delete there"
         }
+        _ if response.contains("UnknownIssuer") => {
+            "add the server's certificate authority to the system's trust store, or set SSL_CERT_FILE to its PEM file"
+        }
         _ => "check the region and the endpoint in the URL, and that the server is reachable",
     };
     (ErrorKind::NotConnected, format!("{response}; hint: {hint}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_certificate_authority_has_its_own_hint() {
+        let (store, source) = ("S3", "invalid peer certificate: UnknownIssuer".into());
+        let (_, text) = explain(&object_store::Error::Generic { store, source });
+        assert!(text.contains("SSL_CERT_FILE"), "{text}");
+    }
 }

@@ -89,7 +89,7 @@ impl History {
     }
 
     /// Add a beginning.
-    fn begin(&mut self, stored: &StoredEvent) -> io::Result<()> {
+    pub(crate) fn begin(&mut self, stored: &StoredEvent) -> io::Result<()> {
         let event = replay::decode(stored)?;
         let id = Self::id_of(&stored.hash);
         self.is_copy = matches!(&event.payload, Payload::ClusterRestored(body) if body.is_copy);

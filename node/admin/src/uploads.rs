@@ -1,6 +1,7 @@
 //! How the continuous backup of a cluster is doing.
 
 use snakepit_client::Client;
+use snakepit_evidence::bases::NO_BASE;
 use snakepit_evidence::format::{counted, human_ms};
 use snakepit_machine::wording::split_hint;
 use snakepit_proto::cluster::ArchiveStatus;
@@ -61,7 +62,14 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
         }
     }
     if let Some(archive) = of_leader(nodes) {
-        let (problem, hint) = split_hint(&archive.problem);
+        let (mut problem, mut hint) = split_hint(&archive.problem);
+        if problem.starts_with(NO_BASE) {
+            warn(
+                problem.to_owned(),
+                hint.take().unwrap_or("see the leader's log"),
+            );
+            problem = "";
+        }
         let hint = hint.unwrap_or("check that the leader can reach archive.url, and see its log");
         let age = human_ms(archive.lag_ms);
         let lag = format!("the oldest event that is not uploaded is {age} old");
@@ -112,7 +120,7 @@ mod tests {
 
     #[test]
     fn an_archive_with_a_problem_is_not_up_to_date() {
-        for problem in ["", "the bucket does not exist"] {
+        for problem in ["", "the bucket does not exist", NO_BASE] {
             let archive = ArchiveStatus {
                 position: Some(7),
                 problem: problem.into(),
@@ -127,7 +135,10 @@ mod tests {
                 status: Some(status),
                 ..NodeStatus::default()
             };
-            let text = progress(&[node]).unwrap();
+            let nodes = [node];
+            let first = warnings(&nodes).pop().map(|warning| warning.problem);
+            assert_eq!(first.as_deref() == Some(NO_BASE), problem == NO_BASE);
+            let text = progress(&nodes).unwrap();
             assert_eq!(text.contains("up to date"), problem.is_empty(), "{text}");
         }
     }

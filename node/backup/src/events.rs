@@ -153,6 +153,7 @@ impl Remote {
             common => run.copy(common, size, Some(&end), true),
         };
         let last = last.map_err(failure)?;
+        run.folder.first_base(&last).map_err(Error::failed)?;
         Ok(Copied {
             first,
             lost,

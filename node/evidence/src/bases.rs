@@ -14,6 +14,9 @@ use crate::notes::Progress;
 use crate::source::LogSource;
 use crate::{Error, Notes, Result, tell};
 
+/// How the problem of an archive begins if only its bases fail.
+pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";
+
 /// A base from a running cluster, for a thread that may block.
 pub struct RemoteBase {
     parts: BaseStream,
@@ -155,9 +158,7 @@ impl LogSource {
             Self::Cluster(client) => match client.bases().await {
                 Ok(names) => names.iter().filter_map(|name| Base::parse(name)).collect(),
                 // The node has an earlier release, or reading the events will report the same.
-                Err(
-                    ClientError::Other(_) | ClientError::Denied(_) | ClientError::Unavailable(_),
-                ) => Vec::new(),
+                Err(ClientError::Other(_) | ClientError::Denied(_)) => Vec::new(),
                 Err(error) => return Err(io::Error::new(ErrorKind::NotConnected, as_io(error))),
             },
         })
@@ -181,9 +182,12 @@ impl LogSource {
             Self::Backup(backup) => {
                 let backup = backup.clone();
                 tokio::task::spawn_blocking(move || {
-                    // A damaged event is for the replay to report.
-                    let is_own = backup.has_base(&base).unwrap_or(false);
-                    read(is_own.then(|| Box::new(base.open(backup.folder().store())) as _))
+                    Ok(match backup.has_base(&base) {
+                        Ok(true) => read(Some(Box::new(base.open(backup.folder().store())))),
+                        Err(error) if is_outage(&error) => return Err(error),
+                        // A damaged event is for the replay to report.
+                        _ => read(None),
+                    })
                 })
             }
             Self::Cluster(client) => {
@@ -191,11 +195,11 @@ impl LogSource {
                     Err(ClientError::NotFound(_)) => return Ok(None),
                     parts => RemoteBase::new(parts.map_err(as_io)?),
                 };
-                tokio::task::spawn_blocking(move || read(Some(Box::new(parts))))
+                tokio::task::spawn_blocking(move || Ok(read(Some(Box::new(parts)))))
             }
         };
         let result;
-        (result, *progress) = task.await?;
+        (result, *progress) = task.await??;
         result
     }
 }
@@ -216,4 +220,23 @@ pub fn warn_skipped(reason: &str, notes: Notes) {
         "warning: replaying more events, because a base cannot be used: {}",
         without_hint(reason)
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use snakepit_client::{Client, ClientOptions};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_listing_that_times_out_is_an_outage() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = silent.local_addr().unwrap().to_string().parse().unwrap();
+        let client = Client::new([endpoint], ClientOptions::default()).unwrap();
+        let source = LogSource::Cluster(client.with_timeout(Duration::from_millis(100)));
+        assert!(is_outage(&source.bases().await.unwrap_err()));
+    }
 }

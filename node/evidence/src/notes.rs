@@ -54,6 +54,11 @@ impl Progress {
         self.tell(|| format!("read {} of a base", human_bytes(bytes)));
     }
 
+    /// It has read this many index files.
+    pub fn indexes(&mut self, count: u64) {
+        self.tell(|| format!("read {count} index files"));
+    }
+
     fn tell(&mut self, text: impl FnOnce() -> String) {
         if self.shown.elapsed() >= PROGRESS_INTERVAL {
             self.shown = Instant::now();

@@ -284,13 +284,12 @@ async fn begin(
         && from < backup.first()
     {
         from = backup.first();
-        let mut bases = Base::all(backup.folder().files()).into_iter();
-        let first = bases
-            .find(|base| base.position >= from)
-            .map_or(0, |base| base.position);
-        node.start = source
-            .replay_from(|base| base.position == first.min(start_max), notes)
-            .await;
+        let own = backup.clone();
+        let first = tokio::task::spawn_blocking(move || own.folder().first_base(own.manifest()));
+        let first = first.await.map_err(Error::failed)?.map_err(Error::failed)?;
+        let first = first.filter(|first| first.position <= start_max);
+        let is_first = |base: &Base| first.as_ref().is_some_and(|own| own.marker == base.marker);
+        node.start = source.replay_from(is_first, notes).await;
         if node.start.position() == 0 {
             return Err(failed!(
                 "the events before {from} are lost, and no base allows a replay up to event {start_max}"

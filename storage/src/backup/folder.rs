@@ -13,7 +13,7 @@ use super::manifest::{self, End, Manifest, position_in_name};
 use super::{unreadable, unusable};
 use crate::base::{Base, BaseMaker, BasePlan};
 use crate::codec::stored_event::GENESIS;
-use crate::file_store::{FileInfo, Listing, Store, local};
+use crate::file_store::{FileInfo, Listing, Store, is_outage, local};
 use crate::history::History;
 use crate::segment::SegmentFile;
 use crate::state_store::StateStore;
@@ -35,7 +35,7 @@ pub struct Folder {
     pub(super) by_end: BTreeMap<End, Vec<Manifest>>,
     /// Names of manifests that are incomplete or damaged.
     pub(super) damaged: Vec<String>,
-    /// The manifests of the events up to this position were not read.
+    /// The manifests of the events up to this position were not read, or their files are not all there.
     pub(super) floor: u64,
 }
 
@@ -219,6 +219,53 @@ impl Folder {
                 / events
         });
         parts.sum()
+    }
+
+    /// Skip the missing files of a backup, if a base follows them. Only readers of their events then fail.
+    pub(super) fn skip_defects(&mut self, last: &Manifest) {
+        if self.chain(last).is_ok() {
+            return;
+        }
+        let bases = Base::all(&self.files).into_iter().map(|base| base.position);
+        let base = bases.filter(|base| *base <= last.position).max();
+        let floor = self.floor;
+        let mut floors: Vec<_> = self.manifests().map(|file| file.first - 1).collect();
+        floors.retain(|one| floor < *one && Some(*one) < base);
+        floors.sort_unstable();
+        let too_low = floors.partition_point(|one| {
+            self.floor = *one;
+            self.chain(last).is_err()
+        });
+        self.floor = floors.get(too_low).copied().unwrap_or(floor);
+    }
+
+    /// Read and check the base with which a backup begins; `None` if it begins with event 1.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidData` if it is missing or damaged.
+    pub fn first_base(&self, last: &Manifest) -> io::Result<Option<Base>> {
+        let chain = self.chain(last).map_err(|defect| defect.error)?;
+        let first = chain.first().filter(|first| first.first > self.floor + 1);
+        let Some(start) = first.map(|first| first.start()) else {
+            return Ok(None);
+        };
+        let mut bases = Base::all(&self.files);
+        bases.retain(|base| (start.0 + 1..=last.position).contains(&base.position));
+        for base in bases {
+            let content = base.check(base.open(&self.store), &mut |_| {});
+            match content.map(|content| content.header.lost) {
+                Ok(Some((lost, hash))) if (lost, hex(&hash)) == start => return Ok(Some(base)),
+                Err(error) if is_outage(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        let message = format!(
+            "{} lacks the events up to {}, and the base that replaces them is missing or damaged; hint: get these files from another copy, or back up to a new directory",
+            self.store.locate(""),
+            start.0
+        );
+        Err(io::Error::new(ErrorKind::InvalidData, message))
     }
 
     /// Whether no file before this one is needed, or was read.

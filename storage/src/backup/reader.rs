@@ -41,7 +41,7 @@ impl Backup {
     ///
     /// # Errors
     ///
-    /// `NotFound` if there is none, `InvalidData` if one of its files is missing or damaged.
+    /// `NotFound` if there is none, `InvalidData` if one of its files is missing or damaged, and no base follows it.
     pub fn open(path: &Path) -> io::Result<Self> {
         if !path.exists() {
             let message = format!(
@@ -80,6 +80,7 @@ impl Backup {
             }
             io::Error::new(io::ErrorKind::NotFound, message)
         })?;
+        folder.skip_defects(&manifest);
         Self::with(Arc::new(folder), manifest)
     }
 
@@ -123,6 +124,13 @@ impl Backup {
     pub fn first(&self) -> u64 {
         let first = self.manifests.first().filter(|_| self.folder.floor == 0);
         first.map_or(1, |manifest| manifest.first)
+    }
+
+    /// The position and the chain hash of the last event whose manifest was skipped, if there is one.
+    pub(crate) fn last_skipped(&self) -> Option<(u64, [u8; 32])> {
+        let first = self.manifests.first().filter(|first| first.first > 1)?;
+        let hash = blake3::Hash::from_hex(&first.previous_hash).ok()?;
+        Some((first.first - 1, hash.into()))
     }
 
     /// The manifest of the file with an event; `None` if the backup lacks it.

@@ -1,11 +1,13 @@
 //! Compares bases with a replay of their events.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 
 use super::{Base, Content};
-use crate::codec::base::invalid;
-use crate::replay::{ReplayedRows, VerifiedHead};
+use crate::codec::base::{Header, invalid};
+use crate::history::History;
+use crate::replay::{self, ReplayedRows, VerifiedHead};
+use crate::restore::restores_before;
 use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 
@@ -13,8 +15,8 @@ use crate::tree::Hash;
 #[derive(Debug, Default)]
 pub struct Claims {
     /// The claims that the replay has not reached, with the index of their base.
-    pending: BTreeMap<(u64, Claim), usize>,
-    bases: Vec<(Base, VerifiedHead)>,
+    pending: BTreeSet<(u64, Claim, usize)>,
+    bases: Vec<(Base, Header)>,
     wrong: Option<usize>,
 }
 
@@ -22,21 +24,56 @@ pub struct Claims {
 enum Claim {
     Event(Hash),
     Rows(Hash),
+    /// The number of a beginning of its history.
+    Beginning(usize),
+    Header,
 }
 
 pub(super) fn event_digest(event: &StoredEvent) -> Hash {
     blake3::keyed_hash(&event.hash, &event.bytes).into()
 }
 
+/// Whether the header of a base fits its last event.
+fn ends_with(header: &Header, stored: &StoredEvent) -> bool {
+    let (beginnings, entry) = (&header.history.beginnings, header.entry.unwrap_or_default());
+    let ends = beginnings.first().zip(beginnings.last());
+    let both = ends.zip(replay::decode(stored).ok());
+    both.is_some_and(|((first, last), event)| {
+        let restores = restores_before(event.raft_index);
+        header.time_ms == event.time_ms
+            // Not every entry has events.
+            && (entry.index >= event.raft_index && entry.term >= event.raft_term)
+            && [entry.index, last.index].map(restores_before) == [restores; 2]
+            && first.position == 1
+            && beginnings.iter().all(|one| one.position <= event.position)
+    })
+}
+
+/// Whether an event is the beginning with this number. The last one also determines the rest of a history.
+fn begins(history: &History, number: usize, event: &StoredEvent) -> bool {
+    let mut own = History {
+        beginnings: history.beginnings[..number].to_vec(),
+        ..History::default()
+    };
+    own.begin(event).is_ok()
+        && history.beginnings.starts_with(&own.beginnings)
+        && (number + 1 < history.beginnings.len() || own == *history)
+}
+
 impl Claims {
     /// Add a base, before the replay.
     pub fn add(&mut self, base: Base, content: Content) {
-        let (index, chain) = (self.bases.len(), content.header.chain);
+        let (index, header) = (self.bases.len(), content.header);
         let events = content.pinned.into_iter();
         let events = events.map(|(position, digest)| (position, Claim::Event(digest)));
-        let claims = events.chain([(base.position, Claim::Rows(content.rows.hash))]);
-        self.pending.extend(claims.map(|claim| (claim, index)));
-        self.bases.push((base, VerifiedHead::of(&chain)));
+        let beginnings = header.history.beginnings.iter().enumerate();
+        let beginnings = beginnings.map(|(number, one)| (one.position, Claim::Beginning(number)));
+        let last = [Claim::Rows(content.rows.hash), Claim::Header];
+        let last = last.map(|claim| (base.position, claim));
+        let claims = events.chain(beginnings).chain(last);
+        self.pending
+            .extend(claims.map(|(position, claim)| (position, claim, index)));
+        self.bases.push((base, header));
     }
 
     /// The positions at which [`Self::finish`] needs the heads.
@@ -46,15 +83,18 @@ impl Claims {
 
     /// Check the claims about the next event of the replay, and about the rows after it.
     pub fn observe(&mut self, event: &StoredEvent, rows: &ReplayedRows) {
-        while let Some(next) = self.pending.first_entry()
-            && next.key().0 <= event.position
+        while let Some(&(position, claim, index)) = self.pending.first()
+            && position <= event.position
         {
-            let ((position, claim), index) = next.remove_entry();
+            self.pending.pop_first();
+            let header = &self.bases[index].1;
             let holds = match claim {
                 // The replay began later.
                 _ if position < event.position => true,
                 Claim::Event(digest) => digest == event_digest(event),
                 Claim::Rows(hash) => rows.digest().is_ok_and(|digest| digest.hash == hash),
+                Claim::Beginning(number) => begins(&header.history, number, event),
+                Claim::Header => ends_with(header, event),
             };
             self.wrong = self.wrong.or((!holds).then_some(index));
         }
@@ -66,9 +106,10 @@ impl Claims {
     ///
     /// If a base differs from the replay.
     pub fn finish(self, heads: &[VerifiedHead]) -> io::Result<()> {
-        let differs = |(_, own): &(Base, VerifiedHead)| {
+        let differs = |(_, header): &(Base, Header)| {
+            let own = VerifiedHead::of(&header.chain);
             let found = heads.binary_search_by_key(&own.position, |head| head.position);
-            found.is_ok_and(|index| heads[index] != *own)
+            found.is_ok_and(|index| heads[index] != own)
         };
         match self.wrong.or_else(|| self.bases.iter().position(differs)) {
             Some(index) => Err(self.bases[index]

@@ -26,6 +26,12 @@ pub enum Step {
     Opened,
     /// This many bytes of a base are read. An error of this step is ignored.
     BaseRead(u64),
+    /// This many index files of the archive are read. An error of this step is ignored.
+    IndexesRead(u64),
+    /// An old file cannot be read, for this reason. The restore begins again, at a later base.
+    Damaged(String),
+    /// The search for later erasures has reached this position. An error of this step is ignored.
+    Searched(u64),
     /// A base cannot be used, for this reason. The restore begins earlier.
     BaseSkipped(String),
     /// Events up to this position are in the state. There are several of these steps.

@@ -1,6 +1,7 @@
 //! What the source knows about the time after the restored moment: erased subjects, and changes of users. A restore must
 //! not undo these.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use snakepit_machine::{
     step, stored,
 };
 
-use super::{BATCH_EVENTS, RestoreOptions, RestoreSource, Restored, StoppedNodes};
+use super::{BATCH_EVENTS, OnStep, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes};
 use crate::backup::Branch;
 use crate::error::{damaged, rows_error};
 use crate::records::EntryPayload;
@@ -40,7 +41,10 @@ impl Later {
         source: &RestoreSource,
         state: &StateStore,
         options: &RestoreOptions,
+        on_step: OnStep<'_>,
     ) -> io::Result<Self> {
+        let on_step = RefCell::new(on_step);
+        let reached = |position| drop(on_step.borrow_mut()(Step::Searched(position), state));
         let mut this = Self {
             users: (*state.rows().users().map_err(rows_error)?).clone(),
             erased_keys: options.erased.clone(),
@@ -61,6 +65,9 @@ impl Later {
                             later.users.clear();
                             *is_other_history = true;
                         }
+                        if event.position.is_multiple_of(BATCH_EVENTS as u64) {
+                            reached(event.position);
+                        }
                         later.note(branch, event)
                     },
                 )?;
@@ -75,7 +82,7 @@ impl Later {
                     .extend(unread.into_iter().map(|(_, reason)| reason));
             }
             RestoreSource::Nodes(nodes) => {
-                let result = this.search_events(source, head.position);
+                let result = this.search_events(source, head.position, reached);
                 this.unread.extend(result.err().map(|e| e.to_string()));
                 let result = this.search_log(nodes, state);
                 this.unread.extend(result.err().map(|e| e.to_string()));
@@ -84,7 +91,12 @@ impl Later {
         Ok(this)
     }
 
-    fn search_events(&mut self, source: &RestoreSource, mut position: u64) -> io::Result<()> {
+    fn search_events(
+        &mut self,
+        source: &RestoreSource,
+        mut position: u64,
+        reached: impl Fn(u64),
+    ) -> io::Result<()> {
         while position < source.position() {
             let events = source.events(position + 1, BATCH_EVENTS)?;
             let missing = || damaged(format_args!("event {} is missing", position + 1));
@@ -93,6 +105,7 @@ impl Later {
                 self.note(Branch::Latest, event)?;
             }
             position = last;
+            reached(position);
         }
         Ok(())
     }

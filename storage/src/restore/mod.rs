@@ -23,6 +23,7 @@ pub use self::founding::{Founding, Step, restores_before};
 pub use self::source::{Moment, RestoreSource};
 pub use self::stopped_nodes::StoppedNodes;
 
+use self::from_base::Damage;
 use self::later::Later;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity, now_ms};
@@ -98,8 +99,10 @@ pub struct Restored {
     pub base: u64,
     /// The events up to this position were not copied, and are read from the backup.
     pub in_archive: u64,
-    /// The events up to this position are not in the backup, because they were lost.
+    /// Position of the last event that the backup lacks; 0 if there is none. Without `gaps`, it lacks all earlier ones too.
     pub lost: u64,
+    /// The first and the last position of each range of events whose files are missing or damaged.
+    pub gaps: Vec<(u64, u64)>,
     /// Number of later events that were left out.
     pub left_out: u64,
     /// Whether acknowledged writes may be missing, because too few data directories were given, or because the source is
@@ -122,7 +125,7 @@ pub struct Restored {
 /// # Errors
 ///
 /// `InvalidInput` if the new directory is not empty or the moment does not exist; `InvalidData` if an event is damaged or
-/// missing; `Unsupported` if another release has to finish its work first.
+/// missing, and no base follows it; `Unsupported` if another release has to finish its work first.
 pub fn restore(
     source: &RestoreSource,
     node: &FirstNode,
@@ -132,29 +135,47 @@ pub fn restore(
     let needed = Body::RestoreCluster(RestoreCluster::default()).since();
     check_version(node, needed, "a restored cluster")?;
     let _lock = DataLock::acquire(&node.dir)?;
+    let mut damage = Damage::default();
+    let mut reason = None;
+    loop {
+        match attempt(source, node, &options, (&mut damage, reason), on_step) {
+            Err(error) if damage.allows_retry() => reason = Some(error.to_string()),
+            result => return result,
+        }
+    }
+}
+
+/// Restore into a locked directory. `reason` is why the attempt before this one has failed.
+fn attempt(
+    source: &RestoreSource,
+    node: &FirstNode,
+    options: &RestoreOptions,
+    (damage, reason): (&mut Damage, Option<String>),
+    on_step: OnStep<'_>,
+) -> io::Result<Restored> {
     let last = match options.until {
         Some(moment) => source.position_at(moment)?,
         None => source.position(),
     };
     let identity = Identity::begin_restore(&node.dir, node.id, &node.cluster_id)?;
     let state = StateStore::open(&node.dir)?;
-    on_step(Step::Opened, &state)?;
+    on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
     let (mut restored, mut base) = (Restored::default(), None);
     if let RestoreSource::Backup(backup) = source {
         let leaves_events = options.leaves_events && node.machine_version >= DROPS_SINCE;
-        base = from_base::load(backup, last, leaves_events, &state, on_step)?;
+        base = from_base::load(backup, last, leaves_events, damage, &state, on_step)?;
         (restored.base, restored.lost) = (state.head().position, backup.first() - 1);
     }
     if state.dropped() > 0 {
         check_version(node, DROPS_SINCE, "a cluster with dropped events")?;
-        restored.in_archive = if restored.lost == 0 {
-            state.dropped()
-        } else {
-            0
-        };
+        restored.gaps = std::mem::take(&mut damage.gaps);
+        if restored.lost == 0 || !restored.gaps.is_empty() {
+            restored.in_archive = state.dropped();
+            restored.lost = restored.gaps.last().map_or(0, |gap| gap.1);
+        }
     }
-    load(source, last, &state, on_step)?;
-    let mut later = Later::find(source, &state, &options)?;
+    load(source, last, damage, &state, on_step)?;
+    let mut later = Later::find(source, &state, options, on_step)?;
     if let RestoreSource::Nodes(nodes) = source {
         nodes.check_history(&state)?;
         restored.may_lack_writes = apply_log(nodes, options.until, &state)?;
@@ -175,7 +196,7 @@ pub fn restore(
         restored.may_lack_writes = backup.manifest().interval_s > 0 && restored.left_out == 0;
     }
     restored.unread = std::mem::take(&mut later.unread);
-    let first = first_event(source, node, &options, &identity, &restored)?;
+    let first = first_event(source, node, options, &identity, &restored)?;
     restored.replaces = !first.line.is_empty();
     let mut events = vec![Payload::ClusterRestored(first)];
     events.extend(later.events(&state, &mut restored)?);
@@ -187,7 +208,7 @@ pub fn restore(
         },
         machine_version: node.machine_version,
         random: uuid::Uuid::new_v4().as_u64_pair().1,
-        commands: first_commands(&options, &restored, &state)?,
+        commands: first_commands(options, &restored, &state)?,
     };
     let log = LogStore::open(&node.dir)?;
     founding.write(&state, &log, |step| {
@@ -219,13 +240,18 @@ fn check_version(node: &FirstNode, needed: u32, cluster: &str) -> io::Result<()>
 fn load(
     source: &RestoreSource,
     last: u64,
+    damage: &mut Damage,
     state: &StateStore,
     on_step: OnStep<'_>,
 ) -> io::Result<()> {
     while state.head().position < last {
         let position = state.head().position;
         let missing = usize::try_from(last - position).unwrap_or(usize::MAX);
-        let events = source.events(position + 1, missing.min(BATCH_EVENTS))?;
+        let events = source.events(position + 1, missing.min(BATCH_EVENTS));
+        if let (Err(error), RestoreSource::Backup(backup)) = (&events, source) {
+            damage.note(backup, position + 1, last, error);
+        }
+        let events = events?;
         if events.is_empty() {
             return Err(damaged(format_args!("event {} is missing", position + 1)));
         }

@@ -4,6 +4,7 @@
 use std::io::{self, ErrorKind, Write};
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rocksdb::{Direction, IteratorMode, WriteBatch};
 use snakepit_machine::{Overlay, RowsExt as _};
@@ -34,7 +35,7 @@ const INDEXES: [(&str, &[u8]); 3] = [
 ];
 /// Size at which a batch of rows is written.
 const BATCH_BYTES: usize = 1 << 20;
-/// Scratch rows leave this much room, so that they do not make the node refuse writes.
+/// Scratch rows leave this much room above the reserve, so that they do not make the node refuse writes.
 const ROOM_BYTES_MIN: u64 = 64 << 20;
 
 impl StateStore {
@@ -168,8 +169,10 @@ impl StateStore {
     }
 
     fn check_room(&self, bytes: u64) -> io::Result<()> {
-        let message = "the disk has no room for a second copy of the rows";
-        match self.room() >= bytes + ROOM_BYTES_MIN {
+        let message = "the disk has no room for a second copy of the rows; hint: free up space, or enlarge the disk";
+        // What is kept free is at least half of the reserve, below which the node refuses writes.
+        let kept_free = self.shared.kept_free.load(Ordering::Relaxed);
+        match self.room().saturating_sub(kept_free) >= bytes + ROOM_BYTES_MIN {
             true => Ok(()),
             false => Err(io::Error::new(ErrorKind::StorageFull, message)),
         }
@@ -276,6 +279,9 @@ pub(crate) struct ScratchRows<'a> {
 impl ScratchRows<'_> {
     /// Add a row of a base.
     pub(crate) fn push(&mut self, row: &RowBytes) -> io::Result<()> {
+        if self.loader.batch.is_empty() {
+            self.state.check_room(0)?;
+        }
         self.loader.put_row(row)
     }
 

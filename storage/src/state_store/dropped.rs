@@ -11,13 +11,16 @@ use rocksdb::{DBRawIterator, Direction};
 use super::columns;
 use super::db::StateDb;
 use crate::codec::segment_index::{
-    self as format, FILES, MENTION, POINTS, RemoteFiles, SESSION, URL,
+    self as format, FILES, MENTION, POINTS, RemoteFiles, SESSION, SHORT_HASH_BYTES, URL,
 };
 use crate::codec::{self, keys};
 use crate::error::{damaged, rocksdb_error};
 use crate::file_store::Store;
 use crate::segment::{IndexFile, IndexName, Points, Remote, SegmentId};
 use crate::stored_event::StoredEvent;
+
+/// In place of the hash of a key, this mentions all keys.
+pub(super) const ANY_KEY: [u8; SHORT_HASH_BYTES] = [0; SHORT_HASH_BYTES];
 
 /// The dropped events that one segment is read for.
 pub(super) struct Span {
@@ -111,8 +114,11 @@ impl<'a> Directory<'a> {
             Some(_) => vec![FILES],
             None => [&[MENTION], &format::short_hash(key)[..]].concat(),
         };
+        // Only the first segment can lack its directory.
+        let any = [&[MENTION], &ANY_KEY[..]].concat();
+        self.items.seek([&any[..], &keys::number(from)].concat());
+        let mut ends = Vec::from_iter(self.position(&any)?.filter(|_| call_ms.is_none()));
         self.items.seek([&prefix[..], &keys::number(from)].concat());
-        let mut ends = Vec::new();
         while let Some(last) = self.position(&prefix)? {
             if let Some(ms) = call_ms {
                 let files: RemoteFiles = codec::decode(self.items.value().unwrap_or_default())?;
@@ -123,6 +129,8 @@ impl<'a> Directory<'a> {
             }
             self.items.next();
         }
+        ends.sort_unstable();
+        ends.dedup();
         Ok(ends)
     }
 }

@@ -8,7 +8,7 @@ use std::{panic, thread};
 use rocksdb::{WriteBatch, properties};
 
 use super::db::StateDb;
-use super::dropped::{Directory, Span, files_key, recorded_url};
+use super::dropped::{ANY_KEY, Directory, Span, files_key, recorded_url};
 use super::{SegmentStanding, StateStore, columns, commit, events};
 use crate::codec::segment_index::{
     DIRECTORY, DROPPED, MENTION, Outline, RemoteFiles, SHORT_HASH_BYTES, URL,
@@ -37,6 +37,24 @@ impl Checked {
             outline: file.head.outline,
         };
         Ok(Self(files, directory))
+    }
+
+    /// Files that do not exist, for all events up to one. They may have any key, so no read comes back short.
+    fn lost((last, hash): (u64, [u8; 32]), (time_ms, raft_index): (u64, u64)) -> Self {
+        let files = RemoteFiles {
+            index: format!("events-1-lost.{last}-0-lost.index"),
+            segment_bytes: 0,
+            outline: Outline {
+                first: 1,
+                last,
+                hash,
+                time_ms,
+                raft_index,
+                calls_ms: Some((0, time_ms)),
+                ..Outline::default()
+            },
+        };
+        Self(files, ANY_KEY.to_vec())
     }
 
     /// Use this segment for its events after `after`, instead of any others.
@@ -304,47 +322,74 @@ impl StateStore {
     }
 
     /// Record in a new store that its events up to `through` are in an archive. `end` is the position and the chain hash at
-    /// the end of a segment there, at or after `through`. Only the index files are read.
+    /// the end of a segment there, at or after `through`. Only the index files are read, and `on_read` gets their number.
+    /// Returns the ranges of events whose segments are missing or have the wrong size. Reads of these will fail.
+    ///
+    /// With `later`, the time and the log index of an event after `through`, a segment may lack its index. Its events and
+    /// all earlier ones then count as missing.
     ///
     /// # Errors
     ///
     /// `NotFound` if a segment has no intact index.
     pub fn adopt_archive(
         &self,
-        url: &str,
-        store: &Store,
+        (url, store): (&str, &Store),
         mut end: (u64, [u8; 32]),
         through: u64,
-    ) -> io::Result<()> {
-        let (db, mut names) = (self.db(), IndexName::all(&store.list()?));
+        mut later: Option<(u64, u64)>,
+        on_read: &mut dyn FnMut(u64),
+    ) -> io::Result<Vec<(u64, u64)>> {
+        let (db, files) = (self.db(), store.list()?);
+        let mut names = Vec::from_iter(files.keys().filter_map(|name| IndexName::parse(name)));
         names.retain(|name| name.last <= end.0 && through <= end.0);
+        names.sort_by_key(|name| name.last);
         let read = |name| Checked::of(name, IndexFile::open(store, name)?);
-        for names in names.rchunks(READERS_MAX) {
+        let (mut gaps, mut count) = (Vec::new(), 0);
+        let copies = Vec::from_iter(names.chunk_by(|one, other| one.last == other.last));
+        for copies in copies.rchunks(READERS_MAX) {
+            let names = copies.iter().copied().flatten();
             let results: Vec<_> = thread::scope(|scope| {
-                let readers = names.iter().map(|name| scope.spawn(move || read(name)));
+                let readers = names.clone().map(|name| scope.spawn(move || read(name)));
                 let results = Vec::from_iter(readers).into_iter().map(|one| one.join());
                 let resume = |payload| panic::resume_unwind(payload);
                 results.map(|one| one.unwrap_or_else(resume)).collect()
             });
-            for result in results.into_iter().rev() {
+            let mut found = Vec::new();
+            for (name, result) in names.zip(results) {
                 match result {
-                    Ok(checked) if (checked.0.outline.last, checked.0.outline.hash) == end => {
-                        end = (checked.0.outline.first - 1, checked.0.outline.previous);
-                        checked.record(&db, end.0)?;
+                    Ok(checked) => {
+                        let bytes = files.get(&name.segment).map(|file| file.bytes);
+                        found.push((bytes == Some(checked.0.segment_bytes), checked));
                     }
                     Err(error) if is_outage(&error) => return Err(error),
-                    _ => {}
+                    Err(_) => {}
+                }
+                count += 1;
+            }
+            // A segment that was repaired has an intact copy.
+            found.sort_by_key(|(is_whole, checked)| (checked.0.outline.last, *is_whole));
+            for (is_whole, checked) in found.into_iter().rev() {
+                let outline = &checked.0.outline;
+                if (outline.last, outline.hash) == end {
+                    end = (outline.first - 1, outline.previous);
+                    later = later.map(|_| (outline.time_ms, outline.raft_index));
+                    gaps.extend((!is_whole).then_some((outline.first, outline.last)));
+                    checked.record(&db, end.0)?;
                 }
             }
+            on_read(count);
         }
         if end.0 > 0 {
             let message = format!(
                 "{url} has no intact index of the segment up to event {}",
                 end.0
             );
-            return Err(io::Error::new(ErrorKind::NotFound, message));
+            let later = later.ok_or_else(|| io::Error::new(ErrorKind::NotFound, message))?;
+            Checked::lost(end, later).record(&db, 0)?;
+            gaps.push((1, end.0));
         }
-        mark(&db, url, through)
+        mark(&db, url, through)?;
+        Ok(gaps)
     }
 
     /// Store events with their index keys, without applying them, because the rows already include them.

@@ -300,10 +300,11 @@ fn dropped_events_give_the_same_answers() {
     );
     let adopt = |hash| {
         restored.adopt_archive(
-            folder.to_str().unwrap(),
-            &local(&folder),
+            (folder.to_str().unwrap(), &local(&folder)),
             (indexed, hash),
             1_000,
+            None,
+            &mut |_| {},
         )
     };
     assert_eq!(adopt([1; 32]).unwrap_err().kind(), ErrorKind::NotFound);

@@ -176,7 +176,14 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
                 cluster.succeed(&words(&format!("{now} --dir {folder}"))).0,
                 diff
             );
+            fail(cluster.command(&["backup", folder, "--rehearse"]), 1);
+            fs::remove_file(&path).unwrap();
+            fail(cluster.command(&["log", "verify", "--dir", folder]), 1);
+            cluster.node_ref(1).lose_disk();
+            let (_, notes) = cluster.succeed(&["restore", folder, "--config", settings]);
+            assert!(notes.contains("the events 1 to "), "{notes}");
             fs::write(&path, intact).unwrap();
+            cluster.succeed(&["backup", folder, "--rehearse"]);
         }
     }
     let (same, notes) = cluster.succeed(&words(&format!("{now} --dir {folder}")));
@@ -224,6 +231,12 @@ async fn a_new_backup_begins_with_a_base_if_events_are_lost() {
     cluster.succeed(&["backup", folder]);
     let (_, notes) = cluster.succeed(&["log", "verify", "--dir", folder]);
     assert!(notes.contains("lacks the events before 21"), "{notes}");
+    let base = files(dir.path(), "base").remove(0);
+    let intact = fs::read(&base).unwrap();
+    fs::write(&base, vec![0; intact.len()]).unwrap();
+    let refusal = fail(cluster.command(&["backup", folder]), 1);
+    assert!(refusal.contains("base that replaces them"), "{refusal}");
+    fs::write(&base, intact).unwrap();
     let kept = words("log replay --from 21 --to 290");
     let before = output_of(cluster.command(&kept)).0;
 

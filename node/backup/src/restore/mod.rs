@@ -107,7 +107,7 @@ impl RestorePlan {
                 "warning: the backup ends at {end}, before the time given with --at; later writes are missing"
             );
         }
-        let is_backup = source.moment.is_some();
+        let (is_backup, leaves_events) = (source.moment.is_some(), options.leaves_events);
         let archive = settings.archive.url.clone();
         let place = match &source.events {
             RestoreSource::Backup(backup) => backup.folder().store().locate(""),
@@ -118,7 +118,13 @@ impl RestorePlan {
         });
         let restored = work.await.map_err(Error::failed)??;
         report(&restored, is_backup, notes);
-        if restored.in_archive > 0 {
+        if restored.in_archive > 0 && !leaves_events {
+            tell!(
+                notes,
+                "warning: the events up to {} stay in {place}, because not all of them can be copied\nhint: keep it, and let every node read it",
+                restored.in_archive
+            );
+        } else if restored.in_archive > 0 {
             tell!(
                 notes,
                 "warning: the events up to {} stay in {place}, because archive.local_bytes_max is set\nhint: keep it, and let every node read it; for a cluster that has all its events, restore without this setting",
@@ -181,7 +187,15 @@ impl RestorePlan {
 
 /// Say what differs from the restored moment, and what is missing.
 fn report(restored: &Restored, is_backup: bool, notes: Notes) {
-    if restored.lost > 0 {
+    if !restored.gaps.is_empty() {
+        let gaps = restored.gaps.iter();
+        let gaps = Vec::from_iter(gaps.map(|(first, last)| format!("{first} to {last}")));
+        tell!(
+            notes,
+            "warning: the events {} are lost, because files of the backup are missing or damaged; the live data is complete, but reads of these events will fail\nhint: if another copy has these files, put them back and restore again; otherwise start the node, and run `snakepit backup` with a new directory",
+            gaps.join(", ")
+        );
+    } else if restored.lost > 0 {
         tell!(
             notes,
             "warning: the backup begins with a base, so the restored cluster lacks the history up to event {}",
@@ -273,6 +287,13 @@ fn progress(last: u64, notes: Notes) -> impl FnMut(Step) {
     move |step| match step {
         Step::BaseRead(bytes) => progress.base(bytes),
         Step::BaseSkipped(reason) => warn_skipped(&reason, notes),
+        Step::Damaged(reason) => tell!(
+            notes,
+            "warning: starting from a later base, because {}",
+            without_hint(&reason)
+        ),
+        Step::IndexesRead(count) => progress.indexes(count),
+        Step::Searched(position) => progress.events("searched for erasures in", position, last),
         Step::Loaded(position) => progress.events("replayed", position, last),
         _ => {}
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use snakepit_evidence::format::counted;
+use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::warn_left_out;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_storage::NodeAddress;
@@ -15,6 +16,10 @@ use snakepit_storage::restore::{
 
 use super::{keys, progress, signing_key};
 use crate::keys::SIGNING_KEY;
+
+/// Limits of one read.
+const READ_EVENTS: usize = 4_096;
+const READ_BYTES: usize = 8 << 20;
 
 const REPAIR: &str = "check the directory's path; if the cluster is still running, `snakepit backup --keys` repairs it";
 
@@ -36,10 +41,11 @@ pub async fn rehearse(
         );
     }
     let manifest = backup.manifest().clone();
-    let source = RestoreSource::Backup(backup);
+    let source = RestoreSource::Backup(backup.clone());
     let options = RestoreOptions {
         purpose: Purpose::Copy,
         erased: keys::erased(keys, &source)?,
+        leaves_events: true,
         ..RestoreOptions::default()
     };
     let dir =
@@ -57,12 +63,14 @@ pub async fn rehearse(
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let mut work = tokio::task::spawn_blocking(move || {
+        let proceed = || match stopped.load(Ordering::Relaxed) {
+            true => Err(std::io::Error::other("the rehearsal was stopped")),
+            false => Ok(()),
+        };
         let (mut progress, mut missing) = (progress(source.position(), notes), 0);
         let restored = restore::restore(&source, &node, options, &mut |step, state| {
+            proceed()?;
             match step {
-                _ if stopped.load(Ordering::Relaxed) => {
-                    return Err(std::io::Error::other("the rehearsal was stopped"));
-                }
                 // The keys stay where they are, because nobody would overwrite these copies.
                 Step::Recorded => {
                     missing = keys::find_all(folder.as_slice(), state, |_| Ok(()))?.len() as u64
@@ -70,8 +78,16 @@ pub async fn rehearse(
                 step => progress(step),
             }
             Ok(())
-        });
-        restored.map(|restored| (restored, missing))
+        })?;
+        // The restore has not read these events, and goes on if their files are damaged.
+        let (mut next, mut progress) = (backup.first(), Progress::new(notes));
+        while next <= restored.in_archive {
+            proceed()?;
+            let events = backup.events(next, READ_EVENTS, READ_BYTES)?;
+            next = events.last().map_or(u64::MAX, |last| last.position + 1);
+            progress.events("checked", next - 1, restored.in_archive);
+        }
+        Ok::<_, std::io::Error>((restored, missing))
     });
     let result = tokio::select! {
         result = &mut work => result,

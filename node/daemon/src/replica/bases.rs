@@ -1,11 +1,12 @@
 //! The leader makes bases in a thread of their own, so that neither writes nor uploads wait for them.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use rustix::process::setpriority_process;
+use snakepit_evidence::bases::NO_BASE;
 use snakepit_storage::backup::{Folder, Uploader};
 use snakepit_storage::base::BaseMaker;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -21,18 +22,46 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Bases {
     maker: BaseMaker,
-    /// The thread returns when the next attempt may begin.
-    running: Option<(JoinHandle<Instant>, DropGuard)>,
+    running: Option<(JoinHandle<Ending>, DropGuard)>,
     not_before: Option<Instant>,
+    has_failed: bool,
+    /// Why no base can be made, for the status of the archive.
+    pub problem: Option<String>,
 }
+
+/// When the next attempt may begin, and the result of this one.
+type Ending = (Instant, io::Result<()>);
 
 impl Bases {
     /// Whether an attempt has ended since the last call. Then the next round may have to upload its last events.
     pub(super) fn has_ended(&mut self) -> bool {
         let ended = self.running.take_if(|(thread, _)| thread.is_finished());
-        ended
-            .map(|(thread, _)| self.not_before = thread.join().ok())
-            .is_some()
+        let Some((thread, _)) = ended else {
+            return false;
+        };
+        let panicked = |_| {
+            (
+                Instant::now() + RETRY_INTERVAL,
+                Err(io::Error::other("its thread has panicked")),
+            )
+        };
+        let (not_before, result) = thread.join().unwrap_or_else(panicked);
+        self.not_before = Some(not_before);
+        self.note(result);
+        true
+    }
+
+    /// Record the result of an attempt. One failure of the archive is no problem yet, because it may already be over.
+    pub(super) fn note(&mut self, result: io::Result<()>) {
+        let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
+        self.problem = result.err().and_then(|error| {
+            tracing::warn!(%error, "{NO_BASE}");
+            let lasts = matches!(
+                error.kind(),
+                ErrorKind::InvalidData | ErrorKind::StorageFull
+            );
+            (lasts || had_failed).then(|| format!("{NO_BASE}: {error}"))
+        });
     }
 
     /// Begin a base if one is due. An upload to the folder must just have succeeded.
@@ -46,6 +75,7 @@ impl Bases {
         }
         let segment_bytes = Uploader::segment_bytes(replica.settings.archive.local_bytes_max);
         let Some(plan) = folder.plan_base(&mut self.maker, &replica.state, segment_bytes)? else {
+            self.note(Ok(()));
             return Ok(());
         };
         let (replica, stop) = (replica.clone(), CancellationToken::new());
@@ -62,13 +92,29 @@ impl Bases {
                 Ok(base) => tracing::info!(base.position, base.bytes, "a base is verified"),
                 Err(_) if stop.is_cancelled() => {}
                 Err(error) => {
-                    tracing::warn!(%error, "no base can be made, so restores and audits replay more events");
-                    return Instant::now() + RETRY_INTERVAL.max(10 * began.elapsed());
+                    let pause = RETRY_INTERVAL.max(10 * began.elapsed());
+                    return (Instant::now() + pause, Err(error));
                 }
             }
-            began
+            (began, Ok(()))
         })?;
         self.running = Some((thread, guard));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lasting_failures_of_bases_are_reported_until_one_succeeds() {
+        let mut bases = Bases::default();
+        let (outage, damage) = (Some(ErrorKind::TimedOut), Some(ErrorKind::InvalidData));
+        let reported = [outage, outage, None, damage, None].map(|kind| {
+            bases.note(kind.map_or(Ok(()), |kind| Err(kind.into())));
+            bases.problem.is_some()
+        });
+        assert_eq!(reported, [false, true, false, true, false]);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, iter, mem};
 
+use snakepit_evidence::bases::NO_BASE;
 use snakepit_evidence::checkpoint::{Checkpoint, origin};
 use snakepit_evidence::format::time;
 use snakepit_machine::{Body, LogBackup, Payload, Principal};
@@ -161,12 +162,13 @@ impl Uploads {
                 backoff = Backoff::default();
             }
             if leading_term(&self.replica) == Some(term) {
-                self.record(round, result).await;
+                self.record(round, result, session.bases.problem.clone())
+                    .await;
             }
         }
     }
 
-    async fn record(&self, round: Round, result: io::Result<()>) {
+    async fn record(&self, round: Round, result: io::Result<()>, of_bases: Option<String>) {
         let problem = result.err().map(|error| error.to_string());
         {
             let mut found = self.found.locked();
@@ -174,10 +176,12 @@ impl Uploads {
                 Some(problem) if *problem != found.problem => {
                     tracing::warn!(problem, "an upload to archive.url has failed");
                 }
-                None if !found.problem.is_empty() => tracing::info!("uploads have resumed"),
+                None if !found.problem.is_empty() && !found.problem.starts_with(NO_BASE) => {
+                    tracing::info!("uploads have resumed")
+                }
                 _ => {}
             }
-            found.problem = problem.unwrap_or_default();
+            found.problem = problem.or(of_bases).unwrap_or_default();
             if round.position.is_some() {
                 (found.position, found.keys_copied_ms) = (round.position, round.keys_copied_ms);
             }
@@ -283,7 +287,7 @@ impl UploadSession {
         if let Some(folder) = self.uploader.folder().filter(|_| !round.is_behind)
             && let Err(error) = self.bases.begin_if_due(replica, folder)
         {
-            tracing::warn!(%error, "no base can be made, so restores and audits replay more events");
+            self.bases.note(Err(error));
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use snakepit_storage::replay::continue_in_threads;
 use snakepit_storage::restore::{
     FirstNode, Moment, RestoreOptions, RestoreSource, Restored, Step, restore,
 };
+use snakepit_storage::state_store::free_bytes;
 use snakepit_storage::{Backup, NodeAddress, Replay};
 
 use super::*;
@@ -228,13 +229,39 @@ fn a_damaged_base_fails_its_check_and_an_earlier_one_is_used() {
     fs::remove_file(node.folder().join(&first.file)).unwrap();
     let (state, restored, skipped) = node.restore(None, true);
     assert_eq!((restored.base, state.dropped(), skipped.len()), (0, 0, 2));
+    // With this much kept free, the free space is below the reserve.
+    node.state.keep_free(free_bytes(node.dir.path()) / 8 * 7);
+    assert_eq!(node.base().unwrap_err().kind(), ErrorKind::StorageFull);
+    node.state.keep_free(0);
     // The leader verifies the next one from event 1.
     node.verify(&node.base().unwrap().unwrap()).unwrap();
 }
 
 #[test]
 fn a_forged_base_differs_from_the_replay() {
-    let (node, [first, second]) = with_bases();
+    let (node, [mut first, second]) = with_bases();
+    for text in ["\"line\":\"", "\"id\":\""] {
+        let flip = |records: &mut Vec<u8>| {
+            let at = find(records, text)[0];
+            records[at + text.len()] ^= 1;
+        };
+        let forged = node.forge(&first, flip);
+        assert!(node.verify(&forged).is_err(), "{text}");
+        first = node.forge(&forged, flip);
+    }
+    let time = first.time_ms.to_string();
+    let mut earlier = node.forge(&first, |records| {
+        let at = find(records, &format!("\"time_ms\":{time}"))[0] + 10;
+        records[at..at + 4].copy_from_slice(b"1000");
+    });
+    earlier.time_ms = 1_000;
+    let error = node.verify(&earlier).unwrap_err().to_string();
+    assert!(error.contains("differs from the replay"), "{error}");
+    first = node.forge(&earlier, |records| {
+        let at = find(records, "\"time_ms\":1000")[0] + 10;
+        records[at..at + 4].copy_from_slice(time.as_bytes());
+    });
+    node.verify(&first).unwrap();
     // The job's name comes last in its pinned event, and the subject's name is the key of its row.
     for (base, text) in [(first, "open-job"), (second, "\0\0\0\x03ada")] {
         let forged = node.forge(&base, |records| {
@@ -307,4 +334,69 @@ fn manifests_before_the_last_base_are_read_only_when_needed() {
     .unwrap();
     let backup = Backup::open(&node.folder()).unwrap();
     assert_eq!(backup.folder().manifests().next(), Some(oldest));
+}
+
+#[test]
+fn a_lost_old_segment_loses_only_its_events() {
+    let (node, [_, base]) = with_bases();
+    let rows = node.restore(None, false).0.rows_digest().unwrap();
+    let index = node.indexes().swap_remove(9);
+    let folder = Folder::read(&local(&node.folder())).unwrap();
+    let file = folder.manifests().find(|one| one.file == index.segment);
+    let paths = [&index.segment, &index.name, &file.unwrap().name];
+    let paths = paths.map(|name| node.folder().join(name));
+    let intact = paths.each_ref().map(|path| fs::read(path).unwrap());
+    for (fault, leaves_events) in [
+        ("deleted", true),
+        ("deleted", false),
+        ("emptied", true),
+        ("emptied", false),
+        ("changed", false),
+        ("all deleted", true),
+    ] {
+        let mut first = index.first;
+        match fault {
+            "deleted" => fs::remove_file(&paths[0]).unwrap(),
+            "emptied" => fs::write(&paths[0], "").unwrap(),
+            "changed" => flip_a_byte(&paths[0], |bytes| bytes / 2),
+            _ => {
+                paths.iter().try_for_each(fs::remove_file).unwrap();
+                first = 1;
+            }
+        }
+        let (state, restored, _) = node.restore(None, leaves_events);
+        assert_eq!(restored.gaps, [(first, index.last)], "{fault}");
+        assert_eq!((restored.base, restored.lost), (base.position, index.last));
+        assert_eq!(restored.unread, [""; 0], "{fault}");
+        assert_eq!(state.rows_digest().unwrap(), rows);
+        assert!(state.events(index.first, 99, usize::MAX).is_err());
+        assert!(state.session_events("a", 1, 9_999, usize::MAX).is_err());
+        let later = |state: &StateStore| state.session_events("a", index.last + 1, 99, usize::MAX);
+        assert_eq!(later(&state).unwrap(), later(&node.state).unwrap());
+        let backup = Backup::open(&node.folder()).unwrap();
+        assert!(backup.events(index.first, 1, 0).is_err());
+        if fault != "changed" {
+            let mut first_base = Vec::new();
+            state.write_first_base(&mut first_base).unwrap();
+            assert!(!first_base.is_empty());
+        }
+        for (path, bytes) in paths.iter().zip(&intact) {
+            fs::write(path, bytes).unwrap();
+        }
+    }
+}
+
+#[test]
+fn an_ordinary_base_does_not_replace_the_beginning_of_a_backup() {
+    let (node, _) = with_bases();
+    let read = || Folder::read(&local(&node.folder())).unwrap();
+    let first_base = |folder: Folder| folder.first_base(folder.latest().unwrap());
+    assert_eq!(first_base(read()).unwrap(), None);
+    let mut files = Vec::from_iter(read().manifests().cloned());
+    fs::remove_file(node.folder().join(&files[0].name)).unwrap();
+    files[1].previous = None;
+    let json = serde_json::to_vec(&files[1]).unwrap();
+    fs::write(node.folder().join(&files[1].name), json).unwrap();
+    let error = first_base(read()).unwrap_err().to_string();
+    assert!(error.contains("lacks the events up to"), "{error}");
 }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::absolute;
 
-use super::{BATCH_EVENTS, OnStep, Step};
+use super::{BATCH_EVENTS, OnStep, Step, StoppedNodes};
 use crate::backup::{Backup, IndexName};
 use crate::base::Base;
 use crate::codec::base::Header;
@@ -92,6 +92,27 @@ pub(super) fn load(
         on_step(Step::Loaded(position), state)?;
     }
     Ok(Some(header))
+}
+
+/// Load the rows and the remaining events of stopped nodes that have dropped events; `None` if they have not.
+pub(super) fn load_node(
+    nodes: &StoppedNodes,
+    state: &StateStore,
+    on_step: OnStep<'_>,
+) -> io::Result<Option<Header>> {
+    let header = nodes.load_rows(state)?;
+    let mut position = state.dropped();
+    while position < state.head().position {
+        let events = nodes.events(position + 1, BATCH_EVENTS, READ_BYTES)?;
+        let missing = || damaged(format_args!("event {} is missing", position + 1));
+        let first = events
+            .first()
+            .filter(|first| first.position == position + 1);
+        position = first.and(events.last()).ok_or_else(missing)?.position;
+        state.keep_events(&events)?;
+        on_step(Step::Loaded(position), state)?;
+    }
+    Ok(header)
 }
 
 /// The last intact base up to a position. It is read completely, so that a damaged one leaves nothing in the store.

@@ -77,7 +77,8 @@ pub struct RestoreOptions {
     pub purpose: Purpose,
     /// Subjects that are known to be erased, by the ids of their keys.
     pub erased: BTreeMap<String, String>,
-    /// Begin at a base of the backup, and leave earlier events there. The restored cluster then depends on the backup.
+    /// Begin at a base of the backup, and leave earlier events there. The restored cluster then depends on the backup. Events
+    /// that stopped nodes have dropped stay in their archive.
     pub leaves_events: bool,
 }
 
@@ -161,8 +162,15 @@ fn attempt(
     let state = StateStore::open(&node.dir)?;
     on_step(reason.map_or(Step::Opened, Step::Damaged), &state)?;
     let (mut restored, mut base) = (Restored::default(), None);
+    let leaves_events = options.leaves_events && node.machine_version >= DROPS_SINCE;
+    if let RestoreSource::Nodes(nodes) = source
+        && leaves_events
+        && last == nodes.position()
+    {
+        base = from_base::load_node(nodes, &state, on_step)?;
+        restored.base = state.head().position;
+    }
     if let RestoreSource::Backup(backup) = source {
-        let leaves_events = options.leaves_events && node.machine_version >= DROPS_SINCE;
         base = from_base::load(backup, last, leaves_events, damage, &state, on_step)?;
         (restored.base, restored.lost) = (state.head().position, backup.first() - 1);
     }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::codec::base::Header;
 use crate::codec::payload::{self, PayloadKind};
 use crate::codec::{self, meta};
 use crate::error::{damaged, invalid_input};
@@ -243,12 +244,21 @@ impl StoppedNodes {
         }
     }
 
+    /// If the latest state has dropped events, load it like a base. This needs no archive.
+    pub(super) fn load_rows(&self, state: &StateStore) -> io::Result<Option<Header>> {
+        let node = self.latest();
+        let history = node.history().filter(|_| node.db.dropped() > 0);
+        history
+            .map(|history| state.import_node(&node.db, history))
+            .transpose()
+    }
+
     /// Check that all nodes have the same history as the restored state, as far as it goes.
     pub(super) fn check_history(&self, state: &StateStore) -> io::Result<()> {
         let position = state.head().position;
         for node in &self.nodes {
             let chain = &node.summary.chain;
-            if (1..=position).contains(&chain.position)
+            if (state.dropped() + 1..=position).contains(&chain.position)
                 && state.event(chain.position)?.hash != chain.hash
             {
                 return Err(damaged(format_args!(

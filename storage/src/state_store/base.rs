@@ -85,50 +85,20 @@ impl StateStore {
         let history = self.history()?.cloned().unwrap_or_default();
         let db = self.db();
         let view = StateView::new(&db);
-        let chain =
-            db.raw()
-                .get_cf_opt(db.column(columns::META)?, meta::CHAIN_KEY, &view.reader().1);
-        let header = Header {
-            chain: decode_or_default(chain.map_err(rocksdb_error("read the state's marks"))?)?,
-            time_ms: view.head().map_err(rows_error)?.time_ms,
-            entry: view.applied()?.last,
-            history,
-            lost,
-        };
+        let header = header(&db, &view, history, lost)?;
         let mut writer = Writer::new(begin(&header)?, &header)?;
-        for row in view.row_bytes() {
-            writer.push(&Record::Row(row?))?;
-        }
-        for index in 0..header.chain.position >> STORED_LEVELS {
-            let level = STORED_LEVELS;
-            writer.push(&Record::Node(db.subtree_hash(Subtree { level, index })?))?;
-        }
-        for position in view.live_positions()? {
-            match events::read_one(&db, position) {
-                Err(error) if is_unavailable(&error) => {}
-                event => writer.push(&Record::Pinned(event?))?,
-            }
-        }
-        if let Some((lost, _)) = lost {
-            for (number, (name, start)) in (0..).zip(INDEXES) {
-                let mode = IteratorMode::From(start, Direction::Forward);
-                for item in db
-                    .raw()
-                    .iterator_cf_opt(db.column(name)?, view.reader().1, mode)
-                {
-                    let (key, mut value) = item.map_err(rocksdb_error("read an index"))?;
-                    if name == columns::TREE && *key == [DROPPED] {
-                        // The backup has the later ones.
-                        value =
-                            keys::number(lost.min(keys::decode_number("event", &value)?)).into();
-                    } else if name != columns::TREE && keys::decode_indexed_event(&key)? > lost {
-                        continue;
-                    }
-                    writer.push(&Record::Index(number, key.into(), value.into()))?;
-                }
-            }
-        }
+        visit_records(&db, &view, &header, |record| writer.push(&record))?;
         writer.finish()
+    }
+
+    /// Load the state of a stopped node like a base. What it has dropped stays dropped, and the store lacks its other events.
+    pub(crate) fn import_node(&self, db: &StateDb, history: History) -> io::Result<Header> {
+        let (view, mut import) = (StateView::new(db), self.import_base());
+        let lost = (db.dropped(), Default::default());
+        let header = header(db, &view, history, Some(lost))?;
+        visit_records(db, &view, &header, |record| import.push(record))?;
+        import.finish(&header)?;
+        Ok(header)
     }
 
     /// Begin to load a base. The store must have no rows.
@@ -177,6 +147,65 @@ impl StateStore {
             false => Err(io::Error::new(ErrorKind::StorageFull, message)),
         }
     }
+}
+
+fn header(
+    db: &StateDb,
+    view: &StateView<'_>,
+    history: History,
+    lost: Option<(u64, [u8; 32])>,
+) -> io::Result<Header> {
+    let chain = db
+        .raw()
+        .get_cf_opt(db.column(columns::META)?, meta::CHAIN_KEY, &view.reader().1);
+    Ok(Header {
+        chain: decode_or_default(chain.map_err(rocksdb_error("read the state's marks"))?)?,
+        time_ms: view.head().map_err(rows_error)?.time_ms,
+        entry: view.applied()?.last,
+        history,
+        lost,
+    })
+}
+
+/// Visit the records of a base after its header.
+fn visit_records(
+    db: &StateDb,
+    view: &StateView<'_>,
+    header: &Header,
+    mut visit: impl FnMut(Record) -> io::Result<()>,
+) -> io::Result<()> {
+    for row in view.row_bytes() {
+        visit(Record::Row(row?))?;
+    }
+    for index in 0..header.chain.position >> STORED_LEVELS {
+        let level = STORED_LEVELS;
+        visit(Record::Node(db.subtree_hash(Subtree { level, index })?))?;
+    }
+    for position in view.live_positions()? {
+        match events::read_one(db, position) {
+            Err(error) if is_unavailable(&error) => {}
+            event => visit(Record::Pinned(event?))?,
+        }
+    }
+    if let Some((lost, _)) = header.lost {
+        for (number, (name, start)) in (0..).zip(INDEXES) {
+            let mode = IteratorMode::From(start, Direction::Forward);
+            for item in db
+                .raw()
+                .iterator_cf_opt(db.column(name)?, view.reader().1, mode)
+            {
+                let (key, mut value) = item.map_err(rocksdb_error("read an index"))?;
+                if name == columns::TREE && *key == [DROPPED] {
+                    // The backup has the later ones.
+                    value = keys::number(lost.min(keys::decode_number("event", &value)?)).into();
+                } else if name != columns::TREE && keys::decode_indexed_event(&key)? > lost {
+                    continue;
+                }
+                visit(Record::Index(number, key.into(), value.into()))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Writes many keys in batches. They are durable only after a flush.

@@ -105,7 +105,7 @@ impl StateDb {
     }
 
     /// Position of the last dropped event. An iterator has all index keys after it, if it was created before this call.
-    pub(super) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Acquire)
     }
 

@@ -111,7 +111,7 @@ impl RestorePlan {
         let archive = settings.archive.url.clone();
         let place = match &source.events {
             RestoreSource::Backup(backup) => backup.folder().store().locate(""),
-            RestoreSource::Nodes(_) => String::new(),
+            RestoreSource::Nodes(_) => "the old cluster's archive".into(),
         };
         let work = tokio::task::spawn_blocking(move || {
             self.run_blocking(source, &settings, options, notes)

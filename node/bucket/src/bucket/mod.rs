@@ -185,6 +185,9 @@ fn explain(error: &object_store::Error) -> (ErrorKind, String) {
         _ if response.contains("responded 401") || response.contains("responded 403") => {
             "check the SNAKEPIT_S3_* credentials, and that they may list, read, write and delete there"
         }
+        _ if response.contains("UnknownIssuer") => {
+            "add the server's certificate authority to the system's trust store, or set SSL_CERT_FILE to its PEM file"
+        }
         _ => "check the region and the endpoint in the URL, and that the server is reachable",
     };
     (ErrorKind::NotConnected, format!("{response}; hint: {hint}"))

@@ -5,10 +5,10 @@ use snakepit_storage::backup::Folder;
 use snakepit_storage::base::{Base, BaseMaker, Claims};
 use snakepit_storage::replay::continue_in_threads;
 use snakepit_storage::restore::{
-    FirstNode, Moment, RestoreOptions, RestoreSource, Restored, Step, restore,
+    FirstNode, Moment, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes, restore,
 };
 use snakepit_storage::state_store::free_bytes;
-use snakepit_storage::{Backup, NodeAddress, Replay};
+use snakepit_storage::{Backup, Identity, LogStore, NodeAddress, Replay};
 
 use super::*;
 use crate::suite::jobs::{job, submit};
@@ -399,4 +399,40 @@ fn an_ordinary_base_does_not_replace_the_beginning_of_a_backup() {
     fs::write(node.folder().join(&files[1].name), json).unwrap();
     let error = first_base(read()).unwrap_err().to_string();
     assert!(error.contains("lacks the events up to"), "{error}");
+}
+
+#[test]
+fn a_restore_from_a_data_directory_needs_no_dropped_events() {
+    let (node, [_, base]) = with_bases();
+    let rows = node.restore(None, false).0.rows_digest().unwrap();
+    let events = |state: &StateStore| state.session_events("a", 1, 9_999, usize::MAX);
+    let before = events(&node.state).unwrap();
+    let dropped = node.drop_through(base.position).unwrap();
+    let (folder, path) = (node.folder(), |name| node.dir.path().join(name));
+    let (old, new, gone) = (path("old"), path("new"), path("gone"));
+    node.state.build_snapshot().unwrap();
+    drop(node.state);
+    Identity::open_or_create(&old, 1, Some("old")).unwrap();
+    drop(LogStore::open(&old).unwrap());
+    fs::rename(node.dir.path().join("data/state"), old.join("state")).unwrap();
+    fs::rename(&folder, &gone).unwrap();
+    let source = RestoreSource::Nodes(StoppedNodes::open(&[old]).unwrap());
+    let first = FirstNode {
+        dir: new.clone(),
+        cluster_id: "new".into(),
+        id: 1,
+        address: NodeAddress::default(),
+        machine_version: *VERSIONS.end(),
+    };
+    let options = RestoreOptions {
+        leaves_events: true,
+        ..RestoreOptions::default()
+    };
+    let restored = restore(&source, &first, options, &mut |_, _| Ok(())).unwrap();
+    assert_eq!((restored.in_archive, restored.lost), (dropped, 0));
+    let state = StateStore::open(&new).unwrap();
+    assert_eq!(state.rows_digest().unwrap(), rows);
+    assert!(events(&state).is_err());
+    fs::rename(&gone, &folder).unwrap();
+    assert_eq!(events(&state).unwrap(), before);
 }

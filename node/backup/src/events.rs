@@ -153,7 +153,10 @@ impl Remote {
             common => run.copy(common, size, Some(&end), true),
         };
         let last = last.map_err(failure)?;
-        run.folder.first_base(&last).map_err(Error::failed)?;
+        // A new base was just read back, and the listing lacks it.
+        if source.lost.is_none() {
+            run.folder.first_base(&last).map_err(Error::failed)?;
+        }
         Ok(Copied {
             first,
             lost,

@@ -39,7 +39,14 @@ impl Span {
         read: impl Fn(&Remote, &Store, &IndexName) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (name, remote) = (self.name()?, db.segments().remote());
-        let read = move |remote: &Remote, store: &Store| read(remote, store, &name);
+        let is_lost = self.files.segment_bytes == 0;
+        let read = move |remote: &Remote, store: &Store| match is_lost {
+            true => Err(io::Error::other(format!(
+                "the events up to {} were lost before this cluster was restored; hint: read only later events",
+                name.last
+            ))),
+            false => read(remote, store, &name),
+        };
         remote.read(&self.files.index, recorded_url(db)?, read)
     }
 

@@ -244,10 +244,12 @@ impl StoppedNodes {
         }
     }
 
-    /// If the latest state has dropped events, load it like a base. This needs no archive.
+    /// If all nodes have dropped events, load the latest state like a base. This needs no archive. A node that has dropped
+    /// none may have their last copy.
     pub(super) fn load_rows(&self, state: &StateStore) -> io::Result<Option<Header>> {
         let node = self.latest();
-        let history = node.history().filter(|_| node.db.dropped() > 0);
+        let have_dropped = self.nodes.iter().all(|node| node.db.dropped() > 0);
+        let history = node.history().filter(|_| have_dropped);
         history
             .map(|history| state.import_node(&node.db, history))
             .transpose()

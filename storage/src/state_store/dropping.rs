@@ -387,8 +387,10 @@ impl StateStore {
                         let bytes = files.get(&name.segment).map(|file| file.bytes);
                         found.push((bytes == Some(checked.0.segment_bytes), checked));
                     }
-                    Err(error) if is_outage(&error) => return Err(error),
-                    Err(_) => {}
+                    Err(error)
+                        if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) => {
+                    }
+                    Err(error) => return Err(error),
                 }
                 count += 1;
             }

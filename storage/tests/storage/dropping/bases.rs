@@ -375,11 +375,12 @@ fn a_lost_old_segment_loses_only_its_events() {
         assert_eq!(later(&state).unwrap(), later(&node.state).unwrap());
         let backup = Backup::open(&node.folder()).unwrap();
         assert!(backup.events(index.first, 1, 0).is_err());
-        if fault != "changed" {
-            let mut first_base = Vec::new();
-            state.write_first_base(&mut first_base).unwrap();
-            assert!(!first_base.is_empty());
+        if fault == "changed" {
+            fs::remove_file(&paths[0]).unwrap();
         }
+        let mut first_base = Vec::new();
+        state.write_first_base(&mut first_base).unwrap();
+        assert!(!first_base.is_empty());
         for (path, bytes) in paths.iter().zip(&intact) {
             fs::write(path, bytes).unwrap();
         }

@@ -1,6 +1,7 @@
 //! A store drops only what the archive verifiably has, and then answers like one that has kept everything.
 
 mod bases;
+mod faults;
 
 use std::fs;
 use std::io::{self, ErrorKind};

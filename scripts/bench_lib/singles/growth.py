@@ -28,6 +28,7 @@ from bench_lib.singles import add_binary
 from bench_lib.singles.many_sessions import memory_mb
 from bench_lib.singles.operations import run
 from bench_lib.systems.snakepit import ADAPTER
+from bench_lib.systems.system import say
 from bench_lib.tables.ratios import ratio
 
 SESSIONS, VARIABLES = 200, 50
@@ -131,9 +132,10 @@ def grow(binary: str, events: int) -> None:
             for total in (events, 10 * events):
                 # The samples lie on both sides of the total.
                 node.write(total - node.events - SAMPLE_EVENTS * (SAMPLES + 1) // 2)
-                samples = [
-                    node.sample() | {"The archive (MB)": size_mb(node.archive)} for _ in range(SAMPLES)
-                ]
+                samples = []
+                for _ in range(SAMPLES):
+                    samples.append(node.sample() | {"The archive (MB)": size_mb(node.archive)})
+                    say(f"{node.events:,} events: " + ", ".join(f"{it:.2f}" for it in samples[-1].values()))
                 columns.append({name: mean(sample[name] for sample in samples) for name in samples[0]})
     print(f"| | {events:,} events | {10 * events:,} events | Ratio |\n|---|---:|---:|---:|")
     for name, small in columns[0].items():

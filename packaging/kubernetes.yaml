@@ -58,7 +58,7 @@ spec:
                   matchLabels: {app: snakepit}
       containers:
         - name: node
-          image: localhost/snakepit:0.4.0
+          image: localhost/snakepit:0.5.0
           imagePullPolicy: IfNotPresent
           args: [node]
           env:

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The previous release, for the test of mixed clusters. It is built once per machine, by its own scripts.
-previous_commit=0e69e7b816cb02c49885d9d121279be6ea93c003
+previous_commit=891b3840e0e6f394c33732fdbc5f7fd898e43ae6
 previous_dir=$cache/release-${previous_commit:0:8}
 
 need_previous() {

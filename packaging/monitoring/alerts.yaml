@@ -54,6 +54,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has not been backed up in the last 26 hours"
           runbook: docs/operations/operating.md#back-up
+      - alert: SnakepitKeyBackupMissing
+        expr: min by (job) (snakepit_key_backup_lag_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has a key that is {{ $value | humanizeDuration }} old and has no backup"
+          runbook: docs/operations/operating.md#back-up
+      - alert: SnakepitSecondBackupMissing
+        expr: time() - max by (job) (snakepit_second_backup_timestamp_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} drops events, and has not been backed up outside its archive in the last 26 hours"
+          runbook: docs/operations/operating.md#back-up
       - alert: SnakepitUploadsLate
         expr: max by (job) (snakepit_archive_lag_seconds) > 2 * max by (job) (snakepit_archive_interval_seconds)
         for: 5m

@@ -13,7 +13,7 @@ async fn uploading(spec: Spec, folder: &Path) -> Cluster {
 }
 
 /// Wait until the leader has uploaded all that it should. Returns the last uploaded event.
-async fn uploaded(cluster: &Cluster) -> u64 {
+pub(super) async fn uploaded(cluster: &Cluster) -> u64 {
     eventually("all is uploaded", || async {
         let archive = cluster
             .status(cluster.leader().await)

@@ -16,7 +16,7 @@ use snakepit_cluster_tests::{Cluster, Spec, eventually};
 use super::continuous::findings;
 
 /// Write a variable again and again, with values that cannot be compressed much.
-async fn write(cluster: &Cluster, session: &str, count: u64) {
+pub(super) async fn write(cluster: &Cluster, session: &str, count: u64) {
     let client = &cluster.client();
     let created = client.create_session(session, None, BTreeMap::new());
     created.await.unwrap();
@@ -39,7 +39,7 @@ async fn write(cluster: &Cluster, session: &str, count: u64) {
     stream::iter(0..count).for_each_concurrent(4, write).await;
 }
 
-async fn wait_until_dropped(cluster: &Cluster, position: u64) {
+pub(super) async fn wait_until_dropped(cluster: &Cluster, position: u64) {
     eventually("all nodes have dropped the events", || async {
         for status in cluster.statuses().await? {
             if status.dropped_position < position || !status.dropping_problem.is_empty() {
@@ -51,7 +51,7 @@ async fn wait_until_dropped(cluster: &Cluster, position: u64) {
     .await;
 }
 
-async fn wait_for_problem(cluster: &Cluster, id: u64, problem: &str) {
+pub(super) async fn wait_for_problem(cluster: &Cluster, id: u64, problem: &str) {
     eventually("the problem is reported", || async {
         let reported = cluster.try_status(id).await?.dropping_problem;
         reported.contains(problem).then_some(()).ok_or(reported)
@@ -60,13 +60,13 @@ async fn wait_for_problem(cluster: &Cluster, id: u64, problem: &str) {
 }
 
 /// What one node says about the past of the session `old`.
-fn past(cluster: &Cluster, id: u64) -> [String; 2] {
+pub(super) fn past(cluster: &Cluster, id: u64) -> [String; 2] {
     let blame = ["var", "blame", "x", "--session", "old"];
     let replay = ["log", "replay", "--to", "30"];
     [&blame[..], &replay].map(|words| output_of(cluster.command_on(&[id], words)).0)
 }
 
-fn spec(nodes: u64, folder: &std::path::Path) -> Spec {
+pub(super) fn spec(nodes: u64, folder: &std::path::Path) -> Spec {
     Spec::nodes(nodes)
         .set("archive.url", quoted(text(folder)))
         .set("archive.interval_s", 1)

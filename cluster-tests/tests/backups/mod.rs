@@ -4,4 +4,5 @@ mod continuous;
 mod creating;
 mod dropping;
 mod restoring;
+mod runbooks;
 mod two_histories;

@@ -1,5 +1,8 @@
 //! How the continuous backup of a cluster is doing.
 
+use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
+
 use snakepit_client::Client;
 use snakepit_evidence::bases::NO_BASE;
 use snakepit_evidence::format::{counted, human_ms};
@@ -11,6 +14,8 @@ use crate::status::NodeStatus;
 
 /// Events are late if they have waited for this many intervals.
 const LATE_INTERVALS: u64 = 2;
+/// As in the alert about nightly backups.
+const SECOND_BACKUP_AGE_MAX: Duration = Duration::from_hours(26);
 
 /// What the leader says. `None` if it does not answer, or has no `archive.url`.
 fn of_leader(nodes: &[NodeStatus]) -> Option<&ArchiveStatus> {
@@ -24,7 +29,7 @@ pub fn progress(nodes: &[NodeStatus]) -> Option<String> {
     let archive = of_leader(nodes)?;
     let (url, position) = (&archive.url, archive.position?);
     Some(match archive.lag_ms {
-        _ if !archive.problem.is_empty() => {
+        _ if !archive.problem.is_empty() || lost_events(nodes, false).is_some() => {
             format!("the archive in {url} ended with event {position} when it was last read")
         }
         0 => format!("the archive in {url} is up to date, and ends with event {position}"),
@@ -63,7 +68,8 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
     }
     if let Some(archive) = of_leader(nodes) {
         let (mut problem, mut hint) = split_hint(&archive.problem);
-        if problem.starts_with(NO_BASE) {
+        // Leaders of earlier releases say this only in the text.
+        if (archive.is_uploading && !problem.is_empty()) || problem.starts_with(NO_BASE) {
             warn(
                 problem.to_owned(),
                 hint.take().unwrap_or("see the leader's log"),
@@ -83,6 +89,30 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
     warnings
 }
 
+/// The dropped events that some node can't read, such as `1 to 20`, whose loss was accepted or not.
+pub(crate) fn lost_events(nodes: &[NodeStatus], is_accepted: bool) -> Option<String> {
+    let lost = nodes.iter().flat_map(|node| &node.status);
+    let lost = lost.flat_map(|status| &status.lost_events);
+    let lost = lost.filter(|loss| loss.is_accepted == is_accepted);
+    let ranges: BTreeSet<_> = lost.map(|loss| (loss.first, loss.last)).collect();
+    let ranges = ranges
+        .iter()
+        .map(|(first, last)| format!("{first} to {last}"));
+    Some(Vec::from_iter(ranges).join(", ")).filter(|text| !text.is_empty())
+}
+
+/// A warning if the archive has had the only copy of dropped events for more than a day.
+pub(crate) fn without_second_backup(nodes: &[NodeStatus]) -> Option<Warning> {
+    let statuses = || nodes.iter().flat_map(|node| &node.status);
+    statuses().find(|status| status.dropped_position > 0)?;
+    let last_ms = statuses().map(|status| status.second_backup_ms).max()?;
+    let age = (UNIX_EPOCH + Duration::from_millis(last_ms)).elapsed();
+    age.is_ok_and(|age| age > SECOND_BACKUP_AGE_MAX).then(|| Warning {
+        problem: "nodes have dropped events, and no backup outside the archive is recorded for the last 26 hours".into(),
+        hint: "run `snakepit backup DIR` every night, with another place than archive.url".into(),
+    })
+}
+
 /// A warning if the archive has sealed values that no backup of keys could decrypt.
 pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Option<Warning> {
     let archive = of_leader(nodes).filter(|archive| archive.position.is_some())?;
@@ -99,7 +129,9 @@ pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Opti
             });
         }
     };
-    subjects.retain(|one| one.erased_ms == 0 && one.created_ms > archive.keys_copied_ms);
+    let reported = nodes.iter().flat_map(|node| &node.status);
+    let copied_ms = reported.fold(archive.keys_copied_ms, |ms, it| ms.max(it.keys_copied_ms));
+    subjects.retain(|one| one.erased_ms == 0 && one.created_ms > copied_ms);
     (!subjects.is_empty()).then(|| Warning {
         problem: format!(
             "no key backup is recorded for {}, so a restore could not decrypt their values",

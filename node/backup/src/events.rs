@@ -1,27 +1,22 @@
 //! Copies the events of a running cluster, which are read through a client.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind};
 
 use futures_util::StreamExt as _;
-use snakepit_client::{ClientError, EventQuery};
+use snakepit_client::{ClientError, EventQuery, StatusResponse};
 use snakepit_evidence::format::time;
 use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::for_replay;
 use snakepit_evidence::{Error, Kind, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_storage::backup::{
-    self, BackupRun, BackupWriter, Events, Folder, Manifest, Rereading, Run,
+    self, BackupRequest, BackupRun, Events, Folder, Loss, Manifest, Run, Takeover,
 };
-use snakepit_storage::tree::{Frontier, STORED_LEVELS};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::source::Original;
-
-/// Each run rereads at least this many bytes of old files, and enough to read all of them in this many runs.
-const REREAD_BYTES: u64 = 1 << 30;
-const REREAD_RUNS: u64 = 7;
+use crate::source::{Original, statuses};
 
 /// What a run has done.
 #[derive(Default)]
@@ -48,26 +43,35 @@ pub struct Copied {
     pub is_logged: bool,
 }
 
-/// Repair the folder, and copy the events that it does not have. A file gets its manifest when it is complete, so an
-/// interrupted run continues there. `folder` must have been read before the source was opened.
+/// Why a run has not completed the backup.
+pub(super) enum Failure {
+    /// The folder belongs to another cluster, and nothing was written.
+    Refused(Error),
+    /// It is unknown whose folder it is.
+    Unchecked(Error),
+    /// The cluster has lost events that the folder lacks.
+    Lost(Error),
+    Other(Error),
+}
+
+/// Repair the folder, and copy the events that it does not have. `folder` must have been read before the source was opened.
 pub(super) async fn copy(
     source: &Original,
     mut folder: Folder,
-    rereads_all: bool,
+    (request, takeover): (BackupRequest, Takeover),
     notes: Notes,
-) -> Result<(Copied, Folder)> {
+) -> Result<Copied, Failure> {
     let (_is_awaited, abandoned) = watch::channel(());
     let remote = Remote {
         source: source.clone(),
         runtime: Handle::current(),
         abandoned,
         progress: RefCell::new(Progress::new(notes)),
+        is_archive_down: Cell::new(false),
     };
-    let work = tokio::task::spawn_blocking(move || {
-        let copied = remote.copy(&mut folder, rereads_all, notes)?;
-        Ok((copied, folder))
-    });
-    work.await.map_err(Error::failed)?
+    let work = move || remote.copy(&mut folder, &request, takeover, notes);
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| Failure::Unchecked(Error::failed(error)))?
 }
 
 /// A cluster, for a thread that may block.
@@ -77,10 +81,18 @@ struct Remote {
     /// Closed when nobody waits for the run any more. Then it fails, and deletes its unfinished file.
     abandoned: watch::Receiver<()>,
     progress: RefCell<Progress>,
+    /// Whether a read of dropped events has timed out. Further ones then fail at once.
+    is_archive_down: Cell<bool>,
 }
 
 impl Remote {
-    fn copy(&self, folder: &mut Folder, rereads_all: bool, notes: Notes) -> Result<Copied> {
+    fn copy(
+        &self,
+        folder: &mut Folder,
+        request: &BackupRequest,
+        takeover: Takeover,
+        notes: Notes,
+    ) -> Result<Copied, Failure> {
         let (source, size) = (&self.source, self.source.end.size);
         let members = source.status.members.iter();
         let origin = BackupRun {
@@ -95,97 +107,92 @@ impl Remote {
             origin,
             bytes: 0,
         };
-        let common = run.check_owner(size).map_err(|error| match error.kind() {
-            ErrorKind::AlreadyExists => Error::usage(error),
-            _ => failure(error),
-        })?;
-        if run.has_rival() {
-            tell!(
-                notes,
-                "warning: the last backup in {} is of another history, which this cluster has not replaced; the new backup now counts as the latest",
-                run.folder.store().locate("")
-            );
-        }
-        let latest = run.folder.latest().map(|latest| latest.chain_hash.clone());
-        let is_latest = |last: Option<&Manifest>| latest.as_ref() == last.map(|m| &m.chain_hash);
+        let check = |takeover| {
+            let result = run.check_owner(size, takeover);
+            result.map_err(|error| match error.kind() {
+                ErrorKind::AlreadyExists => Failure::Refused(Error::usage(error)),
+                _ => Failure::Unchecked(failure(error)),
+            })
+        };
+        // Without a quorum, a node that is behind looks like a fork.
         if let Some(reason) = &source.unconfirmed
-            && !is_latest(common.as_ref())
+            && check(Takeover::Forced)?
         {
-            return Err(Error::unavailable(format!(
+            return Err(Failure::Refused(Error::unavailable(format!(
                 "nothing was copied, because the node is missing events from the latest backup and no quorum is responding: {}",
                 without_hint(reason)
-            )));
+            ))));
         }
-        let common = match common {
-            Some(tail) if tail.is_tail => run.last_segment(size).map_err(failure)?,
-            common => common,
-        };
-        let (mut rereading, mut repaired) = (Rereading::default(), 0);
-        if let Some(common) = &common {
-            let mut report = |problem: &str| {
-                tell!(notes, "warning: {problem}");
-                repaired += 1;
-            };
-            run.repair(common, &mut rereading, &mut report)
-                .map_err(failure)?;
-            let runs = if rereads_all { 1 } else { REREAD_RUNS };
-            rereading = run.folder.plan_rereading(common, REREAD_BYTES, runs);
-            run.repair(common, &mut rereading, &mut report)
-                .map_err(failure)?;
+        let dir = run.folder.store().locate("");
+        if check(takeover)? {
+            tell!(
+                notes,
+                "warning: the last backup in {dir} is of another history, which this cluster has not replaced; the new backup now counts as the latest"
+            );
         }
-        let end = BackupRun {
-            time: source.time.clone(),
-            sequence: run.folder.next_sequence(),
-            reread: rereading.next,
-            ..run.origin.clone()
-        };
-        let lost = source.lost.map_or(0, |(position, _)| position);
-        let first = common.as_ref().map_or(lost, |common| common.position) + 1;
-        let common = match source.lost {
-            Some(lost) => Some(self.copy_after_loss(&mut run, lost).map_err(failure)?),
-            None => common,
-        };
-        let last = match common {
-            Some(common) if common.position == size && is_latest(Some(&common)) => Ok(common),
-            Some(common) if common.position == size => {
-                BackupWriter::repeat(run.folder.store(), &common, end)
-            }
-            common => run.copy(common, size, Some(&end), true),
-        };
-        let last = last.map_err(failure)?;
-        // A new base was just read back, and the listing lacks it.
-        if source.lost.is_none() {
-            run.folder.first_base(&last).map_err(Error::failed)?;
+        let mut repaired = 0;
+        let outcome = run.back_up(request, |problem| {
+            tell!(notes, "warning: {problem}");
+            repaired += 1;
+        });
+        let outcome = outcome.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => Failure::Lost(failure(error)),
+            _ => Failure::Other(failure(error)),
+        })?;
+        for gap in &outcome.accepted {
+            let (first, last) = (gap.first, gap.last);
+            tell!(notes, "accepted the loss of the events {first} to {last}");
+        }
+        if outcome.lost > 0 {
+            tell!(
+                notes,
+                "warning: the cluster has lost events, so this backup begins with a base of its data, and lacks the events up to {}\nhint: keep your earlier backups; if the events come back, the next run adds them",
+                outcome.lost
+            );
+        }
+        if let Some(problem) = outcome.problem {
+            let copied = format!("the events up to {size} were copied");
+            return Err(Failure::Other(Error::failed(problem).after(&copied)));
         }
         Ok(Copied {
-            first,
-            lost,
-            manifest: run.folder.store().locate(&last.name),
-            last,
+            first: outcome.first,
+            lost: request.lost.map_or(0, |(position, _)| position),
+            manifest: run.folder.store().locate(&outcome.last.name),
+            last: outcome.last,
             bytes: run.bytes,
-            reread: rereading.files,
+            reread: outcome.reread,
             repaired,
             history: source.history().id().to_owned(),
             ..Copied::default()
         })
     }
 
-    /// Copy the events up to the first tree that the cluster can compute without the lost ones.
-    fn copy_after_loss(&self, run: &mut Run<'_>, lost: (u64, [u8; 32])) -> io::Result<Manifest> {
-        let size = self.source.end.size.min(lost.0 + (1 << STORED_LEVELS));
-        let peaks = self.wait(self.source.client.checkpoint(size))?.peaks;
-        let peaks = peaks.iter().filter_map(|peak| peak[..].try_into().ok());
-        let tree = Frontier::of(size, peaks.collect());
-        run.copy_after_loss(lost, tree.unwrap_or_default())
-    }
-
-    fn wait<T>(&self, request: impl Future<Output = Result<T, ClientError>>) -> io::Result<T> {
+    /// Wait for a request that reads the event at a position.
+    fn wait<T>(
+        &self,
+        position: u64,
+        request: impl Future<Output = Result<T, ClientError>>,
+    ) -> io::Result<T> {
+        let is_dropped = position <= self.source.status.dropped_position;
+        if is_dropped && self.is_archive_down.get() {
+            let message = "the node cannot read dropped events from its archive";
+            return Err(io::Error::new(ErrorKind::NotFound, message));
+        }
         let mut abandoned = self.abandoned.clone();
-        self.runtime.block_on(async {
+        let result = self.runtime.block_on(async {
             tokio::select! {
                 biased;
                 _ = abandoned.changed() => Err(io::Error::other("the backup was stopped")),
-                result = request => result.map_err(|error| as_io(error.into())),
+                result = request => Ok(result),
+            }
+        });
+        result?.map_err(|error| {
+            let is_down = is_dropped && matches!(error, ClientError::Unavailable(_));
+            self.is_archive_down
+                .set(self.is_archive_down.get() || is_down);
+            match is_down || matches!(error, ClientError::Data(_)) {
+                true => io::Error::new(ErrorKind::NotFound, as_io(error.into())),
+                false => as_io(error.into()),
             }
         })
     }
@@ -193,12 +200,12 @@ impl Remote {
 
 impl backup::Original for Remote {
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
-        let checkpoint = self.wait(self.source.client.checkpoint(position))?;
+        let checkpoint = self.wait(position, self.source.client.checkpoint(position))?;
         Ok(checkpoint.chain_hash.to_vec())
     }
 
     fn checkpoint(&self, size: u64) -> io::Result<(Vec<u8>, String)> {
-        let checkpoint = self.wait(self.source.client.checkpoint(size))?;
+        let checkpoint = self.wait(size, self.source.client.checkpoint(size))?;
         Ok((checkpoint.root.to_vec(), checkpoint.note))
     }
 
@@ -208,8 +215,9 @@ impl backup::Original for Remote {
             to,
             ..EventQuery::default()
         });
+        let mut positions = from..;
         Box::new(std::iter::from_fn(move || {
-            let event = self.wait(async { events.next().await.transpose() });
+            let event = self.wait(positions.next()?, async { events.next().await.transpose() });
             let event = event.transpose()?;
             let event = event.inspect(|event| {
                 self.progress
@@ -222,6 +230,37 @@ impl backup::Original for Remote {
 
     fn time(&self, time_ms: u64) -> String {
         time(time_ms)
+    }
+
+    fn peaks(&self, size: u64) -> io::Result<Vec<[u8; 32]>> {
+        let peaks = self.wait(size, self.source.client.checkpoint(size))?.peaks;
+        Ok(Vec::from_iter(
+            peaks.iter().filter_map(|peak| peak[..].try_into().ok()),
+        ))
+    }
+
+    fn lost(&self) -> Vec<Loss> {
+        let lost = self.source.status.lost_events.iter().map(|loss| Loss {
+            first: loss.first,
+            last: loss.last,
+            is_damaged: loss.is_damaged,
+            is_accepted: loss.is_accepted,
+        });
+        lost.collect()
+    }
+
+    fn is_running(&self, manifest: &Manifest) -> bool {
+        let id = manifest.history.as_ref().map(|history| history.id());
+        let nodes = manifest.nodes.iter().filter_map(|node| node.parse().ok());
+        let nodes = statuses(&self.source.client, nodes.collect());
+        let is_writer = |status: &StatusResponse| {
+            let own = status.history.as_ref().and_then(|it| it.ids.last());
+            status.leader_id != 0 && own.is_some_and(|own| Some(own.as_str()) == id)
+        };
+        self.runtime
+            .block_on(nodes)
+            .iter()
+            .any(|(_, status)| is_writer(status))
     }
 }
 
@@ -236,7 +275,10 @@ fn as_io(error: Error) -> io::Error {
 }
 
 fn failure(error: io::Error) -> Error {
-    match error.kind() {
+    let cause = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<io::Error>());
+    match cause.unwrap_or(&error).kind() {
         ErrorKind::HostUnreachable => Error::unavailable(error),
         _ => Error::failed(error)
             .hint("fix this and run the command again; it resumes where it stopped"),

@@ -38,10 +38,13 @@ pub(super) fn settings(config: Option<&Path>) -> Result<Settings> {
 
 /// Copy the keys of all subjects and the signing key, and destroy the copies for erased subjects. Returns the number of
 /// subjects that have a key, and when the newest subject was created.
+///
+/// Unless the cluster `is_owner` of the backup for certain, keys are only added: its erasures may be those of a clone.
 pub(super) async fn copy(
     source: &Original,
     settings: &Settings,
     folder: &Path,
+    is_owner: bool,
     notes: Notes,
 ) -> Result<(usize, u64)> {
     let (data_dir, cluster_id) = (&settings.node.data_dir, &source.status.cluster_id);
@@ -56,7 +59,8 @@ pub(super) async fn copy(
     let history = source.history();
     let deadline = Instant::now() + KEY_TIMEOUT;
     loop {
-        let subjects = source.client.list_subjects().await?;
+        let mut subjects = source.client.list_subjects().await?;
+        subjects.retain(|subject| is_owner || subject.erased_ms == 0);
         let copies = KeyCopies::create(folder).map_err(Error::file("open", folder))?;
         let is_foreign = |id| {
             copies
@@ -85,8 +89,10 @@ pub(super) async fn copy(
         match (failure, missing) {
             (Some(failure), _) => return Err(failure),
             (None, None) => {
-                warn_about(&strangers, folder, notes);
-                copy_signing_key(&settings.audit.signing_key, folder)?;
+                if is_owner {
+                    warn_about(&strangers, folder, notes);
+                    copy_signing_key(&settings.audit.signing_key, folder)?;
+                }
                 let newest_ms = subjects.iter().map(|subject| subject.created_ms).max();
                 return Ok((with_key(&subjects), newest_ms.unwrap_or(0)));
             }

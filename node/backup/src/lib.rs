@@ -13,7 +13,7 @@ use snakepit_evidence::{Error, Result};
 use snakepit_node::config::{Flags, Settings, environment};
 
 pub use events::Copied;
-pub use make::back_up;
+pub use make::BackupPlan;
 
 /// Load the settings of a node in the same way as the node: from a file, if there is one, and from the environment.
 pub fn load_settings(path: Option<&Path>) -> Result<Settings> {

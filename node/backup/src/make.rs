@@ -1,113 +1,207 @@
 //! Makes a backup: copies the events and the keys of a running cluster, and tells the cluster about it.
 
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use snakepit_client::{Client, ClientError};
 use snakepit_evidence::bases::RemoteBase;
 use snakepit_evidence::notes::Progress;
-use snakepit_evidence::{Error, Notes, Result, tell};
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::wording::without_hint;
-use snakepit_storage::backup::Folder;
+use snakepit_proto::cluster::LogBackupRequest;
+use snakepit_storage::backup::{BackupRequest, Folder, Takeover};
 use snakepit_storage::base::Base;
 use snakepit_storage::file_store::Store;
 
-use crate::events::Copied;
+use crate::events::{Copied, Failure};
 use crate::source::Original;
 use crate::{events, keys};
 
-/// Copy the new events to `dir`, which may be the URL of a bucket, and the keys to `key_dir`. `config` is the settings file of the node that has the keys.
-pub async fn back_up(
-    client: Client,
-    dir: &Path,
-    key_dir: Option<&Path>,
-    config: Option<&Path>,
-    rereads_all: bool,
-    notes: Notes,
-) -> Result<Copied> {
-    if key_dir.is_some_and(snakepit_bucket::is_url) {
-        return Err(Error::usage(
-            "keys cannot go to a bucket, because its old versions would undo erasures",
-        )
-        .hint("pass a directory to --keys"));
-    }
-    let settings = key_dir.map(|_| keys::settings(config)).transpose()?;
-    let store = snakepit_bucket::open(dir).map_err(Error::usage)?;
-    let folder = tokio::task::spawn_blocking(move || Folder::read(&store));
-    let folder = folder
-        .await
-        .map_err(Error::failed)?
-        .map_err(Error::failed)?;
-    let mut source = Original::open(client).await?;
-    let is_first = folder.latest().is_none();
-    let status = &source.status;
-    let may_have_lost = status
-        .missing
-        .is_some_and(|missing| missing.lost_segments > 0)
-        || (status.dropped_position > 0 && !status.dropping_problem.is_empty());
-    // A folder without a manifest may still have the events of another cluster.
-    if is_first
-        && may_have_lost
-        && folder.foundings().is_empty()
-        && let Some(lost) = copy_base(&source.client, folder.store().clone(), notes).await?
-    {
-        tell!(
-            notes,
-            "warning: the cluster has lost events, so this backup begins with a base of its current data, and lacks the events up to {}\nhint: keep your earlier backups; if the events come back, back up to a new directory",
-            lost.0
-        );
-        // The backup must not end before its base.
-        source = Original::open(source.client).await?;
-        source.lost = Some(lost);
-    }
-    if is_first && source.status.backup_position > 0 {
-        let dir = dir.display();
-        tell!(
-            notes,
-            "warning: {dir} has no backup yet, although the cluster has been backed up before\nhint: check that its disk or share is mounted"
-        );
-    }
-    if !snakepit_bucket::is_url(dir) {
-        warn_without_parent(dir, notes);
-    }
-    if let Some(keys) = key_dir {
-        warn_without_parent(keys, notes);
-        warn_about_keys(keys, dir, is_first, notes);
-    }
-    let (mut copied, folder) = events::copy(&source, folder, rereads_all, notes).await?;
-    let last = copied.last.position;
-    match key_dir.zip(settings) {
-        Some((key_dir, settings)) => {
-            let keys = keys::copy(&source, &settings, key_dir, notes).await;
-            let consequence = format!("the events up to {last} were copied, but not all keys");
-            let (count, newest_ms) = keys.map_err(|error| error.after(&consequence))?;
-            copied.keys = Some(count);
-            // The leader finds this in its archive, so that `doctor` knows which keys have no copy.
-            if source.status.archive.is_some() {
-                folder
-                    .record_keys_copied(newest_ms)
-                    .map_err(Error::failed)?;
-            }
+/// What to back up, and where.
+#[derive(Debug)]
+pub struct BackupPlan<'a> {
+    /// The folder for the events, or the URL of a bucket.
+    pub dir: &'a Path,
+    /// The folder for the keys.
+    pub keys: Option<&'a Path>,
+    /// The settings file of the node that has the keys.
+    pub config: Option<&'a Path>,
+    /// Whether to read all old files again.
+    pub rereads_all: bool,
+    /// Whether to continue a backup that another history of the cluster is writing.
+    pub takes_over: bool,
+    /// Whether to accept the loss of the events that can't be repaired.
+    pub accepts_loss: bool,
+}
+
+impl BackupPlan<'_> {
+    /// Copy the new events and the keys. A failure of one doesn't keep the other from being copied.
+    pub async fn run(&self, client: Client, notes: Notes) -> Result<Copied> {
+        if self.keys.is_some_and(snakepit_bucket::is_url) {
+            return Err(Error::usage(
+                "keys cannot go to a bucket, because its old versions would undo erasures",
+            )
+            .hint("pass a directory to --keys"));
         }
-        None => keys::warn_without(&source.client, notes).await?,
+        let settings = self.keys.map(|_| keys::settings(self.config)).transpose()?;
+        let store = snakepit_bucket::open(self.dir).map_err(Error::usage)?;
+        let folder = read(&store).await;
+        let mut source = Original::open(client).await?;
+        let is_archive = folder.as_ref().is_ok_and(|it| is_archive(it, &source));
+        let events = match folder {
+            Ok(folder) => self.copy_events(&mut source, folder, notes).await,
+            Err(error) => Err(Failure::Unchecked(error)),
+        };
+        let is_owner = !matches!(events, Err(Failure::Unchecked(_)));
+        let events = match events {
+            Ok(copied) => Ok(copied),
+            Err(Failure::Refused(error)) => return Err(error),
+            Err(Failure::Unchecked(error) | Failure::Lost(error) | Failure::Other(error)) => {
+                Err(error)
+            }
+        };
+        let keys = match self.keys.zip(settings) {
+            Some((dir, settings)) => keys::copy(&source, &settings, dir, is_owner, notes)
+                .await
+                .map(Some),
+            None => keys::warn_without(&source.client, notes)
+                .await
+                .map(|()| None),
+        };
+        let mut report = LogBackupRequest {
+            keys_copied_ms: keys.iter().flatten().next().map_or(0, |keys| keys.1),
+            is_second: !is_archive,
+            ..LogBackupRequest::default()
+        };
+        let mut copied = match events {
+            Ok(copied) => copied,
+            Err(error) => {
+                match keys {
+                    Ok(Some(_)) if is_owner => tell!(notes, "the keys were backed up"),
+                    Ok(Some(_)) => tell!(
+                        notes,
+                        "new keys were copied, but erased ones were not destroyed"
+                    ),
+                    Ok(None) => {}
+                    Err(error) => error.tell("error", notes),
+                }
+                if report.keys_copied_ms > 0 && source.unconfirmed.is_none() {
+                    let _ = source.client.log_backup(report).await;
+                }
+                return Err(error);
+            }
+        };
+        report.position = copied.last.position;
+        let saved = format!("the events up to {} were copied", report.position);
+        let keys = keys.map_err(|error| error.after(&format!("{saved}, but not all keys")))?;
+        copied.keys = keys.map(|keys| keys.0);
+        // Every leader finds this in its archive, even if the node that gets the report is gone.
+        if keys.is_some() && source.status.archive.is_some() {
+            let time_ms = report.keys_copied_ms;
+            let work = move || Folder::record_keys_copied(&store, time_ms);
+            let recorded = tokio::task::spawn_blocking(work).await;
+            recorded.map_err(Error::failed)?.map_err(Error::failed)?;
+        }
+        if let Some(reason) = &source.unconfirmed {
+            return Err(Error::unavailable(format!(
+                "{saved}, but later writes may be missing, because no quorum is responding: {}",
+                without_hint(reason)
+            ))
+            .hint("start the other nodes, and run the command again"));
+        }
+        let logged = source.client.log_backup(report).await;
+        if let Err(error) = &logged {
+            tell!(
+                notes,
+                "warning: the backup is complete, but `snakepit cluster status` does not show it: {}",
+                error.message()
+            );
+        }
+        copied.is_logged = logged.is_ok();
+        Ok(copied)
     }
-    if let Some(reason) = &source.unconfirmed {
-        return Err(Error::unavailable(format!(
-            "the events up to {last} were copied, but later writes may be missing, because no quorum is responding: {}",
-            without_hint(reason)
-        ))
-        .hint("start the other nodes, and run the command again"));
+
+    /// Copy the events. If the cluster has lost some that the folder lacks, start over with a base.
+    async fn copy_events(
+        &self,
+        source: &mut Original,
+        folder: Folder,
+        notes: Notes,
+    ) -> Result<Copied, Failure> {
+        let (store, is_first) = (folder.store().clone(), folder.latest().is_none());
+        self.warn_about_places(source, is_first, notes);
+        let request = |source: &Original, lost| {
+            let request = BackupRequest {
+                size: source.end.size,
+                time: source.time.clone(),
+                rereads_all: self.rereads_all,
+                accepts_loss: self.accepts_loss,
+                lost,
+            };
+            match self.takes_over {
+                true => (request, Takeover::Forced),
+                false => (request, Takeover::IfAbandoned),
+            }
+        };
+        let cause = match events::copy(source, folder, request(source, None), notes).await {
+            Err(Failure::Lost(cause)) => cause,
+            result => return result,
+        };
+        let Ok(Some(lost)) = copy_base(&source.client, store.clone(), notes).await else {
+            return Err(Failure::Other(cause));
+        };
+        let folder = read(&store).await.map_err(Failure::Other)?;
+        // The backup must not end before its base.
+        let reopened = Original::open(source.client.clone()).await;
+        *source = reopened.map_err(Failure::Other)?;
+        let copied = events::copy(source, folder, request(source, Some(lost)), notes).await?;
+        // A new folder is the remedy for missing events. Anywhere else, the loss is news.
+        let is_damaged = source
+            .status
+            .lost_events
+            .iter()
+            .any(|it| it.is_damaged && !it.is_accepted);
+        match self.accepts_loss || (is_first && !is_damaged) {
+            true => Ok(copied),
+            false => Err(Failure::Other(failed!(
+                "the live data and the events after {} were copied, but some earlier ones were not: {}",
+                lost.0,
+                cause.message
+            ).hint("see `snakepit doctor`"))),
+        }
     }
-    let logged = source.client.log_backup(last).await;
-    if let Err(error) = &logged {
-        tell!(
-            notes,
-            "warning: the backup is complete, but `snakepit cluster status` does not show it: {}",
-            error.message()
-        );
+
+    /// Warn about the usual signs of a share that is not mounted, and about keys inside the backup.
+    fn warn_about_places(&self, source: &Original, is_first: bool, notes: Notes) {
+        if is_first && source.status.backup_position > 0 {
+            let dir = self.dir.display();
+            tell!(
+                notes,
+                "warning: {dir} has no backup yet, although the cluster has been backed up before\nhint: check that its disk or share is mounted"
+            );
+        }
+        if !snakepit_bucket::is_url(self.dir) {
+            warn_without_parent(self.dir, notes);
+        }
+        if let Some(keys) = self.keys {
+            warn_without_parent(keys, notes);
+            warn_about_keys(keys, self.dir, is_first, notes);
+        }
     }
-    copied.is_logged = logged.is_ok();
-    Ok(copied)
+}
+
+async fn read(store: &Store) -> Result<Folder> {
+    let store = store.clone();
+    let folder = tokio::task::spawn_blocking(move || Folder::read(&store)).await;
+    folder.map_err(Error::failed)?.map_err(Error::failed)
+}
+
+/// Whether a folder is the cluster's `archive.url`. This machine may know it by another name.
+fn is_archive(folder: &Folder, source: &Original) -> bool {
+    let place = |url: &str| PathBuf::from(url.split('?').next().unwrap_or_default());
+    let (own, archive) = (folder.store().locate(""), source.status.archive.as_ref());
+    folder.latest().is_some_and(|latest| latest.interval_s > 0)
+        || archive.is_some_and(|archive| place(&archive.url) == place(&own))
 }
 
 /// Copy a base of the current state if events are lost. Returns the position and the chain hash of the last of these.

@@ -33,8 +33,6 @@ pub(crate) struct Original {
     pub founding: String,
     /// Why no majority has confirmed that these are all acknowledged writes.
     pub unconfirmed: Option<String>,
-    /// If the backup begins with a base: the position and the chain hash of the last lost event.
-    pub lost: Option<(u64, [u8; 32])>,
 }
 
 impl Original {
@@ -83,7 +81,6 @@ impl Original {
             time: time(now_ms),
             founding,
             unconfirmed,
-            lost: None,
         })
     }
 
@@ -127,7 +124,10 @@ async fn status_after(client: &Client, index: u64) -> Result<StatusResponse> {
 }
 
 /// The nodes that answer at these addresses. A connection string without a key allows only its own ones.
-async fn statuses(client: &Client, endpoints: Vec<Endpoint>) -> Vec<(Endpoint, StatusResponse)> {
+pub(crate) async fn statuses(
+    client: &Client,
+    endpoints: Vec<Endpoint>,
+) -> Vec<(Endpoint, StatusResponse)> {
     let client = client
         .clone()
         .with_timeout(STATUS_TIMEOUT.min(client.options().timeout));
@@ -156,6 +156,8 @@ async fn away_from_leader(client: Client) -> Result<(Client, StatusResponse)> {
         Reverse((
             status.leader_id != 0,
             is_whole,
+            // A node that has not dropped the lost events yet can repair the archive.
+            !status.lost_events.iter().any(|loss| !loss.is_accepted),
             status.role == "follower",
             status.applied_index,
         ))

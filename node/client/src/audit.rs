@@ -134,8 +134,7 @@ impl Client {
     /// # Errors
     ///
     /// `Invalid` if the log has no such event.
-    pub async fn log_backup(&self, position: u64) -> Result<()> {
-        let request = LogBackupRequest { position };
+    pub async fn log_backup(&self, request: LogBackupRequest) -> Result<()> {
         self.write(request, rpc!(Audit::log_backup)).await?;
         Ok(())
     }

@@ -10,7 +10,7 @@ use snakepit_machine::{Details, Limits, Reason, Rejection, RejectionKind, wordin
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
 use snakepit_raft::{ProposeError, ReadError};
-use snakepit_storage::state_store::is_unreachable;
+use snakepit_storage::state_store::{is_lost, is_unreachable};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -271,7 +271,7 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
             (kind, code, error.maybe_done())
         }
         Failure::Remote(status) => (ErrorKind::Remote, status.code(), false),
-        Failure::Storage(error) if is_unreachable(error) => {
+        Failure::Storage(error) if is_unreachable(error) && !is_lost(error) => {
             (ErrorKind::Unavailable, Code::Unavailable, false)
         }
         Failure::Storage(_) => (ErrorKind::Data, Code::DataLoss, false),

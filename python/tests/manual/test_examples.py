@@ -19,6 +19,8 @@ NOT_RUN = [
         "snakepit/<cluster id>",
         "it describes a format; test_verify.py tests it",
     ),
+    ("docs/operations/backup-continuous.md", "cp ", "the Rust tests in backups::runbooks run it"),
+    ("docs/operations/backup-continuous.md", "snakepit ", "the Rust tests in backups::runbooks run it"),
     ("docs/operations/upgrade.md", "for host in a b c", "it needs ssh, apt and systemd on three machines"),
     ("python/examples/agent/README.md", "pip install torch", "it downloads a language model"),
 ]

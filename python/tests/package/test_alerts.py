@@ -159,6 +159,17 @@ def test_late_uploads_replace_the_alert_about_nightly_backups(check: Check) -> N
     check(series, {15: [], 18: [late], 21: [], 38: [missing]})
 
 
+def test_any_node_can_vouch_for_the_key_backup_and_the_second_backup(check: Check) -> None:
+    series = running("a", 20) | {
+        'snakepit_key_backup_lag_seconds{job="a",instance="a1"}': "100000+60x20",
+        'snakepit_key_backup_lag_seconds{job="a",instance="a2"}': "100000+60x9 0+0x10",
+        'snakepit_second_backup_timestamp_seconds{job="a",instance="a1"}': "-100000+0x20",
+        'snakepit_second_backup_timestamp_seconds{job="a",instance="a2"}': "-100000+0x9 600+0x10",
+    }
+    names = ("KeyBackupMissing", "SecondBackupMissing")
+    check(series, {8: [alert(name, "warning", job="a") for name in names], 12: []})
+
+
 def test_uploads_that_keep_failing_are_reported_without_a_lag(check: Check) -> None:
     labels = 'job="a",instance="a1"'
     series = running("a", 40) | {

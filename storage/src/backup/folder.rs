@@ -11,12 +11,11 @@ use snakepit_proto::hex;
 use super::file::{open, open_checked};
 use super::manifest::{self, End, Manifest, position_in_name};
 use super::{unreadable, unusable};
-use crate::base::{Base, BaseMaker, BasePlan};
+use crate::base::Base;
 use crate::codec::stored_event::GENESIS;
-use crate::file_store::{FileInfo, Listing, Store, is_outage, local};
+use crate::file_store::{FileInfo, Listing, Store, local};
 use crate::history::History;
-use crate::segment::SegmentFile;
-use crate::state_store::StateStore;
+use crate::segment::{Gap, Loss, SegmentFile};
 use crate::stored_event::StoredEvent;
 
 /// Maximum number of manifests that are read at the same time.
@@ -37,6 +36,10 @@ pub struct Folder {
     pub(super) damaged: Vec<String>,
     /// The manifests of the events up to this position were not read, or their files are not all there.
     pub(super) floor: u64,
+    /// The events that a writer could not repair, by their end, with the end before them. Chains skip these.
+    pub(super) gaps: BTreeMap<End, End>,
+    /// Whether chains also need the events before the base with which a backup begins.
+    pub(super) is_repairing: bool,
 }
 
 /// Events that a backup needs, and that no intact file has.
@@ -48,6 +51,8 @@ pub struct Defect {
     pub is_gap: bool,
     /// Position of the last of them.
     pub last: u64,
+    /// Its chain hash.
+    pub(super) hash: String,
     /// Names the file.
     pub error: io::Error,
 }
@@ -61,6 +66,17 @@ pub struct Rereading {
     pub next: u64,
     /// Number of files that were selected.
     pub files: usize,
+}
+
+impl Rereading {
+    /// Add the files whose events a node has failed to read.
+    pub(super) fn add_lost(&mut self, folder: &Folder, lost: &[Loss]) {
+        let overlaps =
+            |file: &Manifest, it: &Loss| file.first <= it.last && it.first <= file.position;
+        let files = folder.manifests();
+        let files = files.filter(|file| lost.iter().any(|loss| overlaps(file, loss)));
+        self.due.extend(files.map(Manifest::end));
+    }
 }
 
 impl Folder {
@@ -130,6 +146,8 @@ impl Folder {
             by_end: BTreeMap::new(),
             damaged,
             floor,
+            gaps: BTreeMap::new(),
+            is_repairing: false,
         };
         // Of a manifest and its copies, the one with the shortest name counts.
         manifests.sort_by_key(|manifest| (manifest.name.len(), manifest.name.clone()));
@@ -189,83 +207,25 @@ impl Folder {
         &self.files
     }
 
-    /// The next base of a cluster that owns the folder, if one is due.
-    ///
-    /// # Errors
-    ///
-    /// If an event cannot be read.
-    pub fn plan_base(
-        &self,
-        maker: &mut BaseMaker,
-        state: &StateStore,
-        segment_bytes: u64,
-    ) -> io::Result<Option<BasePlan>> {
-        let bytes_after = |position| self.bytes_after(position);
-        maker.plan(
-            (&self.store, &self.files),
-            bytes_after,
-            state,
-            segment_bytes,
-        )
-    }
-
-    /// About the size of the events of the latest backup after a position.
-    fn bytes_after(&self, position: u64) -> u64 {
-        let chain = self.latest().and_then(|last| self.chain(last).ok());
-        let parts = chain.into_iter().flatten().map(|file| {
-            let events = file.position + 1 - file.first;
-            file.bytes
-                .saturating_mul(file.position.saturating_sub(position).min(events))
-                / events
-        });
-        parts.sum()
-    }
-
-    /// Skip the missing files of a backup, if a base follows them. Only readers of their events then fail.
-    pub(super) fn skip_defects(&mut self, last: &Manifest) {
-        if self.chain(last).is_ok() {
-            return;
+    /// The events that a writer could not repair, in order.
+    pub(super) fn gaps(&self) -> Vec<Gap> {
+        let hash = |end: &End| blake3::Hash::from_hex(&end.1).map_or(GENESIS, Into::into);
+        let mut gaps: Vec<Gap> = Vec::new();
+        for (end, start) in &self.gaps {
+            let before = gaps.pop_if(|before| before.last == start.0);
+            gaps.push(Gap {
+                first: before.map_or(start.0 + 1, |before| before.first),
+                last: end.0,
+                previous: before.map_or(hash(start), |before| before.previous),
+                hash: hash(end),
+            });
         }
-        let bases = Base::all(&self.files).into_iter().map(|base| base.position);
-        let base = bases.filter(|base| *base <= last.position).max();
-        let floor = self.floor;
-        let mut floors: Vec<_> = self.manifests().map(|file| file.first - 1).collect();
-        floors.retain(|one| floor < *one && Some(*one) < base);
-        floors.sort_unstable();
-        let too_low = floors.partition_point(|one| {
-            self.floor = *one;
-            self.chain(last).is_err()
-        });
-        self.floor = floors.get(too_low).copied().unwrap_or(floor);
+        gaps
     }
 
-    /// Read and check the base with which a backup begins; `None` if it begins with event 1.
-    ///
-    /// # Errors
-    ///
-    /// `InvalidData` if it is missing or damaged.
-    pub fn first_base(&self, last: &Manifest) -> io::Result<Option<Base>> {
-        let chain = self.chain(last).map_err(|defect| defect.error)?;
-        let first = chain.first().filter(|first| first.first > self.floor + 1);
-        let Some(start) = first.map(|first| first.start()) else {
-            return Ok(None);
-        };
-        let mut bases = Base::all(&self.files);
-        bases.retain(|base| (start.0 + 1..=last.position).contains(&base.position));
-        for base in bases {
-            let content = base.check(base.open(&self.store), &mut |_| {});
-            match content.map(|content| content.header.lost) {
-                Ok(Some((lost, hash))) if (lost, hex(&hash)) == start => return Ok(Some(base)),
-                Err(error) if is_outage(&error) => return Err(error),
-                _ => {}
-            }
-        }
-        let message = format!(
-            "{} lacks the events up to {}, and the base that replaces them is missing or damaged; hint: get these files from another copy, or back up to a new directory",
-            self.store.locate(""),
-            start.0
-        );
-        Err(io::Error::new(ErrorKind::InvalidData, message))
+    /// A manifest of the events before those of a file.
+    pub(super) fn before(&self, file: &Manifest) -> Option<&Manifest> {
+        self.by_end.get(&file.start())?.first()
     }
 
     /// Whether no file before this one is needed, or was read.
@@ -285,7 +245,7 @@ impl Folder {
         Ok(self.files.get(name).ok_or_else(missing)?.bytes)
     }
 
-    fn check_size(&self, manifest: &Manifest) -> io::Result<()> {
+    pub(super) fn check_size(&self, manifest: &Manifest) -> io::Result<()> {
         let (bytes, expected) = (self.size(&manifest.file)?, manifest.bytes);
         if bytes != expected {
             let reason = format_args!("it has {bytes} bytes instead of {expected}");
@@ -305,12 +265,11 @@ impl Folder {
     /// # Errors
     ///
     /// If the record cannot be written.
-    pub fn record_keys_copied(&self, time_ms: u64) -> io::Result<()> {
-        if time_ms <= self.keys_copied_ms() {
+    pub fn record_keys_copied(store: &Store, time_ms: u64) -> io::Result<()> {
+        if time_ms == 0 {
             return Ok(());
         }
-        let name = format!("{KEYS_COPIED}{time_ms}");
-        match self.store.create(&name) {
+        match store.create(&format!("{KEYS_COPIED}{time_ms}")) {
             // Another run has copied the same keys.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
             file => file?.finish(),
@@ -375,8 +334,9 @@ impl Folder {
     pub(super) fn whole(&self) -> BTreeMap<End, &Manifest> {
         let mut whole = BTreeMap::new();
         for manifest in self.manifests() {
-            let follows = self.begins_with(manifest) || whole.contains_key(&manifest.start());
-            if follows && self.check_size(manifest).is_ok() {
+            let start = manifest.start();
+            let follows = whole.contains_key(&start) || self.gaps.contains_key(&start);
+            if (follows || self.begins_with(manifest)) && self.check_size(manifest).is_ok() {
                 whole.entry(manifest.end()).or_insert(manifest);
             }
         }
@@ -397,9 +357,16 @@ impl Folder {
         let whole = self.whole();
         let mut chain: Vec<&Manifest> = Vec::new();
         let mut end = last.end();
-        while !chain.last().is_some_and(|next| self.begins_with(next)) {
-            let linked = |manifest: &&Manifest| !manifest.previous_hash.is_empty();
-            let any = || self.by_end.get(&end)?.iter().find(linked);
+        loop {
+            while let Some(before) = self.gaps.get(&end) {
+                end = before.clone();
+            }
+            if end.0 == 0 {
+                break;
+            }
+            let copies = self.by_end.get(&end).into_iter().flatten();
+            let linked = copies.filter(|manifest| !manifest.previous_hash.is_empty());
+            let any = || linked.min_by_key(|manifest| self.check_size(manifest).is_err());
             let Some(manifest) = whole.get(&end).copied().or_else(any) else {
                 let name = match self.by_end.get(&end).and_then(|unlinked| unlinked.first()) {
                     Some(unlinked) => Some(&unlinked.file),
@@ -410,17 +377,23 @@ impl Folder {
                     before: None,
                     is_gap: true,
                     last: end.0,
+                    hash: end.1,
                     error: unusable(&self.store.locate(name.unwrap_or(&last.name)), reason),
                 }));
             };
             chain.push(manifest);
             end = manifest.start();
+            // A backup that began with a base goes on with the events before it, once they are back.
+            let is_known = self.is_repairing || whole.contains_key(&end);
+            if end.0 <= self.floor || (manifest.previous.is_none() && !is_known) {
+                break;
+            }
         }
         chain.reverse();
-        for (index, manifest) in chain.iter().enumerate() {
+        for manifest in &chain {
             if !whole.contains_key(&manifest.end()) {
                 let size = self.any_copy(manifest, |copy| self.check_size(copy));
-                size.map_err(|error| defect(&chain, index, error))?;
+                size.map_err(|error| self.defect_of(manifest, error))?;
             }
         }
         Ok(chain)
@@ -455,11 +428,21 @@ impl Folder {
             Ok(chain) => chain,
             Err(defect) => return Some(defect),
         };
-        let mut files = chain.iter().enumerate();
-        files.find_map(|(index, manifest)| {
+        chain.iter().find_map(|manifest| {
             rereading.due.take(&manifest.end())?;
             let opened = self.any_copy(manifest, |copy| open_checked(&self.store, copy));
-            opened.err().map(|error| defect(&chain, index, error))
+            opened.err().map(|error| self.defect_of(manifest, error))
+        })
+    }
+
+    fn defect_of(&self, file: &Manifest, error: io::Error) -> Box<Defect> {
+        let before = self.before(file).cloned();
+        Box::new(Defect {
+            is_gap: before.is_none() && file.first > 1,
+            before,
+            last: file.position,
+            hash: file.chain_hash.clone(),
+            error,
         })
     }
 
@@ -486,15 +469,6 @@ impl Folder {
             event.ok_or_else(|| unusable(&path, format_args!("it lacks event {position}")))
         })
     }
-}
-
-fn defect(chain: &[&Manifest], index: usize, error: io::Error) -> Box<Defect> {
-    Box::new(Defect {
-        before: index.checked_sub(1).map(|before| chain[before].clone()),
-        is_gap: false,
-        last: chain[index].position,
-        error,
-    })
 }
 
 /// The hash before the events of a manifest of an earlier release. `ends` are those of all manifests, by name.

@@ -154,7 +154,9 @@ impl Backup {
         let mut notes = Vec::new();
         for (end, starts) in &pieces {
             let is_continued = continued.contains(end) && Some(end) != latest.as_ref();
-            if is_continued || self.contains(end) {
+            // Nothing shows whose events are before a gap.
+            let is_skipped = self.last_skipped().is_some_and(|(last, _)| end.0 <= last);
+            if is_continued || is_skipped || self.contains(end) {
                 continue;
             }
             let position = end.0;

@@ -13,11 +13,16 @@
 //!
 //! `snakepit backup` and the leader's [`Uploader`] write the same files, through a [`Run`].
 
+mod bases;
 mod file;
 mod folder;
+mod indexes;
 mod later;
 mod manifest;
+mod manual;
+mod owner;
 mod reader;
+mod repair;
 mod run;
 mod uploader;
 mod writer;
@@ -27,12 +32,14 @@ use std::io;
 pub use self::folder::{Defect, Folder, Rereading, is_backup};
 pub(crate) use self::later::Branch;
 pub use self::manifest::Manifest;
+pub use self::manual::{BackupOutcome, BackupRequest};
+pub use self::owner::Takeover;
 pub use self::reader::Backup;
 pub use self::run::{Events, Original, Run};
 pub use self::uploader::{Leader, Round, Uploader};
 pub use self::writer::{BackupRun, BackupWriter};
 use crate::file_store::is_outage;
-pub use crate::segment::{IndexName, Points};
+pub use crate::segment::{Gap, IndexName, Loss, Points};
 
 /// An error for a file that is missing or damaged.
 fn unusable(path: &str, reason: impl std::fmt::Display) -> io::Error {

@@ -14,7 +14,7 @@ use crate::base::Base;
 use crate::error::invalid_input;
 use crate::file_store::{Store, is_outage, local};
 use crate::history::History;
-use crate::segment::{IndexName, SegmentFile};
+use crate::segment::{Gap, IndexName, SegmentFile};
 use crate::state_store::LogHead;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::stored_event::StoredEvent;
@@ -143,6 +143,18 @@ impl Backup {
         Ok(manifest
             .filter(|manifest| manifest.first <= position)
             .cloned())
+    }
+
+    /// The gaps whose loss an operator has accepted, in order.
+    pub fn accepted_gaps(&self) -> Vec<Gap> {
+        let hash_at = |position| match self.peek(position) {
+            Ok(event) => Ok(event.hash.to_vec()),
+            Err(_) => Err(io::ErrorKind::NotFound.into()),
+        };
+        let gaps = Gap::accepted(&self.folder.files, self.manifest.position, hash_at);
+        let mut gaps = gaps.unwrap_or_default();
+        gaps.sort_by_key(|gap| gap.last);
+        gaps
     }
 
     /// Whether a base belongs to its events.

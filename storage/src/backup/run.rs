@@ -1,22 +1,22 @@
-//! Copies the events of a cluster to a folder, checks them against its checkpoints, and repairs earlier files. Both
-//! `snakepit backup` and the leader's uploads write through this.
+//! Copies the events of a cluster to a folder, and checks them against its checkpoints. Both `snakepit backup` and the
+//! leader's uploads write through this.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
-use snakepit_machine::wording::without_hint;
+use snakepit_machine::{Event, Payload, stored};
 use snakepit_proto::hex;
 
 use super::file::event_ms;
-use super::{BackupRun, BackupWriter, Folder, Manifest, Rereading};
+use super::{BackupRun, BackupWriter, Folder, Loss, Manifest};
 use crate::replay::decode;
+use crate::restore::restores_before;
 use crate::stored_event::StoredEvent;
-use crate::tree::{Frontier, Hash};
+use crate::tree::{Frontier, Hash, STORED_LEVELS};
 
 /// Events in the order of their positions.
 pub type Events<'a> = Box<dyn Iterator<Item = io::Result<StoredEvent>> + 'a>;
 
-/// The cluster whose events are copied.
+/// The cluster whose events are copied. Its methods fail with `NotFound` if they need old events that it can't read.
 pub trait Original {
     /// The chain hash of an event.
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>>;
@@ -26,6 +26,48 @@ pub trait Original {
     fn events(&self, from: u64, to: u64) -> Events<'_>;
     /// Milliseconds since 1970 as a [`Manifest::time`].
     fn time(&self, time_ms: u64) -> String;
+    /// The peaks of the tree of the first `size` events.
+    fn peaks(&self, size: u64) -> io::Result<Vec<Hash>>;
+    /// The dropped events that it knows to be lost.
+    fn lost(&self) -> Vec<Loss> {
+        Vec::new()
+    }
+    /// The last event up to `to` that it can't read, after a read from `from` on has failed.
+    fn end_of_loss(&self, _from: u64, to: u64) -> io::Result<u64> {
+        Ok(to)
+    }
+    /// Whether the cluster that wrote a manifest is known to be serving requests.
+    fn is_running(&self, _manifest: &Manifest) -> bool {
+        false
+    }
+    /// The last restore among its `size` events, if there is one, and it can be read.
+    fn last_restore(&self, size: u64) -> io::Result<Option<stored::ClusterRestored>> {
+        let read = |position| match self.events(position, position).next().transpose() {
+            Err(error) if is_unreadable(&error) => Ok(None),
+            stored => Ok::<_, io::Error>(stored?.as_ref().map(decode).transpose()?),
+        };
+        let restores = |event: &Event| restores_before(event.raft_index);
+        let Some(mut first) = read(size)?.filter(|last| restores(last) > 0) else {
+            return Ok(None);
+        };
+        let mut low = 0;
+        while low + 1 < first.position {
+            let middle = low.midpoint(first.position);
+            match read(middle)?.filter(|event| restores(event) == restores(&first)) {
+                Some(event) => first = event,
+                None => low = middle,
+            }
+        }
+        Ok(match first.payload {
+            Payload::ClusterRestored(body) => Some(body),
+            _ => None,
+        })
+    }
+}
+
+/// Whether a run has failed because its [`Original`] can't read old events.
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound
 }
 
 /// One run of a backup.
@@ -41,54 +83,17 @@ pub struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Refuse a folder whose latest backup would become that of the wrong cluster, with `AlreadyExists`. Returns the last
-    /// manifest whose events are among the `size` events of the cluster.
-    pub fn check_owner(&self, size: u64) -> io::Result<Option<Manifest>> {
-        let (dir, cluster_id) = (self.folder.store.locate(""), &self.origin.cluster_id);
-        let refuse = |message| Err(io::Error::new(ErrorKind::AlreadyExists, message));
-        let latest = self.folder.latest();
-        if let Some(latest) = latest.filter(|latest| latest.cluster_id != *cluster_id) {
-            return refuse(format!(
-                "{dir} has backups of cluster {}, not of {cluster_id}; hint: use a separate directory for each cluster",
-                latest.cluster_id
-            ));
+    /// Whether the cluster has the last event of a manifest, whose position it must have reached. `None` if it can't read it.
+    pub(super) fn has(&self, manifest: &Manifest) -> io::Result<Option<bool>> {
+        match self.original.hash_at(manifest.position) {
+            Err(error) if is_unreadable(&error) => Ok(None),
+            hash => Ok(Some(hex(&hash?) == manifest.chain_hash)),
         }
-        let own = self.origin.history.clone().unwrap_or_default();
-        let common = self.last_common(size, |_| true)?;
-        if common.is_none() {
-            let foundings = self.folder.foundings();
-            if (latest.is_some() || !foundings.is_empty()) && !foundings.contains(own.founding()) {
-                return refuse(format!(
-                    "{dir} has backups of another cluster with the id {cluster_id}: the two have no event in common; hint: if you recreated this cluster after losing it, `snakepit restore` recovers the old one; otherwise use a new directory"
-                ));
-            }
-        }
-        let line = latest.map(|latest| latest.history.as_ref().map(|history| &history.line));
-        if own.is_copy && line.is_some_and(|line| line != Some(&own.line)) {
-            return refuse(format!(
-                "this cluster is a test copy, and {dir} has backups of another cluster; hint: use a new directory"
-            ));
-        }
-        let mut histories = self.folder.histories();
-        match histories.find(|other| other.ranked().replaces(&own.ranked())) {
-            None => Ok(common),
-            Some(other) => refuse(format!(
-                "{dir} has backups of history {}, a restored cluster that has replaced this one; hint: stop these old nodes; if the restore was a mistake, use a new directory",
-                other.id()
-            )),
-        }
-    }
-
-    /// Whether the latest backup is of a related history that this cluster has not replaced, and that may still run.
-    pub fn has_rival(&self) -> bool {
-        let latest = self.folder.latest().and_then(|last| last.history.as_ref());
-        let both = latest.zip(self.origin.history.as_ref());
-        both.is_some_and(|(other, own)| other.line != own.line)
     }
 
     /// The last manifest up to a position that is no tail, and whose events the cluster has too. Tails get deleted, so
     /// only tails may continue them.
-    pub fn last_segment(&self, position: u64) -> io::Result<Option<Manifest>> {
+    pub(super) fn last_segment(&self, position: u64) -> io::Result<Option<Manifest>> {
         self.last_common(position, |manifest| !manifest.is_tail)
     }
 
@@ -103,49 +108,16 @@ impl Run<'_> {
         manifests.retain(|manifest| manifest.position <= position && is_wanted(manifest));
         manifests.sort_by_key(|manifest| manifest.position);
         for manifest in manifests.into_iter().rev() {
-            if hex(&self.original.hash_at(manifest.position)?) == manifest.chain_hash {
+            if self.has(manifest)? == Some(true) {
                 return Ok(Some(manifest.clone()));
             }
         }
         Ok(None)
     }
 
-    /// Copy the events again whose files are missing or damaged. `repaired` is told about each.
-    pub fn repair(
-        &mut self,
-        last: &Manifest,
-        rereading: &mut Rereading,
-        mut repaired: impl FnMut(&str),
-    ) -> io::Result<()> {
-        let mut tried = BTreeSet::new();
-        while let Some(defect) = self.folder.defect(last, rereading) {
-            if defect.error.kind() != ErrorKind::InvalidData {
-                return Err(defect.error);
-            }
-            let problem = defect.error.to_string();
-            let problem = without_hint(&problem);
-            if !tried.insert((defect.last, defect.is_gap)) {
-                let message =
-                    format!("{problem}, and cannot be repaired; hint: use a new directory");
-                return Err(io::Error::other(message));
-            }
-            let before = match defect.is_gap {
-                true => self.last_segment(defect.last - 1)?,
-                false => defect.before,
-            };
-            let copied = self.copy(before, defect.last, None, defect.is_gap);
-            copied.map_err(|error| {
-                let message = format!("{problem}, and cannot be repaired: {error}");
-                io::Error::new(error.kind(), message)
-            })?;
-            repaired(&format!("{problem}; its events were copied again"));
-        }
-        Ok(())
-    }
-
     /// Copy the events after a manifest, up to a position. `end` describes the last file if it ends the run. The copy of
     /// a damaged file must have the same events, so it may not be split.
-    pub fn copy(
+    pub(super) fn copy(
         &mut self,
         mut before: Option<Manifest>,
         to: u64,
@@ -153,7 +125,7 @@ impl Run<'_> {
         may_split: bool,
     ) -> io::Result<Manifest> {
         loop {
-            let is_full = |writer: &BackupWriter<'_>| may_split && writer.is_full();
+            let is_full = may_split.then_some(|writer: &BackupWriter<'_>| writer.is_full());
             let (writer, mut origin) = self.fill(before.as_ref(), to, is_full)?;
             if let Some(end) = end.filter(|_| writer.position() == to) {
                 let checkpoint = origin.checkpoint;
@@ -172,16 +144,33 @@ impl Run<'_> {
         }
     }
 
-    /// Begin a backup after lost events, the last of which has this position and chain hash. Without them, the tree cannot
-    /// be computed. So the caller provides it for the end of the first file.
-    pub fn copy_after_loss(
+    /// Write the first file after the unreadable events from `from` on, if there are others up to `to`.
+    pub(super) fn copy_after_gap(&mut self, from: u64, to: u64) -> io::Result<Manifest> {
+        let lost = self.original.end_of_loss(from, to)?;
+        if !(from..to).contains(&lost) {
+            let message = format!("the events from {from} on cannot be read");
+            return Err(io::Error::new(ErrorKind::NotFound, message));
+        }
+        let hash = self.original.hash_at(lost)?.try_into().unwrap_or_default();
+        // Readers then know that a manifest is missing, and don't look for a base that begins the backup.
+        self.copy_after_loss((lost, hash), to, &format!("the manifest of event {lost}"))
+    }
+
+    /// Write the first file after lost events, the last of which has this position and chain hash. It names `previous` as
+    /// the manifest before it. Without those events the tree can't be computed, so the file ends with the first tree that
+    /// the cluster can provide.
+    pub(super) fn copy_after_loss(
         &mut self,
         (position, hash): (u64, Hash),
-        tree: Frontier,
+        to: u64,
+        previous: &str,
     ) -> io::Result<Manifest> {
+        let size = to.min(position + (1 << STORED_LEVELS));
+        let tree = Frontier::of(size, self.original.peaks(size)?).unwrap_or_default();
         let peaks = vec![Hash::default(); position.count_ones() as usize];
         let unknown = Frontier::of(position, peaks).unwrap_or_default();
         let before = Manifest {
+            name: previous.to_owned(),
             position,
             chain_hash: hex(&hash),
             root: hex(&unknown.root()),
@@ -203,22 +192,27 @@ impl Run<'_> {
         Ok(manifest)
     }
 
-    /// Write events to a new file, up to a position or until it is full. Also returns the origin for its manifest.
+    /// Write events to a new file, up to a position. With `is_full`, it also ends when that holds, or before an unreadable
+    /// event. Also returns the origin for its manifest.
     pub(super) fn fill<'m>(
         &self,
         before: Option<&'m Manifest>,
         to: u64,
-        is_full: impl Fn(&BackupWriter<'_>) -> bool,
+        is_full: Option<impl Fn(&BackupWriter<'_>) -> bool>,
     ) -> io::Result<(BackupWriter<'m>, BackupRun)> {
         let mut writer = BackupWriter::create(&self.folder.store, before)?;
         let mut events = self.original.events(writer.position() + 1, to);
         let mut last: Option<StoredEvent> = None;
         while writer.position() < to {
-            let Some(event) = events.next().transpose()? else {
-                break;
+            let position = writer.position();
+            let ended = || format!("the log ends at event {position}, but has {to} events");
+            let event = match events.next().ok_or_else(|| io::Error::other(ended()))? {
+                Err(error) if is_unreadable(&error) && is_full.is_some() && last.is_some() => break,
+                event => event?,
             };
+            let is_full = is_full.as_ref().is_some_and(|is_full| is_full(&writer));
             // This may be the last file that a restore finds, so it must not end with half of a request.
-            if let Some(last) = last.as_ref().filter(|_| is_full(&writer))
+            if let Some(last) = last.as_ref().filter(|_| is_full)
                 && decode(last)?.raft_index != decode(&event)?.raft_index
             {
                 break;
@@ -227,13 +221,7 @@ impl Run<'_> {
             last = Some(event);
         }
         let head = writer.head();
-        let last = last.filter(|_| head.size == to || is_full(&writer));
-        let last = last.ok_or_else(|| {
-            let position = head.size;
-            io::Error::other(format!(
-                "the log ends at event {position}, but has {to} events"
-            ))
-        })?;
+        let last = last.ok_or_else(|| io::Error::other("there are no events to copy"))?;
         let (root, checkpoint) = self.original.checkpoint(head.size)?;
         if root != head.root || self.original.hash_at(head.size)? != head.chain_hash {
             return Err(io::Error::other(

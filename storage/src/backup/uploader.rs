@@ -4,23 +4,24 @@
 //! There is no lock. Each round starts from a fresh listing, and these rules keep the latest backup complete:
 //!
 //! - A tail continues a segment, or a tail of the same history. A segment continues only a segment.
-//! - A history deletes only its own tails, and only if a segment that was read back has their events.
-//! - A node confirms that it leads after it has listed, and again before it deletes. So every later leader sees the
-//!   segment and builds on it, and a late file of an earlier leader has neither a higher number nor more events.
+//! - A history deletes only its own tails, if a segment that was read back has their events, and no other file needs them.
+//! - After each listing, a node confirms that it leads and owns the folder. It lists again before it deletes. So every
+//!   later leader sees the segment and builds on it, and a late file of an earlier leader has neither a higher number nor
+//!   more events.
+//! - Lost events never stop the uploads. They leave a gap, and a later base makes the backup restorable.
 //! - Only segments get index files, and neither is ever deleted. So nodes can drop their events.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::time::{Duration, Instant};
+use std::ops::RangeInclusive;
 
-use snakepit_proto::hex;
-
-use super::{BackupRun, BackupWriter, Folder, Manifest, Original, Rereading, Run};
+use super::run::is_unreadable;
+use super::{
+    BackupRun, BackupWriter, Folder, Manifest, Original, Points, Rereading, Run, Takeover, indexes,
+};
 use crate::base::Base;
 use crate::file_store::Store;
-use crate::history::History;
 use crate::identity::now_ms;
-use crate::segment::{IndexContent, IndexName, Points};
 
 /// The node that uploads.
 pub trait Leader: Original {
@@ -28,8 +29,6 @@ pub trait Leader: Original {
     fn confirmed_end(&self) -> io::Result<u64>;
     /// Whether the events after a position are a reason for an upload.
     fn has_news(&self, after: u64) -> io::Result<bool>;
-    /// If a restore began this history: the position at which its source ended when the restore read it.
-    fn source_end(&self) -> io::Result<Option<u64>>;
     /// The last event that it has dropped.
     fn dropped(&self) -> u64 {
         0
@@ -60,7 +59,7 @@ impl Default for Merging {
 }
 
 /// What a round has found and done. Each part is true as soon as it is set, even if the round fails later.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round {
     /// The last event that the folder holds.
     pub position: Option<u64>,
@@ -74,6 +73,10 @@ pub struct Round {
     pub is_behind: bool,
     /// The events up to this position are in segments that all have index files.
     pub indexed: u64,
+    /// Whether the folder has all new events, so that a base may be added.
+    pub allows_base: bool,
+    /// What an operator needs to know about lost events.
+    pub gap: Option<String>,
 }
 
 /// Uploads the events of a cluster, one file in each round.
@@ -82,6 +85,7 @@ pub struct Uploader {
     /// The result of the last listing, so that each manifest is read only once.
     known: Option<Folder>,
     pub(super) merging: Merging,
+    is_stopping: bool,
 }
 
 impl Uploader {
@@ -90,6 +94,11 @@ impl Uploader {
         let mut this = Self::default();
         this.merging.bytes = Self::segment_bytes(local_bytes_max);
         this
+    }
+
+    /// From now on, only add tails. This is quick, and safe for a node that can't confirm that it leads.
+    pub fn wind_down(&mut self) {
+        self.is_stopping = true;
     }
 
     /// The folder as the last round has left it.
@@ -125,7 +134,7 @@ impl Uploader {
             origin,
             bytes: 0,
         };
-        let (mut segment, mut last) = resume(&mut run, leader, end, round)?;
+        let (mut segment, mut last) = resume(&mut run, end, round)?;
         let held = last.as_ref().map_or(0, |last| last.position);
         (round.position, round.keys_copied_ms) = (Some(held), run.folder.keys_copied_ms());
         let origin = BackupRun {
@@ -140,22 +149,34 @@ impl Uploader {
         {
             // A new archive can replace the old one only once segments have all dropped events.
             let merged = segment.as_ref().map_or(0, |segment| segment.position);
-            let merges =
-                merged < leader.dropped() || self.merging.is_due(run.folder, last.as_ref());
+            let is_due = !self.is_stopping && self.merging.is_due(run.folder, last.as_ref());
+            let merges = is_due || merged < leader.dropped();
             let before = if merges { &segment } else { &last }.as_ref();
             let bytes_max = self.merging.bytes;
             let is_full =
                 |writer: &BackupWriter<'_>| writer.position() > held && writer.bytes() >= bytes_max;
             round.has_wasted_file = true;
-            let (writer, own) = run.fill(before, end, is_full)?;
-            let is_behind = writer.position() < end;
-            let is_tail = before.is_some_and(|before| before.is_tail) || !(merges || is_behind);
-            let manifest = writer.finish(BackupRun {
-                time: if is_behind { own.time } else { origin.time },
-                checkpoint: own.checkpoint,
-                is_tail,
-                ..origin
-            })?;
+            let manifest = match run.fill(before, end, Some(is_full)) {
+                Ok((writer, own)) => {
+                    let is_behind = writer.position() < end;
+                    writer.finish(BackupRun {
+                        time: if is_behind { own.time } else { origin.time },
+                        checkpoint: own.checkpoint,
+                        is_tail: before.is_some_and(|it| it.is_tail) || !(merges || is_behind),
+                        ..origin
+                    })?
+                }
+                Err(error) if is_unreadable(&error) => {
+                    let from = before.map_or(0, |before| before.position) + 1;
+                    let first = run.copy_after_gap(from, end);
+                    first.map_err(|own| if is_unreadable(&own) { error } else { own })?;
+                    // The next round finds the gap, and makes this file part of the latest backup.
+                    (round.has_wasted_file, round.is_behind) = (false, true);
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            };
+            let (is_tail, is_behind) = (manifest.is_tail, manifest.position < end);
             round.has_wasted_file = false;
             run.folder.add_written(&manifest);
             round.position = Some(manifest.position);
@@ -170,60 +191,18 @@ impl Uploader {
             // Somebody else's file has arrived late, and a restore would choose it.
             BackupWriter::repeat(store, last, origin)?;
         }
-        let Some((segment, last)) = segment.zip(last) else {
+        round.allows_base = !round.is_behind;
+        let Some((segment, last)) = segment.zip(last).filter(|_| !self.is_stopping) else {
             return Ok(());
         };
-        // A key that may not delete must not keep the nodes from dropping events.
-        let deleted = delete_merged(&run, leader, &segment, &last);
-        write_indexes(&mut run, leader, &segment, round).and(deleted)
+        round.gap = run.gap_problem(0, &last)?;
+        let indexed = indexes::write(&mut run, leader, &segment, round);
+        let deleted = delete_merged(&run, leader, &segment);
+        // A key that may not delete gets bases all the same.
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::AlreadyExists;
+        round.allows_base &= !deleted.as_ref().is_err_and(is_refused);
+        indexed.and(deleted)
     }
-}
-
-/// Give an index to each file up to a segment. If that takes longer than the interval, the next round continues.
-fn write_indexes(
-    run: &mut Run<'_>,
-    leader: &dyn Leader,
-    segment: &Manifest,
-    round: &mut Round,
-) -> io::Result<()> {
-    let end = Instant::now() + Duration::from_secs(run.origin.interval_s);
-    let names = IndexName::all(&run.folder.files).into_iter();
-    let indexed: BTreeSet<_> = names.map(|name| name.segment).collect();
-    let chain = run.folder.chain(segment).map_err(|defect| defect.error)?;
-    let (chain, mut before): (Vec<_>, _) = (chain.into_iter().cloned().collect(), None);
-    let mut has_written = false;
-    for file in chain {
-        if has_written && Instant::now() > end {
-            round.is_behind = true;
-            break;
-        }
-        // The `snakepit backup` of earlier releases continues tails, but no node may depend on one.
-        let is_lasting = |copy: &&Manifest| !copy.is_tail && copy.first == file.first;
-        if !run.folder.by_end[&file.end()]
-            .iter()
-            .any(|copy| is_lasting(&copy))
-        {
-            run.copy(before.clone(), file.position, None, false)?;
-        }
-        // Only the nodes find out which copy is intact, if a file was repaired.
-        let mut done = BTreeSet::new();
-        for copy in run.folder.by_end[&file.end()].iter().filter(is_lasting) {
-            let is_new = !indexed.contains(&copy.file) && done.insert(&copy.file);
-            if is_new && run.folder.files.contains_key(&copy.file) {
-                let (first, last) = (copy.first, copy.position);
-                let previous = blake3::Hash::from_hex(&copy.previous_hash)
-                    .map_err(io::Error::other)?
-                    .into();
-                let content = IndexContent::of(previous, leader.events(first, last))?;
-                let points = |session_id: &str| leader.points(session_id, first, last);
-                content.write(&run.folder.store, (&copy.file, copy.bytes), points)?;
-                has_written = true;
-            }
-        }
-        round.indexed = file.position;
-        before = Some(file);
-    }
-    Ok(())
 }
 
 impl Merging {
@@ -242,18 +221,10 @@ impl Merging {
 /// Check and repair the folder. Returns its last segment with events of the cluster, and the file to continue.
 fn resume(
     run: &mut Run<'_>,
-    leader: &dyn Leader,
     end: u64,
     round: &mut Round,
 ) -> io::Result<(Option<Manifest>, Option<Manifest>)> {
-    run.check_owner(end)?;
-    if run.has_rival() {
-        return Err(io::Error::other(format!(
-            "the latest backup in {} is of another history, which this cluster has not replaced; hint: give this cluster its own archive.url, or take over this one with `snakepit backup URL`",
-            run.folder.store.locate("")
-        )));
-    }
-    check_takeover(run, leader)?;
+    run.check_owner(end, Takeover::Never)?;
     let segment = run.last_segment(end)?;
     if let Some(segment) = &segment {
         let report = |problem: &str| tracing::warn!(problem, "the archive was repaired");
@@ -269,56 +240,53 @@ fn resume(
     Ok((segment.clone(), tail.or(segment)))
 }
 
-/// Refuse the first upload of a restored cluster if the folder has later events than the restore saw. Then the old cluster
-/// may still run, and a file of this history would lock it out.
-fn check_takeover(run: &Run<'_>, leader: &dyn Leader) -> io::Result<()> {
-    let own = run.origin.history.as_ref().map(History::id);
-    if run.folder.histories().any(|other| Some(other.id()) == own) {
-        return Ok(());
-    }
-    let Some(latest) = run.folder.latest() else {
-        return Ok(());
-    };
-    match leader.source_end()? {
-        Some(seen) if seen < latest.position => Err(io::Error::other(format!(
-            "{} has events up to {}, but this cluster was restored from a source that ended with event {seen}, so the old cluster may still be running; hint: give this cluster its own archive.url, or, if the old cluster is gone, take over this one with `snakepit backup URL`",
-            run.folder.store.locate(""),
-            latest.position
-        ))),
-        _ => Ok(()),
-    }
-}
-
 fn is_own_tail(run: &Run<'_>, file: &Manifest) -> bool {
     let both = file.history.as_ref().zip(run.origin.history.as_ref());
     file.is_tail && both.is_some_and(|(writer, own)| writer.id() == own.id())
 }
 
-/// Delete the tails whose events are in the segments up to `segment`, unless `last` still needs them.
-fn delete_merged(
-    run: &Run<'_>,
-    leader: &dyn Leader,
-    segment: &Manifest,
-    last: &Manifest,
-) -> io::Result<()> {
-    let mut tails: Vec<_> = run.folder.manifests().collect();
-    tails.retain(|file| file.position <= segment.position && is_own_tail(run, file));
-    if tails.is_empty() {
+/// Delete the tails whose events are in the segments up to `segment`.
+fn delete_merged(run: &Run<'_>, leader: &dyn Leader, segment: &Manifest) -> io::Result<()> {
+    // Tails may have the only copy of events that segments have lost.
+    let gaps = run.folder.gaps.keys().map(|end| end.0);
+    let lost = gaps.chain(leader.lost().iter().map(|loss| loss.last)).max();
+    let covered = lost.unwrap_or(0) + 1..=segment.position;
+    if merged_tails(run, &covered)?.is_empty() {
         return Ok(());
     }
-    // The `snakepit backup` of earlier releases continues tails, so even a segment may need some.
-    let mut needed = BTreeSet::new();
-    for end in [segment, last] {
-        let chain = run.folder.chain(end).map_err(|defect| defect.error)?;
-        needed.extend(chain.into_iter().map(|manifest| &manifest.file));
-    }
-    leader.confirmed_end()?;
-    for tail in tails {
-        if !needed.contains(&tail.file) && hex(&leader.hash_at(tail.position)?) == tail.chain_hash {
-            // The manifest goes last, so that the next round finds what an interrupted one has left.
-            run.folder.store.delete(&tail.file)?;
-            run.folder.store.delete(&tail.name)?;
-        }
+    let run = Run {
+        original: leader,
+        folder: &mut Folder::read_again(&run.folder.store, Some(run.folder))?,
+        origin: run.origin.clone(),
+        bytes: 0,
+    };
+    run.check_owner(leader.confirmed_end()?, Takeover::Never)?;
+    for tail in merged_tails(&run, &covered)? {
+        // The manifest goes last, so that the next round finds what an interrupted one has left.
+        run.folder.store.delete(&tail.file)?;
+        run.folder.store.delete(&tail.name)?;
     }
     Ok(())
+}
+
+/// The own tails within a range that no other file continues, the latest first. Such a file may be a later tail, a segment
+/// from the `snakepit backup` of an earlier release, or part of a history that was given up.
+fn merged_tails<'a>(
+    run: &'a Run<'_>,
+    covered: &RangeInclusive<u64>,
+) -> io::Result<Vec<&'a Manifest>> {
+    let (mut merged, mut needed) = (Vec::new(), BTreeSet::new());
+    for (end, files) in run.folder.by_end.iter().rev() {
+        let is_lasting = |file: &Manifest| !file.is_tail && run.folder.check_size(file).is_ok();
+        let is_free = !needed.contains(end) || files.iter().any(is_lasting);
+        for file in files {
+            let is_covered = covered.contains(&file.first) && covered.contains(&file.position);
+            if is_free && is_covered && is_own_tail(run, file) && run.has(file)? == Some(true) {
+                merged.push(file);
+            } else {
+                needed.insert(file.start());
+            }
+        }
+    }
+    Ok(merged)
 }

@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, Mutex};
 
+use snakepit_machine::stored::ClusterRestored;
+
 use super::tests::event;
 use super::uploader::Merging;
 use super::*;
@@ -213,6 +215,21 @@ impl Original for Node {
     fn time(&self, _: u64) -> String {
         "2026-12-22T02:00:07.120Z".into()
     }
+
+    fn peaks(&self, _: u64) -> io::Result<Vec<[u8; 32]>> {
+        unreachable!("no event is lost")
+    }
+
+    fn last_restore(&self, _: u64) -> io::Result<Option<ClusterRestored>> {
+        let history = self.origin.history.as_ref();
+        let restore = ClusterRestored {
+            left_out: self.source_end.unwrap_or(8),
+            ..ClusterRestored::default()
+        };
+        Ok(history
+            .is_some_and(|it| it.id() != "first")
+            .then_some(restore))
+    }
 }
 
 impl Leader for Node {
@@ -225,10 +242,6 @@ impl Leader for Node {
 
     fn has_news(&self, _: u64) -> io::Result<bool> {
         Ok(true)
-    }
-
-    fn source_end(&self) -> io::Result<Option<u64>> {
-        Ok(self.source_end)
     }
 }
 

@@ -1,4 +1,5 @@
 //! The leader writes a base from a view of its rows. It is verified if a replay from the base before gives the same rows.
+//! No replay can cross lost events, so the first base after them is only read back.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,11 +8,14 @@ use super::{Base, Summed, create, finish};
 use crate::codec::base::Record;
 use crate::codec::meta::ChainMeta;
 use crate::file_store::{Listing, Store};
+use crate::segment::Gap;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
-use crate::state_store::{ScratchRows, StateStore};
+use crate::state_store::{ScratchRows, StateStore, is_unavailable};
 
 /// Bases are at least this many bytes of stored events apart, or one segment if that is less.
 const DISTANCE_BYTES: u64 = 4 << 20;
+/// Maximum number of old bases that are deleted before a new one is made.
+const DELETIONS_MAX: usize = 1_000;
 
 /// Decides when a base is due.
 #[derive(Debug, Default)]
@@ -25,36 +29,41 @@ pub struct BaseMaker {
 pub struct BasePlan {
     store: Store,
     earlier: Vec<Base>,
+    /// The last event of each gap.
+    gap_ends: BTreeSet<u64>,
     /// Files of attempts that were interrupted long ago.
     leftovers: Vec<String>,
 }
 
 impl BaseMaker {
     /// A base is due when the uploaded events after the last one are as large as it. So bases at most double the size of
-    /// the archive.
+    /// the archive. One is also due if none follows the last gap, because a restore needs it.
     pub(crate) fn plan(
         &mut self,
         (store, files): (&Store, &Listing),
         bytes_after: impl Fn(u64) -> u64,
+        mut gap_ends: BTreeSet<u64>,
         state: &StateStore,
         segment_bytes: u64,
     ) -> io::Result<Option<BasePlan>> {
         let mut earlier = Base::all(files);
         let marked: BTreeSet<_> = earlier.iter().map(|base| base.file.clone()).collect();
-        while let Some(base) = earlier.last() {
-            let is_whole = files
-                .get(&base.file)
-                .is_some_and(|file| file.bytes == base.bytes);
-            if is_whole && (self.last.as_ref() == Some(base) || state.has_base(base)?) {
+        earlier.retain(|base| base.is_whole(files));
+        let hash_at = |position| state.chain_hash(position).map(Vec::from);
+        let accepted = Gap::accepted(files, state.head().position, hash_at)?;
+        gap_ends.extend(accepted.iter().map(|gap| gap.last));
+        gap_ends.extend(state.lost_events().iter().map(|loss| loss.last));
+        let lost = gap_ends.last().copied().unwrap_or(0);
+        while let Some(base) = earlier.last().filter(|base| base.position > lost) {
+            if self.last.as_ref() == Some(base) || state.has_base(base)? {
                 break;
             }
             earlier.pop();
         }
-        self.last = earlier.last().cloned();
-        let (after, bytes) = earlier
-            .last()
-            .map_or((0, 0), |last| (last.position, last.bytes));
-        if bytes_after(after) < bytes.max(DISTANCE_BYTES.min(segment_bytes)) {
+        self.last = earlier.last().filter(|base| base.position > lost).cloned();
+        let last = self.last.as_ref();
+        let (after, bytes) = last.map_or((0, 0), |last| (last.position, last.bytes));
+        if after >= lost && bytes_after(after) < bytes.max(DISTANCE_BYTES.min(segment_bytes)) {
             return Ok(None);
         }
         let is_leftover = |name: &&String| {
@@ -67,6 +76,7 @@ impl BaseMaker {
         Ok(Some(BasePlan {
             store: store.clone(),
             earlier,
+            gap_ends,
             leftovers: files.keys().filter(is_leftover).cloned().collect(),
         }))
     }
@@ -90,7 +100,11 @@ impl BasePlan {
         state: &StateStore,
         proceed: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<Base> {
-        let (mut scratch, start) = self.last_usable(state, proceed)?;
+        if let Err(error) = self.thin_out(state, proceed) {
+            tracing::warn!(%error, "old bases cannot be deleted");
+        }
+        let lost = self.gap_ends.last().copied().unwrap_or(0);
+        let (mut scratch, start) = self.last_usable(state, lost, proceed)?;
         let mut stem = String::new();
         let file = state.write_base(None, |header| {
             let file;
@@ -100,6 +114,9 @@ impl BasePlan {
         let base = finish(&self.store, &stem, file, |content| {
             let (mut chain, end) = (start, &content.header.chain);
             let from = chain.position;
+            if from < lost {
+                return proceed();
+            }
             while chain.position < end.position {
                 proceed()?;
                 let limit = (end.position - chain.position).min(READ_EVENTS as u64) as usize;
@@ -120,21 +137,48 @@ impl BasePlan {
             }
             proceed()
         })?;
-        for name in &self.leftovers {
-            // The next base tries again.
-            let _ = self.store.delete(name);
-        }
         Ok(base)
     }
 
-    /// The rows and the chain of the last intact base, or those before the first event.
+    /// Delete bases until the distance between two is about half of their age, counted in events. So their number grows
+    /// with the logarithm of the history. The first base after each gap stays, and so do those of other histories.
+    fn thin_out(&self, state: &StateStore, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        let newest = self.earlier.last().map_or(0, |base| base.position);
+        let (mut kept, mut candidate, mut deleted) = (0, None::<&Base>, 0);
+        for next in &self.earlier {
+            proceed()?;
+            match state.has_base(next) {
+                Ok(true) if deleted < DELETIONS_MAX => {}
+                Ok(true) => break,
+                Err(error) if !is_unavailable(&error) => return Err(error),
+                _ => continue,
+            }
+            let Some(base) = candidate.replace(next) else {
+                continue;
+            };
+            let follows_gap = self.gap_ends.range(kept..base.position).next().is_some();
+            if follows_gap || 2 * (next.position - kept) > newest - next.position {
+                kept = base.position;
+            } else {
+                // Readers ignore a base without its marker, and it becomes a leftover.
+                self.store.delete(&base.marker)?;
+                self.store.delete(&base.file)?;
+                deleted += 1;
+            }
+        }
+        let mut leftovers = self.leftovers.iter();
+        leftovers.try_for_each(|name| self.store.delete(name))
+    }
+
+    /// The rows and the chain of the last intact base after the event `lost`, or those before the first event.
     fn last_usable<'a>(
         &self,
         state: &'a StateStore,
+        lost: u64,
         proceed: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<(ScratchRows<'a>, ChainMeta)> {
         for base in self.earlier.iter().rev() {
-            if !state.has_base(base)? {
+            if base.position <= lost || !state.has_base(base)? {
                 continue;
             }
             let mut scratch = state.scratch_rows()?;

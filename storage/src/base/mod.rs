@@ -5,7 +5,8 @@
 //! base-412345-1797904807120-9f2c61d07be4a385-4fccbaa6.81920-5d41….verified      empty, written last: size and checksum
 //! ```
 //!
-//! No event or manifest names a base, so earlier releases ignore them, and deleting one loses nothing.
+//! No event or manifest names a base, so earlier releases ignore them. Deleting one loses nothing, unless events before
+//! it are lost.
 
 mod claims;
 mod maker;
@@ -87,6 +88,11 @@ impl Base {
         History::id_of(chain_hash) == self.hash
     }
 
+    /// Whether a listing has its file, with the right size.
+    pub(crate) fn is_whole(&self, files: &Listing) -> bool {
+        files.get(&self.file).map(|file| file.bytes) == Some(self.bytes)
+    }
+
     /// Its bytes. Errors are returned when they are read.
     pub fn open(&self, store: &Store) -> impl Read + use<> {
         Download {
@@ -116,14 +122,19 @@ impl Base {
     }
 
     /// Load it into an empty store, which lacks its events afterwards. After an error, the store must not be used.
+    /// The index keys of lost events are loaded only if the backup begins with this base.
     pub(crate) fn load(
         &self,
         store: &Store,
         state: &StateStore,
+        is_first: bool,
         on_read: OnRead<'_>,
     ) -> io::Result<()> {
         let mut import = state.import_base();
-        let content = self.read(self.open(store), on_read, |record| import.push(record))?;
+        let content = self.read(self.open(store), on_read, |record| match record {
+            Record::Index(..) if !is_first => Ok(()),
+            record => import.push(record),
+        })?;
         import.finish(&content.header)
     }
 

@@ -79,7 +79,7 @@ pub(super) fn load(
         // All events have to be copied anyway, and a replay also gives their session points.
         return Ok(None);
     }
-    base.load(store, state, &mut |bytes| {
+    base.load(store, state, lost > 0, &mut |bytes| {
         drop(on_step(Step::BaseRead(bytes), state))
     })?;
     while position < base.position {
@@ -131,7 +131,6 @@ fn find(
         match base.check(base.open(folder.store()), &mut on_read) {
             // Only the base with which a backup begins has the index keys of lost events.
             Ok(content) if lost > 0 && content.header.lost.map(|own| own.0) != Some(lost) => {}
-            Ok(content) if lost == 0 && content.header.lost.is_some() => {}
             Ok(content) => return Ok(Some((base, content.header))),
             Err(error) if is_outage(&error) => return Err(error),
             Err(error) => on_step(Step::BaseSkipped(error.to_string()), state)?,

@@ -312,6 +312,7 @@ fn first_event(
         position: restored.events,
         left_out: restored.left_out,
         incarnation: identity.incarnation.clone(),
+        rank: now_ms(),
         ..Default::default()
     };
     let old = source.history()?;

@@ -127,6 +127,12 @@ impl IndexContent {
         })
     }
 
+    /// What a node keeps of an index: the outline of its events, and their part of the directory.
+    pub(crate) fn into_directory(mut self) -> (Outline, Vec<u8>) {
+        let directory = self.entries.remove(&[DIRECTORY][..]).unwrap_or_default();
+        (self.outline, directory)
+    }
+
     /// Add the points of each session, and write the file beside its segment.
     pub(crate) fn write(
         mut self,
@@ -288,7 +294,7 @@ fn damage(path: &str, reason: &str) -> io::Error {
     let hint = match path.ends_with(".index") {
         true => "delete it, and the leader writes it again",
         false => {
-            "get it from another copy of the archive, or run `snakepit backup URL` while the nodes still have its events"
+            "get it from another copy of the archive, or delete it, and the leader writes it again if the nodes still have its events"
         }
     };
     let message = format!("{path} is missing or damaged: {reason}; hint: {hint}");

@@ -13,6 +13,7 @@
 
 mod file;
 mod folder;
+mod gap;
 mod index;
 mod remote;
 mod writer;
@@ -22,8 +23,9 @@ mod tests;
 
 pub(crate) use self::file::{SegmentFile, SegmentId};
 pub(crate) use self::folder::SegmentFolder;
+pub use self::gap::{Gap, Loss};
 pub(crate) use self::index::{IndexContent, IndexFile};
 pub use self::index::{IndexName, Points};
 pub(crate) use self::remote::Remote;
-pub use self::remote::is_unreachable;
+pub use self::remote::{is_lost, is_unreachable};
 pub(crate) use self::writer::SegmentWriter;

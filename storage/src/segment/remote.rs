@@ -10,7 +10,7 @@ use std::{fmt, thread};
 
 use snakepit_machine::wording::split_hint;
 
-use super::{SegmentFile, SegmentId};
+use super::{Loss, SegmentFile, SegmentId};
 use crate::file_store::{FileStore, Listing, NewFile, Opener, ReadAt, Store, is_outage, local};
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
@@ -28,14 +28,31 @@ const OPEN_MAX: usize = 8;
 
 /// Dropped events cannot be read now. This says nothing about the data of the node.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Unreachable(String);
+#[error("{message}")]
+struct Unreachable {
+    message: String,
+    is_lost: bool,
+}
 
 /// Whether a read has failed because the archive did not deliver dropped events. Such errors have the kind `NotFound`.
 pub fn is_unreachable(error: &io::Error) -> bool {
     error
         .get_ref()
         .is_some_and(|inner| inner.is::<Unreachable>())
+}
+
+/// Like [`is_unreachable`], if the archive has responded, and their file is missing or damaged. Retrying won't help.
+pub fn is_lost(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+    inner.is_some_and(|inner: &Unreachable| inner.is_lost)
+}
+
+/// Whether an error is that of one file, and not of the archive at a URL. A missing folder may only be unmounted.
+fn is_about_file(error: &io::Error, url: &str) -> bool {
+    match error.kind() {
+        ErrorKind::NotFound => url.contains("://") || Path::new(url).is_dir(),
+        kind => matches!(kind, ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
+    }
 }
 
 /// The connection to the archive.
@@ -60,6 +77,8 @@ struct State {
     suspects: BTreeSet<String>,
     /// The dropped events up to here have been read back from `url`. This matters until the store has recorded that URL.
     read_back: u64,
+    /// What the last check of `url` has found.
+    lost: Vec<Loss>,
 }
 
 impl fmt::Debug for Remote {
@@ -72,7 +91,7 @@ impl Remote {
     pub(crate) fn connect(&self, url: &str, open: Opener) {
         let mut state = lock(&self.state);
         (state.url, state.open, state.outage) = (url.to_owned(), Some(open), None);
-        state.read_back = 0;
+        (state.read_back, state.lost) = (0, Vec::new());
         drop(state);
         self.forget();
     }
@@ -124,6 +143,14 @@ impl Remote {
         lock(&self.state).read_back = position;
     }
 
+    pub(crate) fn lost(&self) -> Vec<Loss> {
+        lock(&self.state).lost.clone()
+    }
+
+    pub(crate) fn set_lost(&self, lost: Vec<Loss>) {
+        lock(&self.state).lost = lost;
+    }
+
     pub(crate) fn clear_suspect(&self, index: &str) {
         lock(&self.state).suspects.remove(index);
     }
@@ -140,11 +167,11 @@ impl Remote {
         urls.retain(|url| !url.is_empty());
         urls.dedup();
         let place = urls.first().cloned().unwrap_or_default();
-        let failure = |cause: &str| unreachable(&place, cause);
+        let failure = |cause: &str| unreachable(&place, cause, false);
         let permit = self.admit().map_err(|cause| failure(&cause))?;
         let (index, (sender, receiver)) = (index.to_owned(), mpsc::sync_channel(1));
         let work = move || {
-            let (this, mut first_error) = (&*permit.0, None);
+            let (this, mut first_error, mut is_lost) = (&*permit.0, None, true);
             for url in urls {
                 let cached = |store| Arc::new(Cached(store, this.cache.clone())) as Store;
                 match this
@@ -160,24 +187,26 @@ impl Remote {
                         if url == own_url && !is_outage(&error) {
                             this.add_suspect(index.clone());
                         }
+                        is_lost &= is_about_file(&error, &url);
                         first_error.get_or_insert(error);
                     }
                 }
             }
             this.forget();
-            let _ = sender.send(Err(first_error.unwrap_or(ErrorKind::NotFound.into())));
+            let error = first_error.unwrap_or(ErrorKind::NotFound.into());
+            let _ = sender.send(Err((error, is_lost)));
         };
         let spawned = thread::Builder::new().name("archive".into()).spawn(work);
         spawned.map_err(|error| failure(&error.to_string()))?;
         let result = receiver.recv_timeout(READ_TIMEOUT).unwrap_or_else(|_| {
             let message = format!("it has not responded within {READ_TIMEOUT:?}");
-            Err(io::Error::new(ErrorKind::TimedOut, message))
+            Err((io::Error::new(ErrorKind::TimedOut, message), false))
         });
-        result.map_err(|error| {
+        result.map_err(|(error, is_lost)| {
             if is_outage(&error) {
                 lock(&self.state).outage = Some((Instant::now(), error.to_string()));
             }
-            failure(&error.to_string())
+            unreachable(&place, &error.to_string(), is_lost)
         })
     }
 
@@ -228,14 +257,14 @@ impl Remote {
     }
 }
 
-fn unreachable(place: &str, cause: &str) -> io::Error {
+fn unreachable(place: &str, cause: &str, is_lost: bool) -> io::Error {
     let (cause, hint) = split_hint(cause);
     let hint = hint.filter(|hint| !crate::error::DAMAGE_HINT.ends_with(hint));
     let hint = hint.unwrap_or("check that this node can reach the archive, and that none of its files is missing or damaged");
     let message = format!(
         "old events are only in the archive {place}, which cannot be read: {cause}; hint: {hint}"
     );
-    io::Error::new(ErrorKind::NotFound, Unreachable(message))
+    io::Error::new(ErrorKind::NotFound, Unreachable { message, is_lost })
 }
 
 /// A read that is running.

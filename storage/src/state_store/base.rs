@@ -23,6 +23,7 @@ use crate::history::History;
 use crate::identity::make_dir;
 use crate::records::AppliedState;
 use crate::replay;
+use crate::segment::Loss;
 use crate::stored_event::StoredEvent;
 use crate::sync::write;
 use crate::tree::{Frontier, STORED_LEVELS, StoredTree as _, Subtree};
@@ -66,10 +67,15 @@ impl StateStore {
         let files = remote
             .store(&url.map_or_else(|| recorded_url(&db), Ok)?)?
             .list()?;
+        let known = remote.lost();
         for span in Directory::of(&db)?.spans(dropped)?.iter().rev() {
             let size = files.get(&span.name()?.segment).map(|file| file.bytes);
             let last = dropped.min(*span.positions.end());
-            if size != Some(span.files.segment_bytes) && events::read(&db, last, 2, 0).is_err() {
+            let is_damaged = |it: &Loss| it.is_damaged && (it.first..=it.last).contains(&last);
+            if known.iter().any(is_damaged)
+                || (size != Some(span.files.segment_bytes)
+                    && events::read(&db, last, 2, 0).is_err())
+            {
                 return Ok(Some((last, events::hash_at(&db, last)?)));
             }
         }

@@ -41,10 +41,13 @@ impl Span {
         let (name, remote) = (self.name()?, db.segments().remote());
         let is_lost = self.files.segment_bytes == 0;
         let read = move |remote: &Remote, store: &Store| match is_lost {
-            true => Err(io::Error::other(format!(
-                "the events up to {} were lost before this cluster was restored; hint: read only later events",
-                name.last
-            ))),
+            true => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!(
+                    "the events {} to {} are lost; hint: read only later events",
+                    name.first, name.last
+                ),
+            )),
             false => read(remote, store, &name),
         };
         remote.read(&self.files.index, recorded_url(db)?, read)
@@ -114,6 +117,17 @@ impl<'a> Directory<'a> {
         Ok(spans)
     }
 
+    /// The short hashes of all keys that a span mentions. This reads the whole directory.
+    pub(super) fn hashes_in(&mut self, span: &Span) -> io::Result<Vec<u8>> {
+        let (last, mut hashes) = (keys::number(*span.positions.end()), Vec::new());
+        self.items.seek([MENTION]);
+        while let Some([MENTION, rest @ ..]) = self.items.key() {
+            hashes.extend(rest.strip_suffix(&last[..]).unwrap_or_default());
+            self.items.next();
+        }
+        self.position(&[MENTION]).map(|_| hashes)
+    }
+
     /// The last positions of the segments that may have a key, beginning with that of the event `from`.
     fn mentions(&mut self, key: &[u8], from: u64) -> io::Result<Vec<u64>> {
         let call_ms = format::call_ms(key);
@@ -121,10 +135,13 @@ impl<'a> Directory<'a> {
             Some(_) => vec![FILES],
             None => [&[MENTION], &format::short_hash(key)[..]].concat(),
         };
-        // Only the first segment can lack its directory.
-        let any = [&[MENTION], &ANY_KEY[..]].concat();
+        // Lost events may lack their directory.
+        let (any, mut ends) = ([&[MENTION], &ANY_KEY[..]].concat(), Vec::new());
         self.items.seek([&any[..], &keys::number(from)].concat());
-        let mut ends = Vec::from_iter(self.position(&any)?.filter(|_| call_ms.is_none()));
+        while let Some(last) = self.position(&any)?.filter(|_| call_ms.is_none()) {
+            ends.push(last);
+            self.items.next();
+        }
         self.items.seek([&prefix[..], &keys::number(from)].concat());
         while let Some(last) = self.position(&prefix)? {
             if let Some(ms) = call_ms {

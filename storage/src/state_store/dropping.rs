@@ -7,197 +7,22 @@ use std::{panic, thread};
 
 use rocksdb::{WriteBatch, properties};
 
+use super::coverage::{Checked, Listed};
 use super::db::StateDb;
-use super::dropped::{ANY_KEY, Directory, Span, files_key, recorded_url};
+use super::dropped::{Directory, recorded_url};
 use super::{SegmentStanding, StateStore, columns, commit, events};
-use crate::codec::segment_index::{
-    DIRECTORY, DROPPED, MENTION, Outline, RemoteFiles, SHORT_HASH_BYTES, URL,
-};
-use crate::codec::{self, keys};
+use crate::codec::keys;
+use crate::codec::segment_index::{DROPPED, URL};
 use crate::error::rocksdb_error;
-use crate::file_store::{Listing, Opener, Store, is_outage};
+use crate::file_store::{Opener, Store};
 use crate::fold::NewEvent;
-use crate::segment::{IndexFile, IndexName};
+use crate::segment::{IndexFile, IndexName, Loss};
 use crate::stored_event::StoredEvent;
 
 /// The first version of the state machine whose nodes all can read a snapshot with dropped events.
 pub(crate) const DROPS_SINCE: u32 = 11;
 /// Maximum number of index files that are read at the same time.
 const READERS_MAX: usize = 16;
-
-/// The files of a segment, and its part of the directory.
-struct Checked(RemoteFiles, Vec<u8>);
-
-impl Checked {
-    fn of(name: &IndexName, file: IndexFile) -> io::Result<Self> {
-        let directory = file.get(&[DIRECTORY])?;
-        let files = RemoteFiles {
-            index: name.name.clone(),
-            segment_bytes: file.head.segment_bytes,
-            outline: file.head.outline,
-        };
-        Ok(Self(files, directory))
-    }
-
-    /// Files that do not exist, for all events up to one. They may have any key, so no read comes back short.
-    fn lost((last, hash): (u64, [u8; 32]), (time_ms, raft_index): (u64, u64)) -> Self {
-        let files = RemoteFiles {
-            index: format!("events-1-lost.{last}-0-lost.index"),
-            segment_bytes: 0,
-            outline: Outline {
-                first: 1,
-                last,
-                hash,
-                time_ms,
-                raft_index,
-                calls_ms: Some((0, time_ms)),
-                ..Outline::default()
-            },
-        };
-        Self(files, ANY_KEY.to_vec())
-    }
-
-    /// Use this segment for its events after `after`, instead of any others.
-    fn record(&self, db: &StateDb, after: u64) -> io::Result<()> {
-        let (tree, last) = (db.column(columns::TREE)?, self.0.outline.last);
-        let (mut batch, mut directory) = (WriteBatch::default(), Directory::of(db)?);
-        let mut next = after + 1;
-        while let Some(old) = directory.span_at(next)?
-            && old.files.outline.last < last
-        {
-            batch.delete_cf(tree, files_key(old.files.outline.last));
-            next = old.files.outline.last + 1;
-        }
-        batch.put_cf(tree, files_key(last), codec::encode(&self.0)?);
-        for hash in self.1.chunks(SHORT_HASH_BYTES) {
-            batch.put_cf(tree, [&[MENTION], hash, &keys::number(last)].concat(), []);
-        }
-        db.write(batch, true).map(drop)
-    }
-}
-
-/// One listing of `archive.url`.
-struct Listed<'a> {
-    db: &'a StateDb,
-    store: Store,
-    files: Listing,
-    /// The index files of events that this node has applied.
-    indexes: Vec<IndexName>,
-    is_stopped: &'a dyn Fn() -> bool,
-}
-
-impl Listed<'_> {
-    fn has(&self, span: &Span) -> bool {
-        let has = |name, bytes| self.files.get(name).is_some_and(|file| file.bytes == bytes);
-        let Ok(index) = span.name() else {
-            return false;
-        };
-        has(&index.name, index.bytes) && has(&index.segment, span.files.segment_bytes)
-    }
-
-    /// Check and record segments with the events after `covered`, until they reach `target` or there are no more. Returns
-    /// where they end, and the failure that has ended them.
-    fn cover(&self, mut covered: u64, target: u64) -> (u64, io::Result<()>) {
-        // This node may lack the events of a segment. Then the hash at the end of a later one proves them.
-        let mut unproven: Vec<Checked> = Vec::new();
-        let mut extend = || {
-            while covered < target && !(self.is_stopped)() {
-                let before = unproven.last().map(|checked| &checked.0.outline);
-                let Some((checked, is_proven)) = self.next(covered, before)? else {
-                    break;
-                };
-                unproven.push(checked);
-                for checked in unproven.extract_if(.., |_| is_proven) {
-                    checked.record(self.db, covered)?;
-                    covered = checked.0.outline.last;
-                }
-            }
-            Ok(())
-        };
-        let result = extend();
-        (covered, result)
-    }
-
-    /// An intact segment that continues `before`, or else has the event after `covered`. Also returns whether it is proven to
-    /// have the events of this node.
-    fn next(&self, covered: u64, before: Option<&Outline>) -> io::Result<Option<(Checked, bool)>> {
-        let next = before.map_or(covered, |before| before.last) + 1;
-        let check = |name: &IndexName| {
-            let file = IndexFile::open(&self.store, name)?;
-            let outline = &file.head.outline;
-            let own_hash = match events::hash_at(self.db, name.last) {
-                Err(error) if error.kind() == ErrorKind::NotFound => None,
-                hash => Some(hash?),
-            };
-            // The archive may also have the events of a cluster that this one has replaced.
-            if own_hash.is_some_and(|hash| hash != outline.hash)
-                || before.is_some_and(|before| before.hash != outline.previous)
-            {
-                return Ok(None);
-            }
-            file.check(&self.store)?;
-            Ok(Some((Checked::of(name, file)?, own_hash.is_some())))
-        };
-        let mut result: io::Result<_> = Ok(None);
-        let earlier = self.indexes.partition_point(|name| name.last < next);
-        for name in self.indexes[earlier..]
-            .iter()
-            .filter(|name| name.first <= next)
-        {
-            match check(name) {
-                Ok(None) => {}
-                Err(error) if !is_outage(&error) => result = Err(error),
-                found => return found,
-            }
-        }
-        result
-    }
-
-    /// Make sure that the archive has all dropped events. It may have them in other files than before: after a repair, or
-    /// because the leader has filled a new archive from the old one. Returns where these files end.
-    fn check_dropped(&self, target: u64) -> io::Result<u64> {
-        let (dropped, remote) = (self.db.dropped(), self.db.segments().remote());
-        let (suspects, mut covered) = (remote.suspects(), 0);
-        // Names and sizes are enough only for files that were read in this archive.
-        let read_back = match recorded_url(self.db)? == remote.url() {
-            true => u64::MAX,
-            false => remote.read_back(),
-        };
-        for span in Directory::of(self.db)?.spans(dropped)? {
-            let last = *span.positions.end();
-            let needed = last.min(dropped);
-            // The rest of a partly dropped segment may have been damaged since.
-            let loses_copy = last.min(target) > dropped;
-            let is_trusted = last <= read_back && !suspects.contains(&span.files.index);
-            if self.has(&span) && is_trusted && !loses_copy {
-                covered = covered.max(last);
-                continue;
-            }
-            let result;
-            (covered, result) = self.cover(covered, needed);
-            remote.set_read_back(covered.max(remote.read_back()));
-            result?;
-            if covered < needed {
-                let (url, files) = (self.store.locate(""), span.name()?.segment);
-                let hint = match recorded_url(self.db)? {
-                    old if old == remote.url() => {
-                        "check that its share is mounted, or restore its files from another copy"
-                            .into()
-                    }
-                    old => format!(
-                        "set archive.url to {old} again, or keep that readable until the leader has copied its events"
-                    ),
-                };
-                return Err(io::Error::other(format!(
-                    "{url} lacks dropped events from {} on, in {files} or its index; hint: {hint}",
-                    covered + 1
-                )));
-            }
-        }
-        suspects.iter().for_each(|name| remote.clear_suspect(name));
-        Ok(covered)
-    }
-}
 
 impl StateStore {
     /// Set `archive.url`, which may be empty, and how to open a URL. Dropped events are read from there, or else from the last
@@ -209,6 +34,31 @@ impl StateStore {
     /// Position of the last event that this node has dropped; 0 if there is none.
     pub fn dropped(&self) -> u64 {
         self.db().dropped()
+    }
+
+    /// The dropped events that the last [`Self::drop_through`] could not find in any archive.
+    pub fn lost_events(&self) -> Vec<Loss> {
+        self.db().segments().remote().lost()
+    }
+
+    /// The archive that has the dropped events, until this node has read them all from `archive.url`.
+    pub fn earlier_archive(&self) -> io::Result<Option<String>> {
+        let db = self.db();
+        let url = recorded_url(&db)?;
+        Ok((db.dropped() > 0 && url != db.segments().remote().url()).then_some(url))
+    }
+
+    /// The last event up to `to` that this node cannot read, after a read from `from` on has failed.
+    pub fn end_of_loss(&self, from: u64, to: u64) -> io::Result<u64> {
+        let (db, missing) = (self.db(), self.last_missing()?.min(to));
+        let through = db.dropped().min(to);
+        for span in Directory::of(&db)?.spans(through)?.iter().rev() {
+            let last = through.min(*span.positions.end());
+            if *span.positions.start() <= from || events::read(&db, last, 2, 0).is_err() {
+                return Ok(last.max(missing));
+            }
+        }
+        Ok(missing)
     }
 
     /// Whether a read has found a file of `archive.url` missing or damaged. [`Self::drop_through`] checks it.
@@ -298,18 +148,9 @@ impl StateStore {
                 "dropping events needs version {DROPS_SINCE} of the state machine; hint: upgrade all nodes"
             )));
         }
-        let store = remote.store(&url)?;
-        let files = store.list().inspect_err(|_| remote.forget())?;
-        let mut indexes = IndexName::all(&files);
-        indexes.retain(|name| name.last <= head.position);
-        let listed = Listed {
-            db: &db,
-            store,
-            files,
-            indexes,
-            is_stopped,
-        };
+        let listed = Listed::read(&db, &url, head.position, is_stopped)?;
         let (covered, result) = listed.cover(listed.check_dropped(target)?, target);
+        listed.report_losses();
         let through = covered.min(target);
         if through > dropped {
             // It is computed from events that are about to go.
@@ -413,7 +254,7 @@ impl StateStore {
                 end.0
             );
             let later = later.ok_or_else(|| io::Error::new(ErrorKind::NotFound, message))?;
-            Checked::lost(end, later).record(&db, 0)?;
+            Checked::unknown(1, end, later).record(&db, 0)?;
             gaps.push((1, end.0));
         }
         mark(&db, url, through)?;

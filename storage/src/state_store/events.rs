@@ -293,7 +293,12 @@ pub(super) fn hash_at(db: &StateDb, position: u64) -> io::Result<[u8; 32]> {
         _ => match (cut(db)?, dropped::hash_at(db, position)?) {
             (Some(cut), _) if cut.position == position => Ok(cut.hash),
             (_, Some(hash)) => Ok(hash),
-            _ => Ok(read_one(db, position)?.hash),
+            _ => read_one(db, position)
+                .map(|event| event.hash)
+                .or_else(|error| {
+                    let row = logged_segment(db, position)?.filter(|row| row.last == position);
+                    row.and_then(|row| row.hash.try_into().ok()).ok_or(error)
+                }),
         },
     }
 }

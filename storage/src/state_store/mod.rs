@@ -8,6 +8,7 @@ mod chunks;
 mod columns;
 mod commit;
 mod configs;
+mod coverage;
 pub(crate) mod db;
 mod deleted_ranges;
 mod digest;
@@ -70,7 +71,7 @@ pub(crate) use self::snapshots::OlderSnapshot;
 pub use self::space::{DiskUsage, free_bytes};
 pub use self::tree::LogHead;
 pub use self::view::StateView;
-pub use crate::segment::is_unreachable;
+pub use crate::segment::{is_lost, is_unreachable};
 
 /// The state of one node. Clones share the same state.
 #[derive(Clone)]

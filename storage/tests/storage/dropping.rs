@@ -175,6 +175,10 @@ impl Original for Node {
     fn time(&self, _: u64) -> String {
         "2026-12-22T02:00:07.120Z".into()
     }
+
+    fn peaks(&self, size: u64) -> io::Result<Vec<[u8; 32]>> {
+        Ok(self.state.log_head(size)?.peaks)
+    }
 }
 
 impl Leader for Node {
@@ -184,10 +188,6 @@ impl Leader for Node {
 
     fn has_news(&self, _: u64) -> io::Result<bool> {
         Ok(true)
-    }
-
-    fn source_end(&self) -> io::Result<Option<u64>> {
-        Ok(None)
     }
 
     fn dropped(&self) -> u64 {

@@ -10,6 +10,7 @@ mod identity;
 mod jobs;
 mod kill;
 mod lists;
+mod mistakes;
 mod pins;
 mod reading;
 mod restore;

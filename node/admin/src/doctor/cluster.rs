@@ -99,8 +99,20 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
 
 fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
     let lacks = problems::missing(nodes);
-    if lacks.is_empty() {
-        checks.ok("complete", "all nodes have all keys and archived events");
+    let mut statuses = nodes.iter().flat_map(|node| &node.status);
+    let is_checked = statuses.all(|it| it.dropped_position == 0 || it.dropping_problem.is_empty());
+    if let Some(lost) = uploads::lost_events(nodes, false) {
+        let problem = format!("the dropped events {lost} are missing or damaged in the archive");
+        let remedy = "put their files back, or copy all files of another backup into the archive; if they are gone for good, run `snakepit backup URL --accept-loss`";
+        checks.fail("complete", problem, remedy);
+    } else if lacks.is_empty() && is_checked {
+        let but = uploads::lost_events(nodes, true);
+        let but = but.map(|lost| format!(", except {lost}, whose loss was accepted"));
+        let found = format!(
+            "all nodes have all keys and archived events{}",
+            but.unwrap_or_default()
+        );
+        checks.ok("complete", found);
     }
     for (problem, is_lost) in lacks {
         match is_lost {
@@ -151,6 +163,9 @@ async fn archive(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
     }
     if let Some(warning) = uploads::uncopied_keys(client, nodes).await {
         checks.warn("key backup", warning.problem, warning.hint);
+    }
+    if let Some(warning) = uploads::without_second_backup(nodes) {
+        checks.warn("second backup", warning.problem, warning.hint);
     }
 }
 

@@ -192,7 +192,7 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
         let gaps = Vec::from_iter(gaps.map(|(first, last)| format!("{first} to {last}")));
         tell!(
             notes,
-            "warning: the events {} are lost, because files of the backup are missing or damaged; the live data is complete, but reads of these events will fail\nhint: if another copy has these files, put them back and restore again; otherwise move the damaged files out of the backup, start the node, and run `snakepit backup` with a new directory",
+            "warning: the events {} are lost, because files of the backup are missing or damaged; the live data is complete, but reads of these events will fail\nhint: if another copy has these files, put them back and restore again; otherwise delete the damaged files, start the node, and run `snakepit backup URL --accept-loss`",
             gaps.join(", ")
         );
     } else if restored.lost > 0 {

@@ -81,8 +81,16 @@ pub async fn rehearse(
         })?;
         // The restore has not read these events, and goes on if their files are damaged.
         let (mut next, mut progress) = (backup.first(), Progress::new(notes));
+        let accepted = backup.accepted_gaps();
         while next <= restored.in_archive {
             proceed()?;
+            if let Some(gap) = accepted.iter().find(|gap| next <= gap.last) {
+                // The files before a gap may be unreachable, because nothing links them to later ones.
+                if gap.first <= next || backup.events(next, 1, 0).is_err() {
+                    next = gap.last + 1;
+                    continue;
+                }
+            }
             let events = backup.events(next, READ_EVENTS, READ_BYTES)?;
             next = events.last().map_or(u64::MAX, |last| last.position + 1);
             progress.events("checked", next - 1, restored.in_archive);
@@ -100,7 +108,7 @@ pub async fn rehearse(
     if restored.lost > 0 {
         tell!(
             notes,
-            "warning: the backup begins with a base, and lacks the events up to {}",
+            "warning: the backup lacks old events, up to {}, so a restore begins with a base",
             restored.lost
         );
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use snakepit_proto::cluster::LostEvents;
 use snakepit_storage::StateStore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -22,12 +23,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(900);
 /// While there is nothing to drop, the archive is listed after this many upload intervals. One dropped segment is read
 /// again just as often, because the archive has its only copy.
 const CHECK_INTERVALS: u32 = 60;
+/// Maximum number of ranges of lost events in a status.
+const LOSSES_MAX: usize = 100;
 
 /// Drops events, and reports why it cannot.
 #[derive(Debug)]
 pub(crate) struct Dropper {
     replica: Arc<Replica>,
-    problem: Mutex<String>,
+    /// Why the last round has failed; empty if it has not, and `None` before the first one.
+    problem: Mutex<Option<String>>,
 }
 
 impl Dropper {
@@ -36,9 +40,32 @@ impl Dropper {
         Self { replica, problem }
     }
 
-    /// Why the last round has failed; empty if it has not.
+    /// Why the archive is not known to have all dropped events, or no more can be dropped; empty if all is well.
     pub(crate) fn problem(&self) -> String {
-        self.problem.locked().clone()
+        let (state, problem) = (&self.replica.state, self.problem.locked().clone());
+        match (problem, state.earlier_archive().ok().flatten()) {
+            (Some(problem), _) if !problem.is_empty() => problem,
+            (_, Some(old)) => format!(
+                "it has not yet read all dropped events from archive.url; hint: keep {old} until this warning is gone"
+            ),
+            (None, _) if state.dropped() > 0 => {
+                "it has not yet checked the archive; hint: look again in a moment".into()
+            }
+            _ => String::new(),
+        }
+    }
+
+    /// The first ranges of dropped events that no archive has, beginning with those that nobody has accepted.
+    pub(crate) fn lost_events(&self) -> Vec<LostEvents> {
+        let mut lost = self.replica.state.lost_events();
+        lost.sort_by_key(|loss| loss.is_accepted);
+        let lost = lost.into_iter().map(|loss| LostEvents {
+            first: loss.first,
+            last: loss.last,
+            is_damaged: loss.is_damaged,
+            is_accepted: loss.is_accepted,
+        });
+        lost.take(LOSSES_MAX).collect()
     }
 
     /// Drop events until `stop`. This also runs without the settings, because a snapshot may lack events.
@@ -119,6 +146,7 @@ impl Dropper {
         let is_failing = f64::from(u8::from(problem.is_some()));
         metrics::gauge!("snakepit_dropping_failing").set(is_failing);
         let mut known = self.problem.locked();
+        let known = known.get_or_insert_default();
         match &problem {
             Some(problem) if *problem != *known => {
                 tracing::error!(problem, "dropping events has stopped");

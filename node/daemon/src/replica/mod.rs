@@ -26,7 +26,7 @@
 //! | `history` | reads earlier versions of variables |
 //! | `last_rules` | the access rules of variables that no longer exist |
 //! | `archive` | moves old events to segment files |
-//! | `backup` | knows the last backup |
+//! | `backup` | the last backups of events and keys |
 //! | `uploads` | continuous backup to `archive.url` |
 //! | `integrity` | compares this copy with those of other nodes |
 //! | `capacity` | how close the cluster is to its limits, and what uses the disk |
@@ -77,6 +77,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::archive::Archive;
+pub(crate) use self::backup::BackupReports;
 pub(crate) use self::capacity::Capacity;
 use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, too_full};

@@ -1,28 +1,30 @@
-//! Continuous backup: while this node leads, it uploads new events to `archive.url`. Nothing else waits for that, so a
-//! bucket that hangs holds up neither writes nor a shutdown.
+//! Continuous backup: while this node leads, it uploads new events to `archive.url`. Writes never wait for that, and a
+//! shutdown waits only briefly for the last upload.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, iter, mem};
 
-use snakepit_evidence::bases::NO_BASE;
 use snakepit_evidence::checkpoint::{Checkpoint, origin};
 use snakepit_evidence::format::time;
 use snakepit_machine::{Body, LogBackup, Payload, Principal};
-use snakepit_proto::cluster::ArchiveStatus;
+use snakepit_proto::cluster::{ArchiveStatus, LogBackupRequest};
 use snakepit_raft::{Consistency, Role};
 use snakepit_storage::StateStore;
-use snakepit_storage::backup::{BackupRun, Events, Leader, Original, Points, Round, Uploader};
-use snakepit_storage::file_store::Store;
+use snakepit_storage::backup::{
+    BackupRun, Events, Leader, Loss, Original, Points, Round, Uploader,
+};
+use snakepit_storage::file_store::{Store, is_outage};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::invalid_data;
 use crate::locks::Locked as _;
-use crate::replica::Replica;
 use crate::replica::bases::Bases;
+use crate::replica::{BackupReports, Replica};
 
 /// Time between two looks at this node's role, and between two updates of the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,6 +36,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(900);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Time in which a quorum must confirm that this node leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for which a stopping node waits for its last upload.
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits of one read from the store.
 const READ_EVENTS: usize = 1_024;
 const READ_BYTES: usize = 1 << 20;
@@ -44,12 +48,22 @@ pub(crate) struct Uploads {
     replica: Arc<Replica>,
     /// What the rounds have found since this node has become the leader.
     found: Mutex<ArchiveStatus>,
+    reports: Arc<BackupReports>,
+    /// Cancelled when the node has written its last event.
+    is_stopping: CancellationToken,
+    /// Cancelled when it no longer waits for the last upload.
+    has_stopped: CancellationToken,
 }
 
 impl Uploads {
-    pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        let found = Mutex::default();
-        Self { replica, found }
+    pub(crate) fn new(replica: Arc<Replica>, reports: Arc<BackupReports>) -> Self {
+        Self {
+            replica,
+            found: Mutex::default(),
+            reports,
+            is_stopping: CancellationToken::new(),
+            has_stopped: CancellationToken::new(),
+        }
     }
 
     /// `None` without `archive.url`.
@@ -69,8 +83,7 @@ impl Uploads {
             let oldest = self
                 .replica
                 .read_blocking(move |state| oldest_news(state, held));
-            let now_ms = jiff::Timestamp::now().as_millisecond();
-            let now_ms = (now_ms - self.replica.group.status().clock_offset_ms).unsigned_abs();
+            let now_ms = self.reports.now_ms();
             let oldest_ms = oldest.await.unwrap_or_else(|_| {
                 if status.problem.is_empty() {
                     status.problem =
@@ -87,8 +100,23 @@ impl Uploads {
         Some(status)
     }
 
-    /// Upload and update the metrics until `stop`.
-    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+    /// Upload the remaining events, and end the task of [`Self::run`].
+    pub(crate) async fn finish(&self, task: JoinHandle<()>) {
+        self.is_stopping.cancel();
+        let is_idle = |status: ArchiveStatus| status.position.is_some() && status.lag_ms == 0;
+        let last = async {
+            if !self.status().await.is_none_or(is_idle) {
+                let _ = task.await;
+            }
+        };
+        if timeout(LAST_UPLOAD_TIMEOUT, last).await.is_err() {
+            tracing::warn!("the last upload did not finish within {LAST_UPLOAD_TIMEOUT:?}");
+        }
+        self.has_stopped.cancel();
+    }
+
+    /// Upload and update the metrics until [`Self::finish`].
+    pub(crate) async fn run(self: Arc<Self>) {
         let report = async {
             while let Some(status) = self.status().await {
                 let lag_s = status.lag_ms as f64 / 1_000.0;
@@ -99,32 +127,92 @@ impl Uploads {
                 sleep(POLL_INTERVAL).await;
             }
         };
+        let bytes_max = self.replica.settings.archive.local_bytes_max;
         let upload = async {
-            loop {
-                if let Some(term) = leading_term(&self.replica) {
-                    self.lead(term, &stop).await;
-                    *self.found.locked() = ArchiveStatus::default();
+            let mut session = UploadSession::new(bytes_max);
+            while !self.is_stopping.is_cancelled() {
+                session = UploadSession::new(bytes_max);
+                *self.found.locked() = ArchiveStatus::default();
+                match leading_term(&self.replica) {
+                    Some(term) => self.lead(term, &mut session).await,
+                    None => self.wait_until(Instant::now() + POLL_INTERVAL).await,
                 }
-                sleep(POLL_INTERVAL).await;
             }
+            self.upload_rest(&mut session).await;
         };
         if !self.replica.settings.archive.url.is_empty() {
-            stop.run_until_cancelled(async { tokio::join!(report, upload) })
-                .await;
+            tokio::select! {
+                () = report => {}
+                () = upload => {}
+                () = self.has_stopped.cancelled() => {}
+            }
         }
     }
 
-    /// Upload until the term is over.
-    async fn lead(&self, term: u64, stop: &CancellationToken) {
+    async fn wait_until(&self, time: Instant) {
+        self.is_stopping
+            .run_until_cancelled(sleep_until(time))
+            .await;
+    }
+
+    /// Upload the events that no other leader will. This needs no quorum, because all nodes may be stopping.
+    async fn upload_rest(&self, session: &mut UploadSession) {
+        let leader = self.replica.group.status().leader;
+        if session.is_down || leader.is_some_and(|leader| leader != self.replica.id()) {
+            return;
+        }
+        session.uploader.wind_down();
+        loop {
+            match self.round(None, session).await {
+                (round, Ok(())) if round.is_behind => {}
+                (_, Ok(())) => return,
+                (_, Err(error)) => return tracing::warn!(%error, "the last upload has failed"),
+            }
+        }
+    }
+
+    async fn round(
+        &self,
+        term: Option<u64>,
+        session: &mut UploadSession,
+    ) -> (Round, io::Result<()>) {
+        let source = LeadingNode {
+            replica: self.replica.clone(),
+            term,
+            runtime: Handle::current(),
+            is_stopping: self.is_stopping.clone(),
+            has_stopped: self.has_stopped.clone(),
+        };
+        let fresh = UploadSession::new(self.replica.settings.archive.local_bytes_max);
+        let mut moved = mem::replace(session, fresh);
+        let work = tokio::task::spawn_blocking(move || {
+            let mut round = Round::default();
+            let result = moved.upload(&source, &mut round);
+            moved.is_down = result.as_ref().is_err_and(is_outage);
+            (moved, round, result)
+        });
+        match work.await {
+            Ok((moved, round, result)) => {
+                *session = moved;
+                (round, result)
+            }
+            Err(error) => (Round::default(), Err(io::Error::other(error))),
+        }
+    }
+
+    /// Upload until the term is over, or the node stops.
+    async fn lead(&self, term: u64, session: &mut UploadSession) {
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
-        let bytes_max = self.replica.settings.archive.local_bytes_max;
-        let mut session = UploadSession::new(bytes_max);
         // The last event before the last round that has left nothing to do, and when it began.
         let mut settled: Option<(u64, Instant)> = None;
         let mut next = Instant::now();
         let mut backoff = Backoff::default();
-        while leading_term(&self.replica) == Some(term) {
-            if session.bases.has_ended() {
+        let leads =
+            || leading_term(&self.replica) == Some(term) && !self.is_stopping.is_cancelled();
+        while leads() {
+            // Only a round notices that lost files are back.
+            let lost = self.replica.state.lost_events();
+            if session.bases.has_ended() || lost.iter().any(|loss| !loss.is_accepted) {
                 settled = None;
             }
             let (position, now) = (self.replica.state.head().position, Instant::now());
@@ -132,36 +220,22 @@ impl Uploads {
                 .is_some_and(|(last, began)| last == position && now < began + IDLE_CHECK_INTERVAL);
             if now < next || is_idle {
                 let poll = now + POLL_INTERVAL;
-                sleep_until(if is_idle { poll } else { next.min(poll) }).await;
+                self.wait_until(if is_idle { poll } else { next.min(poll) })
+                    .await;
                 continue;
             }
-            let source = LeadingNode {
-                replica: self.replica.clone(),
-                term,
-                runtime: Handle::current(),
-                stop: stop.clone(),
-            };
-            let mut moved = mem::take(&mut session);
-            let work = tokio::task::spawn_blocking(move || {
-                let mut round = Round::default();
-                let result = moved.upload(&source, &mut round);
-                (moved, round, result)
-            });
-            let (round, result);
-            (session, round, result) = work.await.unwrap_or_else(|error| {
-                let error = io::Error::other(error);
-                (UploadSession::new(bytes_max), Round::default(), Err(error))
-            });
-            settled = (result.is_ok() && !round.is_behind).then_some((position, now));
+            let (round, result) = self.round(Some(term), session).await;
+            let is_done = result.is_ok() && !round.is_behind && round.gap.is_none();
+            settled = is_done.then_some((position, now));
             next = match &result {
                 Ok(()) if round.is_behind => now,
                 Ok(()) => now + interval,
-                Err(_) => Instant::now() + backoff.after_failure(round, interval),
+                Err(_) => Instant::now() + backoff.after_failure(&round, interval),
             };
             if result.is_ok() {
                 backoff = Backoff::default();
             }
-            if leading_term(&self.replica) == Some(term) {
+            if leads() {
                 self.record(round, result, session.bases.problem.clone())
                     .await;
             }
@@ -176,16 +250,26 @@ impl Uploads {
                 Some(problem) if *problem != found.problem => {
                     tracing::warn!(problem, "an upload to archive.url has failed");
                 }
-                None if !found.problem.is_empty() && !found.problem.starts_with(NO_BASE) => {
+                None if !found.problem.is_empty() && !found.is_uploading => {
                     tracing::info!("uploads have resumed")
                 }
                 _ => {}
             }
-            found.problem = problem.or(of_bases).unwrap_or_default();
+            if let Some(gap) = round.gap.as_ref().filter(|gap| **gap != found.problem) {
+                tracing::error!(problem = gap, "the archive has a gap");
+            }
+            found.is_uploading = problem.is_none();
+            found.problem = problem.or(round.gap).or(of_bases).unwrap_or_default();
             if round.position.is_some() {
                 (found.position, found.keys_copied_ms) = (round.position, round.keys_copied_ms);
             }
         }
+        // The leader may be the only one to see a backup of keys that an earlier release has made.
+        let keys = LogBackupRequest {
+            keys_copied_ms: round.keys_copied_ms,
+            ..LogBackupRequest::default()
+        };
+        let _ = self.reports.record(keys).await;
         if let Some(position) = round.position.filter(|_| round.has_final_segment) {
             let (nobody, body) = (
                 Principal::default(),
@@ -205,7 +289,7 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn after_failure(&mut self, round: Round, interval: Duration) -> Duration {
+    fn after_failure(&mut self, round: &Round, interval: Duration) -> Duration {
         let shortest = interval.min(RETRY_INTERVAL);
         if !round.has_wasted_file {
             return shortest;
@@ -242,6 +326,8 @@ struct UploadSession {
     bases: Bases,
     /// Opened again after each failure, so that renewed credentials take effect.
     store: Option<Store>,
+    /// Whether the archive has failed to respond in the last round.
+    is_down: bool,
 }
 
 impl UploadSession {
@@ -282,40 +368,48 @@ impl UploadSession {
             interval_s: settings.archive.interval_s,
             ..BackupRun::default()
         };
-        self.uploader.upload(&store, source, origin, round)?;
-        self.store = Some(store);
-        if let Some(folder) = self.uploader.folder().filter(|_| !round.is_behind)
+        let result = self.uploader.upload(&store, source, origin, round);
+        self.store = result.is_ok().then_some(store);
+        let allows_base = round.allows_base && source.term.is_some();
+        if let Some(folder) = self.uploader.folder().filter(|_| allows_base)
             && let Err(error) = self.bases.begin_if_due(replica, folder)
         {
             self.bases.note(Err(error));
         }
-        Ok(())
+        result
     }
 }
 
 /// This node during one term, for a thread that may block.
 struct LeadingNode {
     replica: Arc<Replica>,
-    term: u64,
+    /// `None` for the last upload.
+    term: Option<u64>,
     runtime: Handle,
-    stop: CancellationToken,
+    is_stopping: CancellationToken,
+    has_stopped: CancellationToken,
 }
 
 impl LeadingNode {
     /// The store, unless the node is stopping or has found its own data damaged.
     fn state(&self) -> io::Result<&StateStore> {
-        match self.stop.is_cancelled() || self.replica.check_in_service().is_err() {
+        match self.has_stopped.is_cancelled() || self.replica.check_in_service().is_err() {
             true => Err(io::Error::other("the node is out of service")),
             false => Ok(&self.replica.state),
         }
     }
 
     fn confirm(&self) -> io::Result<()> {
-        let barrier = self.runtime.block_on(self.stop.run_until_cancelled(async {
-            let (group, deadline) = (&self.replica.group, Instant::now() + CONFIRM_TIMEOUT);
-            group.barrier(Consistency::Linearizable, deadline).await
-        }));
-        match matches!(barrier, Some(Ok(_))) && leading_term(&self.replica) == Some(self.term) {
+        if self.term.is_none() {
+            return Ok(());
+        }
+        let barrier = self
+            .runtime
+            .block_on(self.is_stopping.run_until_cancelled(async {
+                let (group, deadline) = (&self.replica.group, Instant::now() + CONFIRM_TIMEOUT);
+                group.barrier(Consistency::Linearizable, deadline).await
+            }));
+        match matches!(barrier, Some(Ok(_))) && leading_term(&self.replica) == self.term {
             true => Ok(()),
             false => Err(io::Error::other(
                 "no quorum has confirmed the leader; hint: see `snakepit cluster status`",
@@ -344,20 +438,6 @@ impl Leader for LeadingNode {
 
     fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
         self.state()?.points(session_id, first, last)
-    }
-
-    fn source_end(&self) -> io::Result<Option<u64>> {
-        let state = self.state()?;
-        let history = state.history()?;
-        let first = history.and_then(|history| history.beginnings.last().map(|last| last.position));
-        let Some(position) = first else {
-            return Ok(None);
-        };
-        let event = snakepit_proto::events::decode(&state.event(position)?.bytes);
-        Ok(match event.map_err(invalid_data)?.payload {
-            Payload::ClusterRestored(body) => Some(body.position + body.left_out),
-            _ => None,
-        })
     }
 }
 
@@ -400,6 +480,18 @@ impl Original for LeadingNode {
     fn time(&self, time_ms: u64) -> String {
         time(time_ms)
     }
+
+    fn peaks(&self, size: u64) -> io::Result<Vec<[u8; 32]>> {
+        Ok(self.state()?.log_head(size)?.peaks)
+    }
+
+    fn lost(&self) -> Vec<Loss> {
+        self.replica.state.lost_events()
+    }
+
+    fn end_of_loss(&self, from: u64, to: u64) -> io::Result<u64> {
+        self.state()?.end_of_loss(from, to)
+    }
 }
 
 #[cfg(test)]
@@ -415,7 +507,7 @@ mod tests {
                 ..Round::default()
             };
             backoff
-                .after_failure(round, Duration::from_secs(60))
+                .after_failure(&round, Duration::from_secs(60))
                 .as_secs()
         };
         let delays = [true; 9].map(&mut delay_s);

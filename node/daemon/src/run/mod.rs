@@ -250,7 +250,11 @@ pub async fn run(
     };
     tokio::spawn(checker.run_integrity_checks(stop.clone()));
     tokio::spawn(node.archive.clone().run_archiver(stop.clone()));
-    tokio::spawn(node.uploads.clone().run(stop.clone()));
+    let uploads = tokio::spawn(node.uploads.clone().run());
+    tokio::spawn(
+        stop.clone()
+            .run_until_cancelled_owned(node.backups.clone().run()),
+    );
     tokio::spawn(node.dropper.clone().run(stop.clone()));
     tokio::spawn(node.subjects.clone().run_key_sync(stop.clone()));
     tokio::spawn(
@@ -297,6 +301,7 @@ pub async fn run(
     // Without a quorum, the last records of calls cannot be written.
     finish("call journal writer", recorder).await;
     snakepit_pool::events::close();
+    node.uploads.finish(uploads).await;
     finish("Raft group", node.replica.group.stop()).await;
     late_stop.cancel();
     finish("servers", servers.join_all()).await;

@@ -86,6 +86,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         .read_blocking(|state| state.rows().pauses().map_err(invalid_data));
     let pauses = pauses.await.unwrap_or_default();
     let backup = node.replica.last_backup().await;
+    let reported = node.backups.reported();
     let archive = node.uploads.status().await;
     let limits = node.capacity.limits().await;
     let (space, disk_free_bytes) = node.replica.space();
@@ -140,6 +141,9 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         archive,
         dropped_position: node.replica.state.dropped(),
         dropping_problem: node.dropper.problem(),
+        lost_events: node.dropper.lost_events(),
+        keys_copied_ms: reported.keys_copied_ms,
+        second_backup_ms: reported.second_backup_ms,
         history,
         missing: Some(node.replica.completeness.missing()),
         highest_node_id: node.replica.group.highest_id(),

@@ -37,8 +37,8 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
 use crate::replica::{
-    Archive, Capacity, Dropper, Jobs, Replica, RequestContext, RequestOptions, Subjects, Uploads,
-    VerifiedUser,
+    Archive, BackupReports, Capacity, Dropper, Jobs, Replica, RequestContext, RequestOptions,
+    Subjects, Uploads, VerifiedUser,
 };
 use crate::router::Router;
 use crate::shares::Shares;
@@ -56,6 +56,7 @@ pub struct Node {
     pub(crate) subjects: Arc<Subjects>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) capacity: Arc<Capacity>,
+    pub(crate) backups: Arc<BackupReports>,
     pub(crate) uploads: Arc<Uploads>,
     pub(crate) dropper: Arc<Dropper>,
     /// Runs tool calls.
@@ -78,13 +79,15 @@ impl Node {
     pub fn new(replica: Arc<Replica>, pools: Pools, peers: Peers) -> Arc<Self> {
         let watches = watch::Hub::new(&replica.settings.limits);
         let jobs = Jobs::new(replica.clone());
+        let backups = Arc::new(BackupReports::new(replica.clone()));
         Arc::new(Self {
             router: Router::new(replica.clone(), jobs.clone(), pools, peers),
             jobs,
             subjects: Arc::new(Subjects::new(replica.clone())),
             archive: Arc::new(Archive::new(replica.clone())),
             capacity: Arc::new(Capacity::new(replica.clone())),
-            uploads: Arc::new(Uploads::new(replica.clone())),
+            uploads: Arc::new(Uploads::new(replica.clone(), backups.clone())),
+            backups,
             dropper: Arc::new(Dropper::new(replica.clone())),
             replica,
             started: Instant::now(),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, setpriority_process};
 use serde_json::json;
-use snakepit_backup::restore;
+use snakepit_backup::{BackupPlan, restore};
 use snakepit_evidence::format::{counted, without_fraction};
 
 use crate::input::signals::interrupted;
@@ -29,6 +29,13 @@ pub(crate) struct Args {
     /// seventh of them, whichever is more]
     #[arg(long)]
     reread_all: bool,
+    /// Continue the backup from this cluster, although a clone, a restored cluster or this cluster's later state has
+    /// written to it. That writer is locked out, and its backups stay
+    #[arg(long, conflicts_with_all = ["list", "rehearse"])]
+    take_over: bool,
+    /// Give up the old events that neither the backup nor the cluster has, so that nodes resume dropping
+    #[arg(long, conflicts_with_all = ["list", "rehearse"])]
+    accept_loss: bool,
     /// List the backups in the directory instead of making one
     #[arg(long, conflicts_with_all = ["keys", "reread_all", "rehearse"])]
     list: bool,
@@ -69,16 +76,15 @@ fn lower_priority() {
 }
 
 async fn back_up(context: &Context, args: &Args) -> Result {
-    let (keys, config) = (args.keys.as_deref(), args.config.as_deref());
-    let copied = snakepit_backup::back_up(
-        context.client()?,
-        &args.dir,
-        keys,
-        config,
-        args.reread_all,
-        print_note,
-    )
-    .await?;
+    let plan = BackupPlan {
+        dir: &args.dir,
+        keys: args.keys.as_deref(),
+        config: args.config.as_deref(),
+        rereads_all: args.reread_all,
+        takes_over: args.take_over,
+        accepts_loss: args.accept_loss,
+    };
+    let copied = plan.run(context.client()?, print_note).await?;
     let (first, last, dir) = (copied.first, copied.last.position, args.dir.display());
     let sentence = match first > last {
         true => format!("there are no new events; the backup in {dir} ends with event {last}"),

@@ -173,6 +173,14 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("", "dropping_problem", |n| {
         cell(n, |s| Cell::json(s.dropping_problem.as_str()))
     }),
+    ("", "lost_events", |n| {
+        cell(n, |s| {
+            let lost = s.lost_events.iter().map(|loss| {
+                serde_json::json!({"first": loss.first, "last": loss.last, "accepted": loss.is_accepted})
+            });
+            Cell::json(Vec::from_iter(lost))
+        })
+    }),
     ("", "workers_ready", |n| {
         cell(n, |s| Cell::json(s.workers_ready))
     }),

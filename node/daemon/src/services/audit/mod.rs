@@ -71,9 +71,13 @@ async fn archive_events(
 
 /// Record that the caller has copied the events up to a position.
 async fn log_backup(scope: Scope, request: LogBackupRequest) -> Reply<LogBackupResponse> {
-    let position = request.position;
-    let body = Body::LogBackup(LogBackup { position });
-    let (index, _) = scope.propose_done(body).await?;
+    let (position, mut index) = (request.position, 0);
+    if position > 0 || request.keys_copied_ms == 0 {
+        (index, _) = scope
+            .propose_done(Body::LogBackup(LogBackup { position }))
+            .await?;
+    }
+    scope.node.backups.record(request).await?;
     Ok((index, LogBackupResponse {}))
 }
 

@@ -22,10 +22,6 @@ from statistics import mean, median
 from tempfile import TemporaryDirectory
 
 from snakepit import LocalCluster
-from snakepit._transport._base_endpoints import stub_of
-from snakepit._transport._channels import open_async_channel
-from snakepit._transport._methods import SET_VARIABLES
-from snakepit._values._encoding import encode_text
 
 from bench_lib.host.processes import used_s
 from bench_lib.singles import add_binary
@@ -71,12 +67,7 @@ class Node:
                 return
 
     async def _write(self, commits: int) -> None:
-        async with (
-            self.cluster.connect_async() as client,
-            open_async_channel(self.cluster.endpoints[0]) as channel,
-        ):
-            # Without request ids. Sessions keep the responses to those, so the live data would grow.
-            set_variables = stub_of(channel, SET_VARIABLES, streamed=False)
+        async with self.cluster.connect_async() as client:
 
             async def write(number: int) -> None:
                 session = client.session(f"s{number}")
@@ -85,10 +76,8 @@ class Node:
                     for variable in range(VARIABLES):
                         await session.put(f"v{variable}", "")
                 for _ in range(number, commits, SESSIONS):
-                    values = {f"v{n}": encode_text(secrets.token_hex(64)) for n in range(VARIABLES)}
-                    request = SET_VARIABLES.request(session_id=session.id, updates=values, atomic=True)
-                    if errors := (await set_variables(request)).errors:
-                        raise SystemExit(f"error: {errors}")
+                    # The client sends a request id, so the session also stores the response.
+                    await session.update({f"v{n}": secrets.token_hex(64) for n in range(VARIABLES)})
 
             await asyncio.gather(*map(write, range(SESSIONS)))
 

@@ -279,3 +279,44 @@ async fn a_damaged_later_history_brings_back_no_removed_user() {
     restore(&mut cluster, &[&given_up]).await;
     assert_eq!(cluster.client().list_users().await.unwrap().users.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_recovery_uses_the_history_that_was_live_at_its_time() {
+    let mut cluster = with_variable(Spec::nodes(1)).await;
+    let folder = cluster.node_ref(1).dir.join("backup");
+    let folder = text(&folder);
+    // Returns the time of the write.
+    let write = |cluster: &Cluster, value: &str| {
+        cluster.succeed(&["var", "set", "x", value, "-s", "s"]);
+        let (output, _) = cluster.run(&["log", "replay", "--variable", "x"]);
+        let events = String::from_utf8(output.stdout).unwrap();
+        let last: Json = serde_json::from_str(events.lines().last().unwrap()).unwrap();
+        last["time"].as_str().unwrap().to_owned()
+    };
+    let [early, middle, _] = ["2", "3", "4"].map(|value| write(&cluster, value));
+    cluster.succeed(&["backup", folder]);
+    restore(&mut cluster, &[folder, "--at", &early]).await;
+    let late = write(&cluster, "5");
+    let (made, _) = cluster.succeed(&["backup", folder]);
+
+    let state = |dir, at| cluster.succeed(&["log", "state", "--dir", dir, "--at", at]);
+    for (time, value) in [(&early, 2), (&middle, 3), (&late, 5)] {
+        assert_eq!(state(folder, time).0[0]["value"], value);
+    }
+    let manifest = made["manifest"].as_str().unwrap();
+    assert_eq!(state(manifest, &middle).0[0]["value"], 2);
+    assert!(state(folder, "4").1.contains("also has an event 4"));
+
+    // The directory of the restored node lacks that history.
+    let (old, copy) = (lose(&mut cluster), Cluster::prepare(Spec::nodes(1)));
+    let settings = copy.node_ref(1).settings();
+    let words = ["--copy", "--at", &middle, "--config", text(&settings)];
+    let (_, warnings) = copy.succeed(&[&["restore", text(&old)], &words[..]].concat());
+    assert!(warnings.contains("an earlier restore went"), "{warnings}");
+
+    restore(&mut cluster, &[folder, "--at", &middle]).await;
+    assert_eq!(
+        cluster.succeed(&["var", "get", "x", "-s", "s"]).0["value"],
+        3
+    );
+}

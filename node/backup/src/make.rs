@@ -32,7 +32,7 @@ pub async fn back_up(
         .hint("pass a directory to --keys"));
     }
     let settings = key_dir.map(|_| keys::settings(config)).transpose()?;
-    let store = snakepit_bucket::open(dir).map_err(Error::usage)?;
+    let store = snakepit_bucket::open_for_command(dir).map_err(Error::usage)?;
     let folder = tokio::task::spawn_blocking(move || Folder::read(&store));
     let folder = folder
         .await

@@ -1,4 +1,4 @@
-//! URLs of buckets: `s3://BUCKET/PREFIX?region=…&endpoint=…&allow_http=true&checksum=sha256`.
+//! URLs of buckets: `s3://BUCKET/PREFIX?region=…&endpoint=…&allow_http=true&checksum=sha256&virtual_hosted=true`.
 
 use std::io;
 
@@ -15,7 +15,10 @@ pub(crate) struct BucketUrl {
     pub bucket: String,
     pub prefix: Path,
     pub region: Option<String>,
+    /// With `is_virtual_hosted`, its host begins with the name of the bucket.
     pub endpoint: Option<Url>,
+    /// Whether requests name the bucket in the host instead of the path.
+    pub is_virtual_hosted: bool,
     /// Whether uploads carry a checksum, which buckets with Object Lock require.
     pub has_checksum: bool,
     /// The parameters as they were written, with their question mark.
@@ -27,7 +30,7 @@ impl BucketUrl {
         let wrong = |problem: &str| {
             invalid(format!(
                 "the bucket's URL {problem}; hint: write s3://BUCKET/PREFIX, with the optional parameters region, endpoint, \
-                 allow_http=true and checksum=sha256; put credentials in the SNAKEPIT_S3_* variables"
+                 allow_http=true, checksum=sha256 and virtual_hosted=true; put credentials in the SNAKEPIT_S3_* variables"
             ))
         };
         let rest = text.strip_prefix(SCHEME).unwrap_or_default();
@@ -55,9 +58,17 @@ impl BucketUrl {
                     })?);
                 }
                 ("allow_http", "true" | "false") => allows_http = value == "true",
+                ("virtual_hosted", "true" | "false") => url.is_virtual_hosted = value == "true",
                 ("checksum", "sha256") => url.has_checksum = true,
                 _ => return Err(wrong("has an unknown parameter, or an invalid value")),
             }
+        }
+        if let Some(endpoint) = url.endpoint.as_mut().filter(|_| url.is_virtual_hosted) {
+            let host = endpoint.domain().map(|domain| format!("{bucket}.{domain}"));
+            let changed = host.and_then(|host| endpoint.set_host(Some(&host)).ok());
+            changed.ok_or_else(|| {
+                wrong("needs an endpoint with a host name for virtual_hosted=true")
+            })?;
         }
         if url.is_plain_http() && !allows_http {
             return Err(invalid(

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use snakepit_bucket::{is_backup, open_backup};
+use snakepit_bucket::{is_backup, is_manifest, open_backup, open_for_command};
 use snakepit_client::{
-    Client, ClientError, EventQuery, EventStream, GetCheckpointResponse, SessionQuery, StoredEvent,
+    Client, ClientError, EventQuery, EventStream, GetCheckpointResponse, Moment, SessionQuery,
+    StoredEvent,
 };
 use snakepit_machine::Event;
 use snakepit_storage::{Backup, DataDir, Identity, StateStore};
@@ -150,7 +152,7 @@ pub fn for_replay(event: StoredEvent) -> Result<snakepit_storage::StoredEvent> {
 
 /// Open the state of a stopped node.
 pub(crate) fn open(dir: &Path) -> Result<StateStore> {
-    let connect = |state: &StateStore| state.connect_archive("", snakepit_bucket::opener());
+    let connect = |state: &StateStore| state.connect_archive("", Arc::new(open_for_command));
     let state = StateStore::open_read_only(dir).inspect(connect);
     state.map_err(|error| {
         let failure = failed!("cannot open {}: {error}", dir.display());
@@ -185,6 +187,34 @@ pub fn data_dirs(path: &Path) -> Result<Vec<PathBuf>> {
         nodes.push(itself);
     }
     Ok(nodes)
+}
+
+/// Open the backup that has the state at a moment. A manifest names its history, and a position counts in the latest one.
+pub fn backup_at(path: &Path, moment: Moment, notes: Notes) -> Result<Backup> {
+    let latest = open_backup(path).map_err(Error::failed)?;
+    match moment {
+        Moment::TimeMs(time_ms) if !is_manifest(path) => {
+            let live = latest.live_at(time_ms).map_err(Error::failed)?;
+            if live.manifest() != latest.manifest() {
+                let name = &live.manifest().name;
+                tell!(
+                    notes,
+                    "using {name}, because its history was live at that time"
+                );
+            }
+            return Ok(live);
+        }
+        Moment::Position(position) if !is_manifest(path) => {
+            for name in latest.rivals_at(position) {
+                tell!(
+                    notes,
+                    "warning: using the latest history, but another one also has an event {position}\nhint: to use that one, pass its manifest {name}"
+                );
+            }
+        }
+        _ => {}
+    }
+    Ok(latest)
 }
 
 /// Say what a folder holds beyond a backup.

@@ -127,7 +127,7 @@ fn line_through(pieces: &Pieces, whole: &BTreeMap<End, &Manifest>, latest: End) 
 
 impl Backup {
     /// Whether this backup has the event with this position and hash, and so all before it.
-    fn contains(&self, end: &End) -> bool {
+    pub(super) fn contains(&self, end: &End) -> bool {
         let index = self
             .manifests
             .partition_point(|manifest| manifest.position < end.0);

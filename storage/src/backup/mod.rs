@@ -19,6 +19,7 @@ mod later;
 mod manifest;
 mod reader;
 mod run;
+mod timeline;
 mod uploader;
 mod writer;
 
@@ -29,6 +30,7 @@ pub(crate) use self::later::Branch;
 pub use self::manifest::Manifest;
 pub use self::reader::Backup;
 pub use self::run::{Events, Original, Run};
+pub(crate) use self::timeline::last_restore;
 pub use self::uploader::{Leader, Round, Uploader};
 pub use self::writer::{BackupRun, BackupWriter};
 use crate::file_store::is_outage;

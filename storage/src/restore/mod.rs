@@ -25,10 +25,12 @@ pub use self::stopped_nodes::StoppedNodes;
 
 use self::from_base::Damage;
 use self::later::Later;
+use crate::backup::last_restore;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity, now_ms};
 use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
+use crate::replay::decode;
 use crate::state_store::{DROPS_SINCE, StateStore};
 use crate::stored_event::StoredEvent;
 use crate::traits::StateStorage as _;
@@ -106,6 +108,9 @@ pub struct Restored {
     pub gaps: Vec<(u64, u64)>,
     /// Number of later events that were left out.
     pub left_out: u64,
+    /// If the requested time is in the period that an earlier restore has skipped: the number of events that this one has
+    /// left out. The source lacks them, and some may be from before the requested time.
+    pub left_out_before: u64,
     /// Whether acknowledged writes may be missing, because too few data directories were given, or because the source is
     /// a continuous backup.
     pub may_lack_writes: bool,
@@ -200,6 +205,16 @@ fn attempt(
     restored.sessions = head.sessions;
     restored.open_jobs = count_open_jobs(&state)?;
     restored.left_out = source.position() - last;
+    if let Some(Moment::TimeMs(time_ms)) = options.until {
+        let earlier = last_restore(restored.events, |position| {
+            Ok(decode(&state.event(position)?)?)
+        });
+        let earlier = earlier
+            .ok()
+            .flatten()
+            .filter(|it| !(1..=time_ms).contains(&it.rank));
+        restored.left_out_before = earlier.map_or(0, |it| it.left_out);
+    }
     if let RestoreSource::Backup(backup) = source {
         restored.may_lack_writes = backup.manifest().interval_s > 0 && restored.left_out == 0;
     }

@@ -1,5 +1,6 @@
 //! The events that are restored: those of a backup, or of stopped nodes.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use snakepit_machine::Event;
@@ -54,7 +55,15 @@ impl RestoreSource {
     /// Addresses of the old nodes for clients, as far as they are known.
     pub fn client_addresses(&self) -> Vec<String> {
         match self {
-            Self::Backup(backup) => backup.manifest().nodes.clone(),
+            // A restore from an earlier history also replaces the cluster that has made the latest backup.
+            Self::Backup(backup) => {
+                let manifests = [Some(backup.manifest()), backup.folder().latest()];
+                let nodes = manifests
+                    .into_iter()
+                    .flatten()
+                    .flat_map(|last| last.nodes.clone());
+                Vec::from_iter(BTreeSet::from_iter(nodes))
+            }
             Self::Nodes(nodes) => nodes.client_addresses().into_iter().collect(),
         }
     }

@@ -52,6 +52,7 @@ impl StoppedNode {
         let lock = DataLock::acquire(dir)?;
         let generation = Generation::read(&data.state())?.ok_or_else(not_found)?;
         let segments = Arc::new(SegmentFolder::open_read_only(&data.archive()));
+        segments.remote().disable_timeout();
         let db = StateDb::open_read_only(&generation.path(&data.state()), segments)?;
         let applied = match db.meta(meta::APPLIED_KEY)? {
             None => AppliedState::default(),

@@ -50,6 +50,8 @@ struct State {
     /// The setting `archive.url`.
     url: String,
     open: Option<Opener>,
+    /// Whether reads have no timeout.
+    is_patient: bool,
     stores: BTreeMap<String, Store>,
     /// The most recently used segments by their locations, the latest last.
     segments: VecDeque<(String, Arc<SegmentFile>)>,
@@ -75,6 +77,11 @@ impl Remote {
         state.read_back = 0;
         drop(state);
         self.forget();
+    }
+
+    /// Let reads wait for as long as the store retries. No client waits for the data of a stopped node.
+    pub(crate) fn disable_timeout(&self) {
+        lock(&self.state).is_patient = true;
     }
 
     pub(crate) fn url(&self) -> String {
@@ -169,7 +176,11 @@ impl Remote {
         };
         let spawned = thread::Builder::new().name("archive".into()).spawn(work);
         spawned.map_err(|error| failure(&error.to_string()))?;
-        let result = receiver.recv_timeout(READ_TIMEOUT).unwrap_or_else(|_| {
+        let timeout = match lock(&self.state).is_patient {
+            true => Duration::MAX,
+            false => READ_TIMEOUT,
+        };
+        let result = receiver.recv_timeout(timeout).unwrap_or_else(|_| {
             let message = format!("it has not responded within {READ_TIMEOUT:?}");
             Err(io::Error::new(ErrorKind::TimedOut, message))
         });

@@ -140,6 +140,7 @@ impl StateStore {
         };
         let data_lock = DataLock::acquire(data.root())?;
         let segments = Arc::new(SegmentFolder::open_read_only(&data.archive()));
+        segments.remote().disable_timeout();
         let db = StateDb::open_read_only(&generation.path(&data.state()), segments)?;
         Self::from_parts(data, db, None, Some(data_lock))
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use snakepit_backup::load_settings;
 use snakepit_backup::restore::{OldEvents, RestorePlan};
-use snakepit_client::{Client, Member};
+use snakepit_client::{Client, Member, Moment};
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
 use snakepit_storage::restore::RestoreSource;
@@ -22,8 +22,8 @@ pub(super) struct OldData {
 }
 
 impl OldData {
-    pub fn open(path: &Path, notes: Notes) -> Result<Self> {
-        let source = OldEvents::open(&[path.to_owned()], notes)?;
+    pub fn open(path: &Path, at: Option<Moment>, notes: Notes) -> Result<Self> {
+        let source = OldEvents::open(&[path.to_owned()], at, notes)?;
         let mut cluster = None;
         if let RestoreSource::Nodes(_) = source.events {
             let layout = Layout::new(Some(path))?;

@@ -55,7 +55,8 @@ impl Members<'_> {
             }
         }
         let (source, plan) = options.from.unzip();
-        let old_data = source.map(|path| OldData::open(&path, self.notes));
+        let at = plan.as_ref().and_then(|plan| plan.at);
+        let old_data = source.map(|path| OldData::open(&path, at, self.notes));
         let old_data = old_data.transpose()?;
         let (nodes, base_port) = (options.nodes, options.base_port);
         let mut record = match (&existing, &old_data) {

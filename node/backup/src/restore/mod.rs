@@ -7,18 +7,20 @@ mod rehearsal;
 mod signing_key;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use snakepit_bucket::{is_backup, open_backup};
+use snakepit_bucket::{is_backup, open_for_command};
 use snakepit_client::Moment;
 use snakepit_evidence::bases::warn_skipped;
 use snakepit_evidence::format::{counted, time, without_fraction};
 use snakepit_evidence::notes::Progress;
-use snakepit_evidence::source::{data_dirs, warn_left_out};
+use snakepit_evidence::source::{backup_at, data_dirs, warn_left_out};
 use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_node::config::Settings;
 use snakepit_node::subject_keys::KeyStore;
 use snakepit_storage::DataDir;
+use snakepit_storage::file_store::Opener;
 use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes,
 };
@@ -41,8 +43,9 @@ pub struct OldEvents {
 }
 
 impl OldEvents {
-    /// Open a backup, or the data directories of stopped nodes. They may be in the directory of a local cluster.
-    pub fn open(paths: &[PathBuf], notes: Notes) -> Result<Self> {
+    /// Open a backup, or the data directories of stopped nodes. They may be in the directory of a local cluster. `at`
+    /// is the moment to restore, which selects among the histories of a backup.
+    pub fn open(paths: &[PathBuf], at: Option<Moment>, notes: Notes) -> Result<Self> {
         if let Some(path) = paths.iter().find(|path| is_backup(path)) {
             snakepit_bucket::open(path).map_err(Error::usage)?;
             if paths.len() > 1 {
@@ -51,7 +54,7 @@ impl OldEvents {
                     path.display()
                 )));
             }
-            let backup = open_backup(path).map_err(Error::failed)?;
+            let backup = backup_at(path, at.unwrap_or(Moment::Now), notes)?;
             warn_left_out(&backup, notes);
             return Ok(Self {
                 moment: Some(backup.manifest().time.clone()),
@@ -62,8 +65,9 @@ impl OldEvents {
         let dirs = paths.iter().map(|path| data_dirs(path));
         let dirs = dirs.collect::<Result<Vec<_>>>()?.concat();
         let nodes = StoppedNodes::open(&dirs).map_err(Error::failed)?;
+        let opener: Opener = Arc::new(open_for_command);
         Ok(Self {
-            events: RestoreSource::Nodes(nodes.with_opener(&snakepit_bucket::opener())),
+            events: RestoreSource::Nodes(nodes.with_opener(&opener)),
             moment: None,
             keys: dirs.iter().map(|dir| DataDir::new(dir).keys()).collect(),
         })
@@ -207,6 +211,14 @@ fn report(restored: &Restored, is_backup: bool, notes: Notes) {
             notes,
             "left out: {}",
             counted(restored.left_out, "later event")
+        );
+    }
+    if restored.left_out_before > 0 {
+        tell!(
+            notes,
+            "warning: this is the state of {}, because an earlier restore went back to that time and left out {}\nhint: if you need some of those, restore from a backup or the data directories of the cluster before that restore",
+            time(restored.time_ms),
+            counted(restored.left_out_before, "later event")
         );
     }
     if !restored.erased.is_empty() {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use snakepit_evidence::format::counted;
 use snakepit_evidence::notes::Progress;
@@ -20,6 +21,9 @@ use crate::keys::SIGNING_KEY;
 /// Limits of one read.
 const READ_EVENTS: usize = 4_096;
 const READ_BYTES: usize = 8 << 20;
+
+/// Time for an interrupted rehearsal to stop writing to its directory.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const REPAIR: &str = "check the directory's path; if the cluster is still running, `snakepit backup --keys` repairs it";
 
@@ -93,7 +97,9 @@ pub async fn rehearse(
         result = &mut work => result,
         () = interrupted => {
             stop.store(true, Ordering::Relaxed);
-            work.await
+            // It may be waiting for a bucket.
+            let ended = tokio::time::timeout(STOP_TIMEOUT, work).await;
+            ended.map_err(|_| failed!("the rehearsal was stopped"))?
         }
     };
     let (restored, missing) = result.map_err(Error::failed)?.map_err(Error::failed)?;

@@ -1,12 +1,13 @@
 //! A bucket as a [`FileStore`], whose methods block.
 
+mod failure;
 mod transfer;
 
-use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, LazyLock, mpsc};
-use std::time::Duration;
-use std::{fmt, iter};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
@@ -14,19 +15,41 @@ use object_store::{ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryCo
 use snakepit_storage::file_store::{FileInfo, FileStore, Listing, NewFile, ReadAt};
 use tokio::runtime::{Builder, Runtime};
 
+use self::failure::{Failure, Retry, root_cause};
 use self::transfer::{Download, Upload};
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, Environment};
 use crate::invalid;
 use crate::url::BucketUrl;
 
-/// Timeout of one request, including its body.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Server errors, throttling and lost connections are retried with backoff, within these limits. By default, that would
-/// take three minutes, in which nobody hears of the problem.
+/// Within one attempt, the library retries some failures, such as a throttled page of a listing. It keeps the credentials,
+/// and skips some timeouts, so [`Bucket::wait`] makes further attempts.
 const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum length of a server's error code.
-const CODE_CHARS_MAX: usize = 64;
+/// The delay between two attempts doubles within these limits.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// How long to wait for a bucket.
+#[derive(Clone, Copy)]
+pub(crate) struct Timeouts {
+    /// For one request, including its body.
+    pub request: Duration,
+    /// No attempt after the second one begins later than this.
+    pub outage: Duration,
+}
+
+impl Timeouts {
+    /// A node repeats its work by itself, and should report the cause of a failure soon.
+    pub const NODE: Self = Self {
+        request: Duration::from_secs(30),
+        outage: Duration::ZERO,
+    };
+    /// A command that gives up may lose hours of work.
+    pub const COMMAND: Self = Self {
+        outage: Duration::from_secs(300),
+        ..Self::NODE
+    };
+}
 
 /// Requests have a thread of their own, so that any thread can wait for them, even one of another runtime.
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
@@ -38,8 +61,12 @@ static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 /// The files under one prefix.
 #[derive(Clone)]
 pub(crate) struct Bucket {
-    pub s3: AmazonS3,
+    s3: Arc<Mutex<AmazonS3>>,
     url: Arc<BucketUrl>,
+    environment: Environment,
+    timeouts: Timeouts,
+    /// Whether a request has succeeded since the last outage that lasted too long. Cleanups must not wait for it again.
+    has_worked: Arc<AtomicBool>,
 }
 
 impl fmt::Debug for Bucket {
@@ -49,77 +76,111 @@ impl fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    pub fn new(url: BucketUrl, credentials: Credentials) -> io::Result<Self> {
-        // This fails if it has been done before.
-        #[expect(
-            deprecated,
-            reason = "the nodes use ring everywhere; see `snakepit_proto::transport::tls`"
-        )]
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let options = ClientOptions::new()
-            .with_timeout(REQUEST_TIMEOUT)
-            .with_allow_http(url.is_plain_http())
-            .with_no_system_certificates(url.is_plain_http());
-        let mut builder = AmazonS3Builder::new()
-            .with_bucket_name(&url.bucket)
-            .with_client_options(options)
-            .with_disable_bulk_delete(true)
-            .with_retry(RetryConfig {
-                max_retries: RETRIES_MAX,
-                retry_timeout: RETRY_TIMEOUT,
-                ..RetryConfig::default()
-            });
-        if let Some(region) = &url.region {
-            builder = builder.with_region(region);
-        }
-        if let Some(endpoint) = &url.endpoint {
-            builder = builder.with_endpoint(endpoint.as_str());
-        }
-        if url.has_checksum {
-            builder = builder.with_checksum_algorithm(Checksum::SHA256);
-        }
-        // Without a key, the library asks the metadata service.
-        if let Credentials::Key { id, secret, token } = credentials {
-            builder = builder
-                .with_access_key_id(id)
-                .with_secret_access_key(secret);
-            if let Some(token) = token {
-                builder = builder.with_token(token);
-            }
-        }
-        let s3 = builder.build().map_err(|error| {
-            let (place, cause) = (url.locate(""), root_cause(&error));
-            invalid(format!(
-                "cannot use {place}: {cause}; hint: check that this machine has CA certificates"
-            ))
-        })?;
-        let url = Arc::new(url);
-        Ok(Self { s3, url })
+    pub fn new(url: BucketUrl, environment: Environment, timeouts: Timeouts) -> io::Result<Self> {
+        Ok(Self {
+            s3: Arc::new(Mutex::new(client(&url, &environment, timeouts)?)),
+            url: Arc::new(url),
+            environment,
+            timeouts,
+            has_worked: Arc::default(),
+        })
     }
 
-    /// The key of a file.
-    pub fn path(&self, name: &str) -> io::Result<Path> {
-        Path::parse(format!("{}/{name}", self.url.prefix)).map_err(io::Error::other)
-    }
-
-    /// Send requests about a file, and wait for their result. `action` is a verb for the error.
-    pub fn wait<T: Send + 'static>(
+    /// Send requests about a file until they succeed or are given up. They get a client and the key of the file, and must
+    /// be safe to repeat. `action` is a verb for the error.
+    pub fn wait<T: Send + 'static, F>(
         &self,
         action: &str,
         name: &str,
-        requests: impl Future<Output = object_store::Result<T>> + Send + 'static,
-    ) -> io::Result<T> {
+        requests: impl Fn(AmazonS3, Path) -> F,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
         let runtime = RUNTIME
             .as_ref()
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let (sender, receiver) = mpsc::sync_channel(1);
-        runtime.spawn(async move { drop(sender.send(requests.await)) });
-        receiver.recv().map_err(io::Error::other)?.map_err(|error| {
-            let (kind, problem) = explain(&error);
-            let message = format!("cannot {action} {}: {problem}", self.locate(name));
-            io::Error::new(kind, message)
-        })
+        let path = Path::parse(format!("{}/{name}", self.url.prefix)).map_err(io::Error::other)?;
+        let current = || self.s3.lock().unwrap_or_else(PoisonError::into_inner);
+        let (end, mut backoff) = (Instant::now() + self.timeouts.outage, BACKOFF_MIN);
+        loop {
+            let s3 = current().clone();
+            let (provider, requests) = (s3.credentials().clone(), requests(s3, path.clone()));
+            let attempt = async move {
+                // They are cached. Asking first shows which of the two servers has failed.
+                let credentials = provider.get_credential().await;
+                credentials.map_err(|error| Failure::new(&error, true))?;
+                requests.await.map_err(|error| Failure::new(&error, false))
+            };
+            let (sender, receiver) = mpsc::sync_channel(1);
+            runtime.spawn(async move { drop(sender.send(attempt.await)) });
+            let failure = match receiver.recv().map_err(io::Error::other)? {
+                Ok(result) => {
+                    self.has_worked.store(true, Ordering::Relaxed);
+                    return Ok(result);
+                }
+                Err(failure) => failure,
+            };
+            let may_pass = match failure.retry {
+                Retry::IfItWorked => self.has_worked.load(Ordering::Relaxed),
+                retry => retry == Retry::Always,
+            };
+            let is_first = backoff == BACKOFF_MIN && failure.retry != Retry::Never;
+            if !(is_first || (may_pass && Instant::now() < end)) {
+                self.has_worked.fetch_and(!may_pass, Ordering::Relaxed);
+                let message = format!("cannot {action} {}: {}", self.locate(name), failure.text);
+                return Err(io::Error::new(failure.kind, message));
+            }
+            thread::sleep(backoff);
+            backoff = BACKOFF_MAX.min(backoff * 2);
+            // New connections, and the current credentials. Their file is invalid while somebody rewrites it.
+            if let Ok(s3) = client(&self.url, &self.environment, self.timeouts) {
+                *current() = s3;
+            }
+        }
     }
+}
+
+fn client(url: &BucketUrl, environment: &Environment, timeouts: Timeouts) -> io::Result<AmazonS3> {
+    // This fails if it has been done before.
+    #[expect(
+        deprecated,
+        reason = "the nodes use ring everywhere; see `snakepit_proto::transport::tls`"
+    )]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let credentials = Credentials::find(environment)?;
+    let options = ClientOptions::new()
+        .with_timeout(timeouts.request)
+        .with_allow_http(url.is_plain_http())
+        .with_no_system_certificates(url.is_plain_http() && !credentials.need_tls());
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(&url.bucket)
+        .with_virtual_hosted_style_request(url.is_virtual_hosted)
+        .with_client_options(options)
+        .with_disable_bulk_delete(true)
+        .with_retry(RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY_TIMEOUT,
+            ..RetryConfig::default()
+        });
+    if let Some(region) = &url.region {
+        builder = builder.with_region(region);
+    }
+    if let Some(endpoint) = &url.endpoint {
+        builder = builder.with_endpoint(endpoint.as_str().trim_end_matches('/'));
+    }
+    if url.has_checksum {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    for (key, value) in credentials.0 {
+        builder = builder.with_config(key, value);
+    }
+    builder.build().map_err(|error| {
+        let (place, cause) = (url.locate(""), root_cause(&error));
+        invalid(format!(
+            "cannot use {place}: {cause}; hint: check that this machine has CA certificates"
+        ))
+    })
 }
 
 impl FileStore for Bucket {
@@ -136,9 +197,9 @@ impl FileStore for Bucket {
     }
 
     fn list(&self) -> io::Result<Listing> {
-        let (s3, prefix) = (self.s3.clone(), self.url.prefix.clone());
         // This follows all pages, and leaves out what is under longer prefixes.
-        let list = async move { s3.list_with_delimiter(Some(&prefix)).await };
+        let list =
+            |s3: AmazonS3, prefix| async move { s3.list_with_delimiter(Some(&prefix)).await };
         let objects = self.wait("list", "", list)?.objects.into_iter();
         let files = objects.filter_map(|object| {
             let (bytes, modified) = (object.size, Some(object.last_modified.into()));
@@ -149,58 +210,10 @@ impl FileStore for Bucket {
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        let (s3, path) = (self.s3.clone(), self.path(name)?);
-        match self.wait("delete", name, async move { s3.delete(&path).await }) {
+        let delete = |s3: AmazonS3, path| async move { s3.delete(&path).await };
+        match self.wait("delete", name, delete) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             result => result,
         }
-    }
-}
-
-fn root_cause(error: &object_store::Error) -> String {
-    let causes = iter::successors(Some(error as &dyn Error), |&error| error.source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
-}
-
-/// The kind of an error, and its text with a hint. Of a response, this shows only the status and the code: servers repeat
-/// the key id and the session token in the rest.
-fn explain(error: &object_store::Error) -> (ErrorKind, String) {
-    let cause = root_cause(error);
-    let between = |start, end| Some(cause.split_once(start)?.1.split_once(end)?.0);
-    let is_word =
-        |code: &&str| code.len() <= CODE_CHARS_MAX && code.chars().all(char::is_alphanumeric);
-    let code = between("<Code>", "</Code>").filter(is_word);
-    let response = match (between("status code: ", ":"), code) {
-        (Some(status), Some(code)) => format!("the server responded {status} ({code})"),
-        (Some(reason), None) | (None, Some(reason)) => format!("the server responded {reason}"),
-        (None, None) if cause.starts_with("Server returned") => "the server failed".to_owned(),
-        (None, None) => cause.clone(),
-    };
-    let hint = match (error, code) {
-        (_, Some("NoSuchBucket")) => "create the bucket, or correct its name in the URL",
-        (object_store::Error::NotFound { .. }, None | Some("NoSuchKey")) => {
-            return (ErrorKind::NotFound, response);
-        }
-        (_, Some("RequestTimeTooSkewed")) => "correct this machine's clock",
-        _ if response.contains("responded 401") || response.contains("responded 403") => {
-            "check the SNAKEPIT_S3_* credentials, and that they may list, read, write and delete there"
-        }
-        _ if response.contains("UnknownIssuer") => {
-            "add the server's certificate authority to the system's trust store, or set SSL_CERT_FILE to its PEM file"
-        }
-        _ => "check the region and the endpoint in the URL, and that the server is reachable",
-    };
-    (ErrorKind::NotConnected, format!("{response}; hint: {hint}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unknown_certificate_authority_has_its_own_hint() {
-        let (store, source) = ("S3", "invalid peer certificate: UnknownIssuer".into());
-        let (_, text) = explain(&object_store::Error::Generic { store, source });
-        assert!(text.contains("SSL_CERT_FILE"), "{text}");
     }
 }

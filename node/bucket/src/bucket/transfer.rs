@@ -4,8 +4,9 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, mem};
 
+use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore as _, PartId};
-use object_store::{MultipartId, ObjectStoreExt as _};
+use object_store::{Error, MultipartId, ObjectStoreExt as _, PutPayload};
 use snakepit_storage::file_store::{NewFile, ReadAt};
 
 use super::Bucket;
@@ -43,22 +44,20 @@ impl Upload {
     /// Send the pending bytes as the next part. Returns the id of the upload.
     fn send_part(&mut self) -> io::Result<MultipartId> {
         let (bucket, name) = (&self.bucket, &self.name);
-        let (s3, path) = (bucket.s3.clone(), bucket.path(name)?);
+        let create = |s3: AmazonS3, path| async move { s3.create_multipart(&path).await };
         let id = match &self.id {
             Some(id) => id.clone(),
-            None => {
-                let (s3, path) = (s3.clone(), path.clone());
-                bucket.wait(
-                    "write",
-                    name,
-                    async move { s3.create_multipart(&path).await },
-                )?
-            }
+            None => bucket.wait("write", name, create)?,
         };
         self.id = Some(id.clone());
-        let (upload, index, bytes) = (id.clone(), self.parts.len(), mem::take(&mut self.pending));
-        let put = async move { s3.put_part(&path, &upload, index, bytes.into()).await };
-        self.parts.push(bucket.wait("write", name, put)?);
+        let (index, bytes) = (
+            self.parts.len(),
+            PutPayload::from(mem::take(&mut self.pending)),
+        );
+        self.parts.push(bucket.wait("write", name, |s3, path| {
+            let (id, bytes) = (id.clone(), bytes.clone());
+            async move { s3.put_part(&path, &id, index, bytes).await }
+        })?);
         Ok(id)
     }
 }
@@ -80,15 +79,24 @@ impl Write for Upload {
 
 impl NewFile for Upload {
     fn finish(mut self: Box<Self>) -> io::Result<()> {
-        let (s3, path) = (self.bucket.s3.clone(), self.bucket.path(&self.name)?);
         if self.id.is_none() {
-            let bytes = mem::take(&mut self.pending);
-            let put = async move { s3.put(&path, bytes.into()).await.map(drop) };
-            return self.bucket.wait("write", &self.name, put);
+            let bytes = PutPayload::from(mem::take(&mut self.pending));
+            return self.bucket.wait("write", &self.name, |s3, path| {
+                let bytes = bytes.clone();
+                async move { s3.put(&path, bytes).await.map(drop) }
+            });
         }
-        let (id, parts) = (self.send_part()?, mem::take(&mut self.parts));
-        let complete = async move { s3.complete_multipart(&path, &id, parts).await };
-        self.bucket.wait("write", &self.name, complete)?;
+        let id = self.send_part()?;
+        self.bucket.wait("write", &self.name, |s3, path| {
+            let (id, parts) = (id.clone(), self.parts.clone());
+            async move {
+                match s3.complete_multipart(&path, &id, parts).await {
+                    // An earlier attempt has completed the upload, but its response was lost.
+                    Err(Error::NotFound { .. }) if s3.head(&path).await.is_ok() => Ok(()),
+                    result => result.map(drop),
+                }
+            }
+        })?;
         self.id = None;
         Ok(())
     }
@@ -97,10 +105,11 @@ impl NewFile for Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         // The parts would be stored and billed until a lifecycle rule removes them.
-        if let (Some(id), Ok(path)) = (self.id.take(), self.bucket.path(&self.name)) {
-            let s3 = self.bucket.s3.clone();
-            let abort = async move { s3.abort_multipart(&path, &id).await };
-            let _ = self.bucket.wait("abort", &self.name, abort);
+        if let Some(id) = self.id.take() {
+            let _ = self.bucket.wait("abort", &self.name, |s3, path| {
+                let id = id.clone();
+                async move { s3.abort_multipart(&path, &id).await }
+            });
         }
     }
 }
@@ -145,9 +154,10 @@ impl ReadAt for Download {
             let next = *start + held.len() as u64;
             let ahead = (2 * held.len()).clamp(READ_BYTES_MIN, PART_BYTES);
             let range = next..self.bytes.min(next + ahead as u64);
-            let (s3, path) = (self.bucket.s3.clone(), self.bucket.path(&self.name)?);
-            let get = async move { s3.get_range(&path, range).await };
-            let fetched = self.bucket.wait("read", &self.name, get)?;
+            let fetched = self.bucket.wait("read", &self.name, |s3, path| {
+                let range = range.clone();
+                async move { s3.get_range(&path, range).await }
+            })?;
             if fetched.is_empty() {
                 return Err(truncated());
             }

@@ -38,11 +38,12 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let settings = load_settings(args.config.as_deref())?;
-    let source = OldEvents::open(&args.sources, print_note)?;
+    let at = args.at.map(|at| at.0);
+    let source = OldEvents::open(&args.sources, at, print_note)?;
     let cluster_id = settings.node.cluster_id.clone();
-    let moment = source.moment.clone().filter(|_| args.at.is_none());
+    let moment = source.moment.clone().filter(|_| at.is_none());
     let plan = RestorePlan {
-        at: args.at.map(|at| at.0),
+        at,
         keys: args.keys,
         without_pools: args.workers.is_some(),
         purpose: if args.copy {

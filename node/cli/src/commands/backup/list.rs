@@ -43,7 +43,7 @@ const COLUMNS: &[Column<Listed>] = &[
 ];
 
 pub(super) fn run(context: &Context, dir: &Path) -> Result {
-    let store = snakepit_bucket::open(dir).map_err(Error::usage)?;
+    let store = snakepit_bucket::open_for_command(dir).map_err(Error::usage)?;
     let folder = Arc::new(Folder::read(&store).map_err(Error::failed)?);
     let (manifests, complete) = (folder.in_order(), folder.complete());
     let Some(latest) = manifests.last() else {

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde_json::{Value as Json, json};
+use snakepit_bucket::is_backup;
 use snakepit_evidence::export::write_state;
 use snakepit_evidence::format::counted;
+use snakepit_evidence::source::{LogSource, backup_at};
 use snakepit_evidence::state::{Key, State, changes, state_at};
 
 use crate::input::MomentArg;
@@ -35,7 +37,10 @@ pub(crate) struct Table {
 
 impl Scope {
     async fn at(&self, context: &Context, moment: MomentArg) -> Result<State> {
-        let source = context.events_in(self.dir.as_deref())?;
+        let source = match self.dir.as_deref() {
+            Some(dir) if is_backup(dir) => LogSource::Backup(backup_at(dir, moment.0, print_note)?),
+            dir => context.events_in(dir)?,
+        };
         state_at(&source, self.session.as_deref(), moment.0, print_note).await
     }
 }

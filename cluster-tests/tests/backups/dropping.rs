@@ -62,7 +62,7 @@ pub(super) async fn wait_for_problem(cluster: &Cluster, id: u64, problem: &str) 
 /// What one node says about the past of the session `old`.
 pub(super) fn past(cluster: &Cluster, id: u64) -> [String; 2] {
     let blame = ["var", "blame", "x", "--session", "old"];
-    let replay = ["log", "replay", "--to", "30"];
+    let replay = ["log", "replay", "--to", "20"];
     [&blame[..], &replay].map(|words| output_of(cluster.command_on(&[id], words)).0)
 }
 
@@ -79,7 +79,7 @@ async fn dropped_events_stay_readable_through_restarts_joins_and_backups() {
     let (folder, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut cluster = Cluster::start(spec(3, folder.path())).await;
     // These are too few to be dropped, which would make `log archive` fail.
-    write(&cluster, "old", 30).await;
+    write(&cluster, "old", 20).await;
     let (before, end) = (past(&cluster, 1), cluster.agree().await.position);
     cluster.succeed(&["log", "archive", "--through", "20"]);
     write(&cluster, "new", 200).await;

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use serde_json::Value as Json;
 use snakepit_cluster_tests::command::{fail, printed, run, text};
+use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::{Cluster, Spec, eventually};
 use tempfile::TempDir;
 
@@ -225,7 +226,8 @@ async fn events_and_keys_are_saved_after_a_loss_and_dropping_resumes_once_it_is_
 
 /// A node that uploads only when it starts and stops.
 fn rarely(folder: &Path) -> Spec {
-    spec(1, folder).set("archive.interval_s", 3_600)
+    let spec = Spec::nodes(1).set("archive.url", quoted(text(folder)));
+    spec.set("archive.interval_s", 3_600)
 }
 
 #[tokio::test(flavor = "multi_thread")]

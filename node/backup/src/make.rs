@@ -44,7 +44,7 @@ impl BackupPlan<'_> {
             .hint("pass a directory to --keys"));
         }
         let settings = self.keys.map(|_| keys::settings(self.config)).transpose()?;
-        let store = snakepit_bucket::open(self.dir).map_err(Error::usage)?;
+        let store = snakepit_bucket::open_for_command(self.dir).map_err(Error::usage)?;
         let folder = read(&store).await;
         let mut source = Original::open(client).await?;
         let is_archive = folder.as_ref().is_ok_and(|it| is_archive(it, &source));

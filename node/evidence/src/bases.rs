@@ -106,8 +106,11 @@ impl LogSource {
                 .into_iter()
                 .filter(|base| base.position > after)
             {
-                if let Some(content) = self.read_base(&base, &mut progress, Base::check).await? {
-                    claims.add(base, content);
+                match self.read_base(&base, &mut progress, Base::check).await {
+                    Ok(Some(content)) => claims.add(base, content),
+                    // The leader thins out old bases at any time.
+                    Err(error) if is_outage(&error) || self.is_listed(&base).await? => return Err(error),
+                    _ => {}
                 }
             }
             Ok::<_, io::Error>(())
@@ -140,6 +143,16 @@ impl LogSource {
             );
         }
         Ok(())
+    }
+
+    /// Whether a base still exists.
+    async fn is_listed(&self, base: &Base) -> io::Result<bool> {
+        let Self::Backup(backup) = self else {
+            return Ok(self.bases().await?.contains(base));
+        };
+        let store = backup.folder().store().clone();
+        let files = tokio::task::spawn_blocking(move || store.list()).await??;
+        Ok(files.contains_key(&base.marker))
     }
 
     /// The bases of all histories, by position.

@@ -24,6 +24,7 @@ mod owner;
 mod reader;
 mod repair;
 mod run;
+mod timeline;
 mod uploader;
 mod writer;
 
@@ -36,6 +37,7 @@ pub use self::manual::{BackupOutcome, BackupRequest};
 pub use self::owner::Takeover;
 pub use self::reader::Backup;
 pub use self::run::{Events, Original, Run};
+pub(crate) use self::timeline::last_restore;
 pub use self::uploader::{Leader, Round, Uploader};
 pub use self::writer::{BackupRun, BackupWriter};
 use crate::file_store::is_outage;

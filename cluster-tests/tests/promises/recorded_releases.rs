@@ -21,6 +21,8 @@ fn script(name: &str) -> Command {
         .arg(earlier().join(name))
         .env("PATH", path)
         .env("PYTHONDONTWRITEBYTECODE", "1")
+        // Recorded releases must install without a network.
+        .env("UV_OFFLINE", "1")
         .env("SNAKEPIT_BIN", programs::snakepit());
     command
 }
@@ -90,6 +92,17 @@ fn a_stopped_node_of_format_3_opens() {
 #[test]
 fn killed_nodes_of_format_3_open() {
     opens("format-3", "cluster", &[]);
+}
+
+/// This also rolls back the recorded release, reads dropped events, and restores the continuous backup.
+#[test]
+fn a_stopped_node_of_format_4_opens() {
+    opens("format-4", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_4_open() {
+    opens("format-4", "cluster", &[]);
 }
 
 /// Unpack a recorded cluster.
@@ -233,4 +246,9 @@ fn documented_examples_of_format_2_work() {
 #[test]
 fn documented_examples_of_format_3_work() {
     examples_work("format-3");
+}
+
+#[test]
+fn documented_examples_of_format_4_work() {
+    examples_work("format-4");
 }

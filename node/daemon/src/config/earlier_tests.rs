@@ -24,8 +24,8 @@ fn load_text(text: &str) -> Settings {
 /// The folders with the settings of earlier releases.
 fn releases() -> Vec<PathBuf> {
     let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/earlier");
-    let releases = [0, 1, 2, 3].map(|number| Path::new(earlier).join(format!("format-{number}")));
-    releases.into()
+    let releases = (0..=4).map(|number| Path::new(earlier).join(format!("format-{number}")));
+    releases.collect()
 }
 
 #[test]

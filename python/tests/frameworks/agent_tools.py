@@ -11,7 +11,7 @@ from langgraph.types import Send
 
 from snakepit import durable, errors
 from snakepit._transport import _targets
-from snakepit.integrations.langgraph import SnakepitSaver, aturn_input, turn_input
+from snakepit.integrations.langgraph import SnakepitSaver, SnakepitStore, aturn_input, turn_input
 from tests.jobs.outside import Outside
 
 if "SNAKEPIT_NODE_ID" in os.environ:
@@ -100,3 +100,9 @@ async def write_chat(user: str) -> list[str]:
     service = SnakepitSessionService()
     await service.create_session(app_name="teams", user_id=user, session_id="s")
     return [session.user_id for session in (await service.list_sessions(app_name="teams")).sessions]
+
+
+@durable
+def share_memory() -> None:
+    with SnakepitStore() as store:
+        store.put(("shared",), "key", {})

@@ -105,8 +105,10 @@ def test_a_job_reaches_only_the_chats_of_its_user(nodes: Nodes, client: Client) 
     ).split()[-1]
     with connect(line, timeout_s=WAIT_S) as eve:
         assert eve.call("write_chat", user="eve").value == ["eve"]
-        with pytest.raises(errors.ToolError, match="eve may not use session"):
+        with pytest.raises(errors.ToolError, match=r"eve may not use session.*pass endpoints"):
             eve.call("write_chat", user="tom")
+        with pytest.raises(errors.ToolError, match=r"eve may not use session.*pass endpoints"):
+            eve.call("share_memory")
 
 
 def test_a_principal_keeps_its_own_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,9 @@ each request, because programs create their checkpointer once, when the adapter 
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -15,12 +16,17 @@ from snakepit._client._sender import AsyncSender, Sender
 from snakepit._running import PACING_SINCE, current
 from snakepit._transport._methods import Method
 from snakepit._transport._targets import is_named
+from snakepit._transport._wording import HINT, split_hint
+from snakepit.errors import Denied
 
 if TYPE_CHECKING:
     from snakepit.worker._invocation import Invocation
 
 # Chats are sessions of their own, and the token alone allows only the session of the job.
 _ALL_SESSIONS: Final = ("x-snakepit-sessions", "all")
+_DENIED_HINT: Final = (
+    "in a job, this integration has the permissions of the job's user; to use its own, pass endpoints to it"
+)
 
 
 def fence(
@@ -65,4 +71,22 @@ class _Transport:
             return self._outside.unary(method, request, timeout_s=timeout_s)
         session = call.callbacks.async_session(call) if self._is_async else call.callbacks.session(call)
         method = replace(method, metadata=(*method.metadata, _ALL_SESSIONS))
-        return session._sender.transport.unary(method, request, timeout_s=timeout_s or self._timeout_s)
+        with _explain_denial():
+            sent = session._sender.transport.unary(method, request, timeout_s=timeout_s or self._timeout_s)
+        return _response(sent) if self._is_async else sent
+
+
+async def _response(sent: Awaitable[Any]) -> Any:
+    with _explain_denial():
+        return await sent
+
+
+@contextlib.contextmanager
+def _explain_denial() -> Iterator[None]:
+    try:
+        yield
+    except Denied as error:
+        text, hint = split_hint(error.message)
+        error.hint = f"{hint}; {_DENIED_HINT}" if hint else _DENIED_HINT
+        error.message = f"{text}{HINT}{error.hint}"
+        raise

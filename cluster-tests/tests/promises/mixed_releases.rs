@@ -4,14 +4,15 @@
 //! the workers of old nodes. Without it, they use today's. `scripts/test mixed_releases` builds both.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
 use snakepit_client::JobRequest;
 use snakepit_cluster_tests::callers::Callers;
-use snakepit_cluster_tests::command::{output_of, snakepit};
+use snakepit_cluster_tests::command::{output_of, snakepit, text};
 use snakepit_cluster_tests::history::Outcome;
+use snakepit_cluster_tests::settings::quoted;
 use snakepit_cluster_tests::tools::{Lines, WORKERS, call, in_pool, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, programs};
 
@@ -60,7 +61,8 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
         "SNAKEPIT_PREVIOUS_BIN must differ from today's program"
     );
 
-    let cluster = start(&old).await;
+    let archive = tempfile::tempdir().unwrap();
+    let cluster = start(&old, archive.path()).await;
     let lines = Lines::default();
     let mut busy = Busy {
         load: Load::begin(&cluster).await,
@@ -85,7 +87,6 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
     // The last old node hands the leadership over to a new one.
     busy.restart(3, &new, CatchUp::Log).await;
     busy.work_under(3, [&new, &new, &new]).await;
-    wait_for_highest_version(&busy.cluster).await;
 
     let (called, counts) = (busy.callers.end().await, lines.counts());
     assert_eq!(counts.len(), called.len());
@@ -99,6 +100,7 @@ async fn nodes_of_the_previous_release_are_upgraded_under_load() {
     let failed: Vec<_> = failed.collect();
     assert!(failed.is_empty(), "{failed:#?}");
     verify_log(&busy.cluster);
+    verify_archive(&mut busy.cluster, archive.path()).await;
 }
 
 /// The file that an environment variable names. None if the variable is empty or not set.
@@ -114,10 +116,12 @@ fn file_in(variable: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Start three nodes of a release.
-async fn start(release: &Release) -> Cluster {
+/// Start three nodes of a release, with a continuous backup in `archive`.
+async fn start(release: &Release, archive: &Path) -> Cluster {
     let spec = Spec::nodes(3)
         .quick_elections()
+        .set("archive.url", quoted(text(archive)))
+        .set("archive.interval_s", 1)
         .set("raft.log_entries_kept", 0);
     let spec = spec.workers(1).adapter("busy");
     let mut cluster = Cluster::prepare(spec.pool("queue_timeout_ms", 30_000));
@@ -173,6 +177,8 @@ impl Busy {
             }
             jobs_run(&self.cluster).await;
             tokio::join!(self.load.progress(WRITES), self.callers.progress());
+            wait_for_highest_version(&self.cluster).await;
+            wait_for_upload(&self.cluster).await;
             let status = self.cluster.status(leader).await;
             if (status.leader_id, status.term) == (leader, term) {
                 return;
@@ -252,18 +258,44 @@ async fn jobs_run(cluster: &Cluster) {
     }
 }
 
-/// Wait until all nodes use the highest version of the state machine that they support.
+/// Wait until all nodes use the highest version of the state machine that they all support.
 async fn wait_for_highest_version(cluster: &Cluster) {
     eventually("the highest version is in use", || async {
-        for status in cluster.statuses().await? {
-            let highest = status.own.as_ref().map(|own| own.machine_version);
-            if Some(status.machine_version) != highest {
+        let statuses = cluster.statuses().await?;
+        let own = statuses.iter().map(|status| status.own.as_ref());
+        let highest = own.map(|own| own.map(|own| own.machine_version)).min();
+        for status in &statuses {
+            if Some(status.machine_version) != highest.flatten() {
                 return Err(format!("{status:?}"));
             }
         }
         Ok(())
     })
     .await;
+}
+
+/// Wait until the leader has uploaded the events that exist now, whichever release wrote the archive before it.
+/// Returns the position of the last one.
+async fn wait_for_upload(cluster: &Cluster) -> u64 {
+    let last = cluster.status(cluster.leader().await).await.position;
+    eventually("the leader continues the archive", || async {
+        let archive = cluster.status(cluster.leader().await).await.archive;
+        match archive {
+            Some(archive) if archive.problem.is_empty() && archive.position >= Some(last) => {
+                Ok(last)
+            }
+            other => Err(other),
+        }
+    })
+    .await
+}
+
+/// Stop the cluster, and check that the archive has all its events.
+async fn verify_archive(cluster: &mut Cluster, archive: &Path) {
+    let last = wait_for_upload(cluster).await;
+    cluster.kill(&cluster.up());
+    let (verified, _) = cluster.succeed(&["log", "verify", "--dir", text(archive)]);
+    assert!(verified[0]["events"].as_u64() >= Some(last), "{verified}");
 }
 
 /// Run `snakepit log verify` for all nodes.
@@ -296,8 +328,11 @@ async fn the_previous_release_restores_a_continuous_backup() {
     restore.env("SNAKEPIT_NODE__DATA_DIR", data.path().join("data"));
     let (out, notes) = output_of(restore);
     let printed = out + &notes;
+    assert!(printed.contains("3 sessions"), "{printed}");
+    // Every restore of a continuous backup gives this warning. Another one would mean that a file was skipped.
+    let mut warnings = printed.lines().filter(|line| line.contains("warning"));
     assert!(
-        printed.contains("3 sessions") && !printed.contains("warning"),
+        warnings.all(|line| line.contains("the source is a continuous backup")),
         "{printed}"
     );
 }

@@ -78,7 +78,7 @@ need_venv() {
     # The demo imports few modules, and compiles them itself. Many tests forbid Python to write bytecode. Some packages have
     # files that are no valid Python.
     if [ "$level" != demo ]; then
-        .venv/bin/python -W ignore -m compileall -qq -x '/tests/' .venv/lib python/src || true
+        .venv/bin/python -W ignore -m compileall -j0 -qq -x '/tests/' .venv/lib python/src || true
         .venv/bin/python -W ignore -m compileall -qq python/tests cluster-tests/adapters || true
         # pytest has its own bytecode for plugins, including all of Hypothesis. Without it, each start takes seconds longer.
         env -u PYTHONDONTWRITEBYTECODE .venv/bin/python -m pytest --version --version >/dev/null

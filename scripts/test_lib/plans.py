@@ -54,6 +54,7 @@ _SIMULATION = str(TARGET / "debug/snakepit-simulation")
 # `soak` runs many more.
 _SIMULATION_SEEDS = "40"
 _WITHOUT_SIMULATION = ["--exclude=snakepit-simulation", "--exclude=snakepit-simulated-pool"]
+_CORES = len(os.sched_getaffinity(0))
 
 
 def plan(
@@ -76,20 +77,13 @@ def plan(
     # Each of these stages uses all cores, so they run one at a time.
     for stage in tests:
         stages.append(replace(stage, needs=["build"], after=[stages[-1].name], is_alone=True))
-    spare = {}
     if "lint" in selected and len(languages) > 1:
-        spare["lints"] = ["scripts/verify"]
-        spare["coverage"] = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
+        # The lints hold Cargo's lock for long, so they must not start before the packages are built.
+        coverage = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
+        stages.append(Stage("lints", [*_IN_SPARE_TIME, "scripts/verify"], ["setup"], [ready]))
+        stages.append(Stage("coverage", [*_IN_SPARE_TIME, *coverage], ["build"], ["lints"]))
     if "faults" in selected and "rust" in languages:
-        spare["simulation"] = [_SIMULATION, "--seeds", _SIMULATION_SEEDS]
-        spare["scheduling"] = [_SIMULATION, "--scheduling", "--seeds", "12"]
-        spare["known bugs"] = [_SIMULATION, "--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS]
-    # These also run one at a time. The simulation is last, because it can use all cores after the tests.
-    for name, command in spare.items():
-        stages.append(
-            Stage(name, [*_IN_SPARE_TIME, *command], ["setup" if name == "lints" else "build"], [ready])
-        )
-        ready = name
+        stages += _simulations()
     return stages
 
 
@@ -109,15 +103,31 @@ def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
     return Stage("build", ["cargo", "build", "--locked", "--workspace", *targets], ["setup"], is_alone=True)
 
 
+def _simulations() -> list[Stage]:
+    """These run one at a time, and start early enough to use the cores that packaging leaves idle."""
+    runs = {
+        "simulation": ["--seeds", _SIMULATION_SEEDS],
+        "scheduling": ["--scheduling", "--seeds", "12"],
+        "known bugs": ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS],
+    }
+    stages: list[Stage] = []
+    for name, options in runs.items():
+        earlier = [stage.name for stage in stages]
+        stages.append(Stage(name, [*_IN_SPARE_TIME, _SIMULATION, *options], ["build"], earlier))
+    return stages
+
+
 def _suites(selected: Collection[str], languages: Collection[str], seed: int) -> list[Stage]:
     stages = []
     if "rust" in languages and suites.with_tests("rust") & set(selected):
         # The simulation compiles the Raft crate once more.
         crates = ["--workspace", *([] if "faults" in selected else _WITHOUT_SIMULATION)]
-        stages.append(_nextest("rust", [*crates, "--tests", "-E", suites.filterset(selected)], seed))
+        options = [*crates, "--tests", "-E", suites.filterset(selected)]
+        stages.append(_nextest("rust", options, seed, is_suite=True))
     if "python" in languages and suites.with_tests("python") & set(selected):
-        # The tests of one file share clusters, so they stay in one process.
-        processes = [f"--numprocesses={len(os.sched_getaffinity(0))}", "--dist=loadfile"]
+        # The tests of one file share clusters, so they stay in one process. They often wait for timers, disks
+        # and each other, so three processes share two cores.
+        processes = [f"--numprocesses={_CORES * 3 // 2}", "--dist=loadfile"]
         stages.append(_pytest("python", [*pytest_suites(selected), *processes], seed))
     return stages
 
@@ -162,8 +172,13 @@ def _is_long(sizes: Mapping[str, str]) -> bool:
     return any(variable in sizes or variable in os.environ for variable, _ in _LONGER.values())
 
 
-def _nextest(name: str, options: Sequence[str], seed: int, sizes: Mapping[str, str] = {}) -> Stage:
-    profile = "long" if _is_long(sizes) else "default"
+def _nextest(
+    name: str, options: Sequence[str], seed: int, sizes: Mapping[str, str] = {}, *, is_suite: bool = False
+) -> Stage:
+    profile = "long" if _is_long(sizes) else "suites" if is_suite else "default"
+    if profile == "suites":
+        # This profile counts in thirds of a core.
+        options = [*options, f"--test-threads={3 * _CORES}"]
     command = ["cargo", "nextest", "run", "--locked", "--status-level=slow", f"--profile={profile}", *options]
     # With the last variable, a test that cannot run prints the reason for `report` instead of failing.
     variables = {"SNAKEPIT_SEED": str(seed), "PROPTEST_RNG_SEED": str(seed), "SNAKEPIT_REPORT_SKIPS": "1"}

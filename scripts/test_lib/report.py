@@ -45,10 +45,10 @@ def summarise(results: Sequence[Result], names: Sequence[str], *, is_ci: bool = 
         print("\nThe slowest tests, in seconds:")
         for case in sorted(cases, key=lambda case: -case.seconds)[:_SLOWEST]:
             print(f"{case.seconds:7.1f}  {case.name}")
-    print(f"\n{'Stage, in seconds':<28} {'began':>6} {'took':>6} {'CPU':>6}")
+    print(f"\n{'Stage, in seconds':<28} {'began':>6} {'took':>6} {'CPU':>6} {'idle':>6}")
     for result in results:
         times = f"{result.began_s:6.0f} {result.duration_s:6.0f} {result.processor_s:6.0f}"
-        print(f"{result.name:<28} {times}  {result.outcome}")
+        print(f"{result.name:<28} {times} {result.idle_s:6.0f}  {result.outcome}")
     print(f"{'all':<35} {max(result.began_s + result.duration_s for result in results):6.0f}\n")
     failed = [case for case in cases if case.has_failed]
     skipped = [case for case in cases if case.skip is not None and not case.has_failed]

@@ -32,7 +32,11 @@ class Stage:
 
 @dataclass(frozen=True)
 class Result:
-    """How a stage ended: "passed", "FAILED" or "not run". Detached processes are not in `processor_s`."""
+    """How a stage ended: "passed", "FAILED" or "not run".
+
+    `processor_s` lacks detached processes, such as many nodes. `idle_s` is the CPU time that the whole
+    machine left unused meanwhile.
+    """
 
     name: str
     outcome: str
@@ -40,6 +44,7 @@ class Result:
     duration_s: float = 0
     processor_s: float = 0
     report: Path | None = None
+    idle_s: float = 0
 
 
 def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
@@ -63,7 +68,7 @@ def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
 
 
 def _run(stage: Stage, log: Path, origin: float) -> Result:
-    began = time.monotonic()
+    began, idle_before_s = time.monotonic(), _idle_s()
     _print(f"==== {stage.name} begins" + ("" if stage.is_alone else f"; its output goes to {log}"))
     environment = {**os.environ, **stage.variables}
     if stage.report:
@@ -85,7 +90,14 @@ def _run(stage: Stage, log: Path, origin: float) -> Result:
     outcome, duration_s = "FAILED" if has_failed else "passed", time.monotonic() - began
     output = "" if stage.is_alone else f"==== output of {stage.name}\n{log.read_text(errors='replace')}"
     _print(f"{output}==== {stage.name} {outcome} after {duration_s:.0f} s")
-    return Result(stage.name, outcome, began - origin, duration_s, usage.ru_utime + usage.ru_stime, report)
+    processor_s, idle_s = usage.ru_utime + usage.ru_stime, _idle_s() - idle_before_s
+    return Result(stage.name, outcome, began - origin, duration_s, processor_s, report, idle_s)
+
+
+def _idle_s() -> float:
+    """The time that all cores together have been idle or waiting for a disk."""
+    _, _, _, _, idle, iowait, *_ = Path("/proc/stat").read_text().split()
+    return (int(idle) + int(iowait)) / os.sysconf("SC_CLK_TCK")
 
 
 def _print(text: str) -> None:

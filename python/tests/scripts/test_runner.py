@@ -82,6 +82,14 @@ def test_a_suite_gets_no_stage_for_a_language_without_tests(runner):
     assert [stage.name for stage in stages] == ["setup", "build", "python"]
 
 
+def test_background_stages_wait_only_for_what_they_need(runner):
+    plan = runner("plans").plan(["lint", "faults", "release"], ["rust", "python"], [], 1)
+    waits = {stage.name: {*stage.needs, *stage.after} for stage in plan}
+    assert waits["simulation"] == {"build"}
+    # Clippy would block the other builds.
+    assert "packages" in waits["lints"]
+
+
 def test_soak_names_tests_that_exist(runner):
     stages = [stage.name for stage in runner("plans").plan(["soak"], ["rust", "python"], [], 1)]
     assert len(set(stages)) == len(stages)

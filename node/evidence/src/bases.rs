@@ -109,7 +109,9 @@ impl LogSource {
                 match self.read_base(&base, &mut progress, Base::check).await {
                     Ok(Some(content)) => claims.add(base, content),
                     // The leader thins out old bases at any time.
-                    Err(error) if is_outage(&error) || self.is_listed(&base).await? => return Err(error),
+                    Err(error) if is_outage(&error) || self.is_listed(&base).await? => {
+                        return Err(error);
+                    }
                     _ => {}
                 }
             }

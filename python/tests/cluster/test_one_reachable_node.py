@@ -37,7 +37,7 @@ heartbeat_interval_ms = 1000
 election_timeout_min_ms = 4000
 election_timeout_max_ms = 5000
 """
-# Port 7001 leads to one node, like `kubectl port-forward` or ssh. Port 443 picks another node for each request.
+# Port 7001 leads to one node, like `kubectl port-forward`. Port 443 picks another node for each request.
 HAPROXY = """
 defaults
     timeout connect 5s
@@ -171,6 +171,11 @@ class Laptop:
         return eventually(read)
 
 
+@pytest.fixture(scope="module")
+def haproxy(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return debian.haproxy(tmp_path_factory.mktemp("haproxy"))
+
+
 @pytest.fixture
 def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Machine]]:
     """A cluster of three nodes, and two empty ones."""
@@ -185,14 +190,14 @@ def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Ma
             machine.run(f"install -o snakepit -m 400 {machines[0].home}/node.key /etc/snakepit/node.key")
             machine.run("systemctl start snakepit")
         addresses = "10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001"
-        machines[0].run(f"snakepit cluster init --endpoints {addresses} --node-key node.key")
+        machines[0].run(f"snakepit cluster init --endpoints {addresses} --node-key node.key --timeout 1m")
         yield machines
     finally:
         network.close()
 
 
 @pytest.fixture(params=["forward", "balancer"])
-def laptop(request: pytest.FixtureRequest, servers: list[Machine], tmp_path: Path) -> Laptop:
+def laptop(request: pytest.FixtureRequest, haproxy: str, servers: list[Machine]) -> Laptop:
     gateway, laptop = (
         servers[0].network.add("gateway", GATEWAY),
         servers[0].network.add("laptop", "10.0.0.10"),
@@ -206,7 +211,7 @@ def laptop(request: pytest.FixtureRequest, servers: list[Machine], tmp_path: Pat
     (laptop.home / "ca.pem").write_bytes(authority.certificate())
     (gateway.home / "certificate.pem").write_bytes(public + private)
     (gateway.home / "haproxy.cfg").write_text(HAPROXY.format(name=printed.split()[-1]))
-    gateway.run(f"{debian.haproxy(tmp_path)} -D -n 200 -f haproxy.cfg > log 2>&1")
+    gateway.run(f"{haproxy} -D -n 200 -f haproxy.cfg > log 2>&1")
     if request.param == "forward":
         return Laptop(laptop, re.sub(r"@[^/]*", f"@{GATEWAY}:7001", string))
     return Laptop(laptop, re.sub(r"@.*", f"@{GATEWAY}:443/?ca=ca.pem", string))
@@ -230,7 +235,7 @@ def use_pools_and_workers(laptop: Laptop) -> None:
     laptop.workers()
     # A relayed request has the name and the rights of its user, not those of the node that relays it.
     events = laptop.run("log replay --event WorkersControlled -o json").splitlines()
-    assert [json.loads(event)["principal"] for event in events] == ["eva"] * 5
+    assert [json.loads(event)["principal"] for event in events] == [{"name": "eva", "verified": True}] * 5
     token = re.findall(r"sp_bob_[\w-]+", laptop.run("user add bob"))[0]
     bob = Laptop(laptop.machine, re.sub(r"sp_eva_[\w-]+", token, laptop.environment["SNAKEPIT_ENDPOINTS"]))
     assert "teal" not in bob.run("pool show demo")
@@ -242,7 +247,7 @@ def inspect_all_nodes(laptop: Laptop) -> None:
     assert [node["ok"] for node in laptop.json("log verify")] == [True] * 3
     assert "increment" in laptop.run("calls")
     report = laptop.run("doctor")
-    for finding in ("all 3 nodes answer", "3 of 3 workers are ready", r"chain heads +all nodes have"):
+    for finding in ("all 3 nodes answer", "3 of 3 workers are ready", r"chain heads +ok +all nodes have"):
         assert re.search(finding, report), report
     assert "6" in laptop.first_line("var watch n --initial -s s -o json")
     url = laptop.first_line("console --no-open")
@@ -263,7 +268,7 @@ def deploy(laptop: Laptop) -> None:
     [first] = laptop.json("release ls")
     laptop.machine.run("echo '# changed' >> chat/chat_tools.py")
     laptop.run("deploy chat")
-    for line in (f"release show {first['id']}", f"release get {first['id']}", "release rollback"):
+    for line in (f"release show {first['release']}", f"release get {first['release']}", "release rollback"):
         laptop.run(line)
     laptop.run("pool rm chat")
 
@@ -294,7 +299,7 @@ def test_every_command(laptop: Laptop) -> None:
     listed = re.findall(r"^snakepit ([a-z][a-z -]*)$", mcp_node.snakepit("gen", "commands"), re.MULTILINE)
     names = {name for name in listed if " -" not in name and "help" not in name.split()}
     leaves = {name for name in names if not any(other.startswith(f"{name} ") for other in names)}
-    assert LOCAL <= leaves
+    assert leaves >= LOCAL
     missing = {
         name for name in leaves - LOCAL if not any(f"{it} ".startswith(f"{name} ") for it in laptop.lines)
     }

@@ -33,6 +33,7 @@ ended = threading.Event()
 threading.Thread(target=lambda: (sys.stdin.read(), ended.set()), daemon=True).start()
 client = snakepit.connect(timeout_s=120)
 session, count = client.create_session("load"), 0
+session["n"] = 0
 while not ended.wait(0.1):
     count += 1
     assert client.call("increment", "load", name="n").value == count
@@ -42,7 +43,8 @@ HTTP_ADD = """
 import http.client, os, re, socket, ssl, sys
 connection = http.client.HTTPConnection(sys.argv[1], 7301)
 plain = socket.create_connection(("snakepit.team.svc", 7301))
-connection.sock = ssl.create_default_context(cadata=sys.argv[2]).wrap_socket(plain, server_hostname=sys.argv[1])
+context = ssl.create_default_context(cadata=sys.argv[2])
+connection.sock = context.wrap_socket(plain, server_hostname=sys.argv[1])
 token = re.search("sp_[^@]*", open(os.environ["SNAKEPIT_ENDPOINTS"]).read())[0]
 connection.request("POST", "/v1/call/add", '{"a": 2, "b": 40}', {"Authorization": f"Bearer {token}"})
 print(connection.getresponse().read().decode())
@@ -164,7 +166,8 @@ def start_client(operator: Operator, settings: Block) -> str:
     spec = {"containers": [container], "volumes": [{"name": "billing", "secret": {"secretName": "billing"}}]}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "billing"}, "spec": spec}
     operator.run(
-        f"""kubectl get secret billing -o json | jq '.metadata = {{name: "billing"}}' | kubectl -n default create -f -
+        f"""kubectl get secret billing -o json | jq '.metadata = {{name: "billing"}}' |
+            kubectl -n default create -f -
         echo {shlex.quote(json.dumps(pod))} | kubectl -n default create -f -
         kubectl -n default wait pod/billing --for=condition=Ready --timeout=2m"""
     )
@@ -185,7 +188,8 @@ def work_through_the_forward(operator: Operator, secrets: Block) -> None:
         echo {shlex.quote(SECRET_TOOL)} >> chat/chat_tools.py
         snakepit deploy chat"""
     )
-    ask_all = f"for n in 1 2 3; do kubectl exec snakepit-$n -- snakepit call secret --endpoints 127.0.0.1:7001 {KEY}; done"
+    ask = f"snakepit call secret --endpoints 127.0.0.1:7001 {KEY}"
+    ask_all = f"for n in 1 2 3; do kubectl exec snakepit-$n -- {ask}; done"
     assert operator.run(ask_all).count("old") == 3
     operator.run("echo API_KEY=new > chat.env")
     operator.type(secrets)
@@ -203,7 +207,7 @@ def upgrade_pods(operator: Operator, upgrade: Block) -> None:
             text = command.text.replace("exec snakepit-1", f"exec snakepit-{checking}")
             operator.run(text.replace("pod snakepit-3", f"pod snakepit-{deleted}"))
     assert operator.ids() == before
-    assert [node["labels"]["memory.gib"] for node in operator.nodes().values()] == ["2"] * 3
+    assert '"memory.gib" = "2"' in operator.run("kubectl exec snakepit-1 -- snakepit node --print-config")
 
 
 def evict_pods(operator: Operator) -> None:

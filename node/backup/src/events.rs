@@ -10,6 +10,7 @@ use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::for_replay;
 use snakepit_evidence::{Error, Kind, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
+use snakepit_proto::cluster::LostEvents;
 use snakepit_storage::backup::{
     self, BackupRequest, BackupRun, Events, Folder, Loss, Manifest, Run, Takeover,
 };
@@ -67,7 +68,9 @@ pub(super) async fn copy(
         runtime: Handle::current(),
         abandoned,
         progress: RefCell::new(Progress::new(notes)),
+        lost: RefCell::new(source.status.lost_events.clone()),
         is_archive_down: Cell::new(false),
+        accepts_loss: request.accepts_through > 0,
     };
     let work = move || remote.copy(&mut folder, &request, takeover, notes);
     let result = tokio::task::spawn_blocking(work).await;
@@ -81,6 +84,10 @@ struct Remote {
     /// Closed when nobody waits for the run any more. Then it fails, and deletes its unfinished file.
     abandoned: watch::Receiver<()>,
     progress: RefCell<Progress>,
+    /// What the node has last said about its lost events.
+    lost: RefCell<Vec<LostEvents>>,
+    /// Then an outage of the archive ends the run, because it must not pass for a loss.
+    accepts_loss: bool,
     /// Whether a read of dropped events has timed out. Further ones then fail at once.
     is_archive_down: Cell<bool>,
 }
@@ -174,8 +181,9 @@ impl Remote {
         request: impl Future<Output = Result<T, ClientError>>,
     ) -> io::Result<T> {
         let is_dropped = position <= self.source.status.dropped_position;
-        if is_dropped && self.is_archive_down.get() {
-            let message = "the node cannot read dropped events from its archive";
+        // Clients would retry until their timeout. The hash of the last lost event is known.
+        if self.is_lost(position, position + 1) || (is_dropped && self.is_archive_down.get()) {
+            let message = format!("the node cannot read event {position} from its archive");
             return Err(io::Error::new(ErrorKind::NotFound, message));
         }
         let mut abandoned = self.abandoned.clone();
@@ -186,15 +194,30 @@ impl Remote {
                 result = request => Ok(result),
             }
         });
-        result?.map_err(|error| {
-            let is_down = is_dropped && matches!(error, ClientError::Unavailable(_));
-            self.is_archive_down
-                .set(self.is_archive_down.get() || is_down);
-            match is_down || matches!(error, ClientError::Data(_)) {
-                true => io::Error::new(ErrorKind::NotFound, as_io(error.into())),
-                false => as_io(error.into()),
+        result?.map_err(|error| match error {
+            ClientError::Data(cause) => io::Error::new(ErrorKind::NotFound, cause.text),
+            ClientError::Unavailable(ref cause) if is_dropped => {
+                // The failed read has made the node check its archive.
+                let status = self.runtime.block_on(self.source.client.status());
+                self.lost.replace(status.unwrap_or_default().lost_events);
+                if self.is_lost(position, position) {
+                    return io::Error::new(ErrorKind::NotFound, cause.text.clone());
+                }
+                self.is_archive_down.set(true);
+                match self.accepts_loss {
+                    true => as_io(error.into()),
+                    false => io::Error::new(ErrorKind::NotFound, as_io(error.into())),
+                }
             }
+            error => as_io(error.into()),
         })
+    }
+
+    fn is_lost(&self, first: u64, last: u64) -> bool {
+        self.lost
+            .borrow()
+            .iter()
+            .any(|it| it.first <= first && last <= it.last)
     }
 }
 
@@ -240,13 +263,19 @@ impl backup::Original for Remote {
     }
 
     fn lost(&self) -> Vec<Loss> {
-        let lost = self.source.status.lost_events.iter().map(|loss| Loss {
+        let lost = self.lost.borrow();
+        let lost = lost.iter().map(|loss| Loss {
             first: loss.first,
             last: loss.last,
             is_damaged: loss.is_damaged,
             is_accepted: loss.is_accepted,
         });
         lost.collect()
+    }
+
+    fn end_of_loss(&self, from: u64, to: u64) -> io::Result<u64> {
+        let dropped = self.source.status.dropped_position;
+        Ok(if from <= dropped { to.min(dropped) } else { to })
     }
 
     fn is_running(&self, manifest: &Manifest) -> bool {

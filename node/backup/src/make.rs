@@ -1,7 +1,7 @@
 //! Makes a backup: copies the events and the keys of a running cluster, and tells the cluster about it.
 
 use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use snakepit_client::{Client, ClientError};
 use snakepit_evidence::bases::RemoteBase;
@@ -9,7 +9,7 @@ use snakepit_evidence::notes::Progress;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LogBackupRequest;
-use snakepit_storage::backup::{BackupRequest, Folder, Takeover};
+use snakepit_storage::backup::{BackupRequest, Folder, IndexName, Takeover};
 use snakepit_storage::base::Base;
 use snakepit_storage::file_store::Store;
 
@@ -130,12 +130,19 @@ impl BackupPlan<'_> {
     ) -> Result<Copied, Failure> {
         let (store, is_first) = (folder.store().clone(), folder.latest().is_none());
         self.warn_about_places(source, is_first, notes);
+        let accepts_through = match self.accepts_loss {
+            true => source
+                .last_acceptable(notes)
+                .await
+                .map_err(Failure::Unchecked)?,
+            false => 0,
+        };
         let request = |source: &Original, lost| {
             let request = BackupRequest {
                 size: source.end.size,
                 time: source.time.clone(),
                 rereads_all: self.rereads_all,
-                accepts_loss: self.accepts_loss,
+                accepts_through,
                 lost,
             };
             match self.takes_over {
@@ -198,10 +205,10 @@ async fn read(store: &Store) -> Result<Folder> {
 
 /// Whether a folder is the cluster's `archive.url`. This machine may know it by another name.
 fn is_archive(folder: &Folder, source: &Original) -> bool {
-    let place = |url: &str| PathBuf::from(url.split('?').next().unwrap_or_default());
-    let (own, archive) = (folder.store().locate(""), source.status.archive.as_ref());
-    folder.latest().is_some_and(|latest| latest.interval_s > 0)
-        || archive.is_some_and(|archive| place(&archive.url) == place(&own))
+    // Only an archive has index files, and those of a former one end before the last dropped event.
+    let indexed = IndexName::all(folder.files()).pop();
+    indexed.is_some_and(|index| index.last >= source.status.dropped_position)
+        || folder.latest().is_some_and(|latest| latest.interval_s > 0)
 }
 
 /// Copy a base of the current state if events are lost. Returns the position and the chain hash of the last of these.

@@ -11,7 +11,7 @@ use snakepit_client::{
 };
 use snakepit_evidence::format::time;
 use snakepit_evidence::source::last_index;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_storage::History;
 use snakepit_storage::history::Beginning;
 use tokio::time::{Instant, sleep};
@@ -84,6 +84,28 @@ impl Original {
         })
     }
 
+    /// The last event whose loss may be accepted. Another member still has the later ones, although this one may not.
+    pub async fn last_acceptable(&self, notes: Notes) -> Result<u64> {
+        let mut last = u64::MAX;
+        for (member, reached) in self.client.locate(self.status.members.clone()).await {
+            let id = member.node_id;
+            let dropped = reached.map(|it| it.status.dropped_position).map_err(|_| {
+                Error::unavailable(format!(
+                    "node {id} does not respond, and may still have the lost events"
+                ))
+                .hint("start or remove it, and run the command again")
+            })?;
+            if dropped < self.status.dropped_position.min(last) {
+                last = dropped;
+                tell!(
+                    notes,
+                    "node {id} still has the events after {last}, so their loss is not accepted; if the archive lacks them, make it the leader"
+                );
+            }
+        }
+        Ok(last)
+    }
+
     /// The history of the cluster. Nodes of earlier releases do not say whether it was restored, so only its founding is
     /// known then.
     pub fn history(&self) -> History {
@@ -151,13 +173,15 @@ async fn away_from_leader(client: Client) -> Result<(Client, StatusResponse)> {
     let mut nodes = statuses(&client, addresses.collect()).await;
     // A node of another history may have the address of a member.
     nodes.retain(|(_, status)| members.iter().any(|member| is_member(status, member)));
+    let mut losses = nodes.iter().flat_map(|(_, status)| &status.lost_events);
+    let has_loss = losses.any(|loss| !loss.is_accepted);
     nodes.sort_by_key(|(_, status)| {
         let is_whole = status.missing.is_none_or(|missing| missing.segments == 0);
         Reverse((
             status.leader_id != 0,
             is_whole,
             // A node that has not dropped the lost events yet can repair the archive.
-            !status.lost_events.iter().any(|loss| !loss.is_accepted),
+            has_loss.then_some(Reverse(status.dropped_position)),
             status.role == "follower",
             status.applied_index,
         ))

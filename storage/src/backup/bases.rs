@@ -22,12 +22,10 @@ impl Folder {
         segment_bytes: u64,
     ) -> io::Result<Option<BasePlan>> {
         let bytes_after = |position| self.bytes_after(position);
-        let firsts = self.manifests().filter(|file| file.previous.is_none());
-        let gap_ends = firsts.map(|file| file.first - 1).filter(|last| *last > 0);
         maker.plan(
             (&self.store, &self.files),
             bytes_after,
-            gap_ends.chain(self.gaps.keys().map(|end| end.0)).collect(),
+            self.gaps.keys().map(|end| end.0).collect(),
             state,
             segment_bytes,
         )

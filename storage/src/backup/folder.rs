@@ -389,13 +389,13 @@ impl Folder {
                 break;
             }
         }
-        chain.reverse();
         for manifest in &chain {
             if !whole.contains_key(&manifest.end()) {
                 let size = self.any_copy(manifest, |copy| self.check_size(copy));
                 size.map_err(|error| self.defect_of(manifest, error))?;
             }
         }
+        chain.reverse();
         Ok(chain)
     }
 

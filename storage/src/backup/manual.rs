@@ -20,8 +20,8 @@ pub struct BackupRequest {
     pub time: String,
     /// Whether to read all old files again.
     pub rereads_all: bool,
-    /// Whether to accept the loss of the events that can't be repaired.
-    pub accepts_loss: bool,
+    /// Accept the loss of the events up to here that can't be repaired.
+    pub accepts_through: u64,
     /// If the backup starts over with a base: the position and the chain hash of the last lost event.
     pub lost: Option<(u64, Hash)>,
 }
@@ -89,12 +89,13 @@ impl Run<'_> {
             ..BackupOutcome::default()
         };
         self.repair(&last, &mut Rereading::default(), &mut repaired)?;
-        if request.accepts_loss {
-            outcome.accepted = self.open_gaps(0, &last)?;
-            for gap in &outcome.accepted {
-                gap.accept(&self.folder.store)?;
-                self.folder.files.insert(gap.marker(), FileInfo::default());
-            }
+        outcome.accepted = self.open_gaps(0, &last)?;
+        outcome
+            .accepted
+            .retain(|gap| gap.last <= request.accepts_through);
+        for gap in &outcome.accepted {
+            gap.accept(&self.folder.store)?;
+            self.folder.files.insert(gap.marker(), FileInfo::default());
         }
         // A backup that begins with a base doesn't need the events before it.
         let chain = self.folder.chain(&last).map_err(|defect| defect.error)?;

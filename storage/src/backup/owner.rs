@@ -55,12 +55,12 @@ impl Run<'_> {
         let force = format!("`snakepit backup '{dir}' --take-over`");
         if is_own(head) {
             return refuse(format!(
-                "the log has forked: the backup in {dir} ends with event {position}, which this cluster does not have, so its disks were rolled back or cloned; hint: to recover the later writes, stop this cluster and restore from there; for a clone, use another place; to continue without those writes, run {force}"
+                "the log has forked: the backup in {dir} ends with event {position}, which this cluster does not have, so its disks were rolled back or cloned; hint: to recover the later writes, stop this cluster and restore from there; for a clone, use another place and another key directory; to continue without those writes, run {force}"
             ));
         }
         let in_use = |reason: &str| {
             refuse(format!(
-                "the backup in {dir} belongs to another history of this cluster, which {reason}; hint: use another place for this cluster, or stop the other one and run {force}"
+                "the backup in {dir} belongs to another history of this cluster, which {reason}; hint: use another place and another key directory for this cluster, or stop the other one and run {force}"
             ))
         };
         let Some(restore) = self.original.last_restore(size)? else {

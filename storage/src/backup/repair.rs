@@ -66,7 +66,10 @@ impl Run<'_> {
         if has_copy {
             return Ok(());
         }
-        let before = self.last_segment(end.0 - 1)?;
+        // A known loss is skipped at once, however many files it spans.
+        let mut lost = self.original.lost().into_iter();
+        let loss = lost.find(|loss| (loss.first..=loss.last).contains(&end.0));
+        let before = self.last_segment(loss.map_or(end.0, |loss| loss.first) - 1)?;
         let start = before.map_or_else(|| (0, hex(&GENESIS)), |before| before.end());
         match self.copy_after_gap(start.0 + 1, end.0) {
             Ok(first) if first.position < end.0 => {

@@ -134,7 +134,7 @@ impl Uploader {
             origin,
             bytes: 0,
         };
-        let (mut segment, mut last) = resume(&mut run, end, round)?;
+        let (mut segment, mut last) = resume(&mut run, end, !self.is_stopping, round)?;
         let held = last.as_ref().map_or(0, |last| last.position);
         (round.position, round.keys_copied_ms) = (Some(held), run.folder.keys_copied_ms());
         let origin = BackupRun {
@@ -222,11 +222,12 @@ impl Merging {
 fn resume(
     run: &mut Run<'_>,
     end: u64,
+    repairs: bool,
     round: &mut Round,
 ) -> io::Result<(Option<Manifest>, Option<Manifest>)> {
     run.check_owner(end, Takeover::Never)?;
     let segment = run.last_segment(end)?;
-    if let Some(segment) = &segment {
+    if let Some(segment) = segment.as_ref().filter(|_| repairs) {
         let report = |problem: &str| tracing::warn!(problem, "the archive was repaired");
         let repaired = run.repair(segment, &mut Rereading::default(), report);
         round.has_wasted_file = repaired.is_err();

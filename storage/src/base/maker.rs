@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::{Base, Summed, create, finish};
-use crate::codec::base::Record;
+use crate::codec::base::{Reader, Record};
 use crate::codec::meta::ChainMeta;
-use crate::file_store::{Listing, Store};
+use crate::file_store::{Listing, Store, is_outage};
 use crate::segment::Gap;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
 use crate::state_store::{ScratchRows, StateStore, is_unavailable};
@@ -141,7 +141,8 @@ impl BasePlan {
     }
 
     /// Delete bases until the distance between two is about half of their age, counted in events. So their number grows
-    /// with the logarithm of the history. The first base after each gap stays, and so do those of other histories.
+    /// with the logarithm of the history. The first base after each gap stays, and so do those with which a backup
+    /// begins, and those of other histories.
     fn thin_out(&self, state: &StateStore, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let newest = self.earlier.last().map_or(0, |base| base.position);
         let (mut kept, mut candidate, mut deleted) = (0, None::<&Base>, 0);
@@ -157,7 +158,10 @@ impl BasePlan {
                 continue;
             };
             let follows_gap = self.gap_ends.range(kept..base.position).next().is_some();
-            if follows_gap || 2 * (next.position - kept) > newest - next.position {
+            if follows_gap
+                || 2 * (next.position - kept) > newest - next.position
+                || self.begins_backup(base)?
+            {
                 kept = base.position;
             } else {
                 // Readers ignore a base without its marker, and it becomes a leftover.
@@ -168,6 +172,13 @@ impl BasePlan {
         }
         let mut leftovers = self.leftovers.iter();
         leftovers.try_for_each(|name| self.store.delete(name))
+    }
+
+    fn begins_backup(&self, base: &Base) -> io::Result<bool> {
+        match Reader::new(base.open(&self.store)) {
+            Err(error) if is_outage(&error) => Err(error),
+            opened => Ok(opened.is_ok_and(|(_, header)| header.lost.is_some())),
+        }
     }
 
     /// The rows and the chain of the last intact base after the event `lost`, or those before the first event.

@@ -26,6 +26,6 @@ pub(crate) use self::folder::SegmentFolder;
 pub use self::gap::{Gap, Loss};
 pub(crate) use self::index::{IndexContent, IndexFile};
 pub use self::index::{IndexName, Points};
-pub(crate) use self::remote::Remote;
+pub(crate) use self::remote::{Remote, is_missing};
 pub use self::remote::{is_lost, is_unreachable};
 pub(crate) use self::writer::SegmentWriter;

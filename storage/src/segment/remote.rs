@@ -10,7 +10,7 @@ use std::{fmt, thread};
 
 use snakepit_machine::wording::split_hint;
 
-use super::{Loss, SegmentFile, SegmentId};
+use super::{IndexName, Loss, SegmentFile, SegmentId};
 use crate::file_store::{FileStore, Listing, NewFile, Opener, ReadAt, Store, is_outage, local};
 use crate::stored_event::StoredEvent;
 use crate::sync::lock;
@@ -31,7 +31,10 @@ const OPEN_MAX: usize = 8;
 #[error("{message}")]
 struct Unreachable {
     message: String,
-    is_lost: bool,
+    /// Whether the archive has responded, and their file is missing or damaged.
+    is_missing: bool,
+    /// Whether an operator has accepted this. Until then, another node may have the events.
+    is_accepted: bool,
 }
 
 /// Whether a read has failed because the archive did not deliver dropped events. Such errors have the kind `NotFound`.
@@ -41,10 +44,16 @@ pub fn is_unreachable(error: &io::Error) -> bool {
         .is_some_and(|inner| inner.is::<Unreachable>())
 }
 
-/// Like [`is_unreachable`], if the archive has responded, and their file is missing or damaged. Retrying won't help.
+/// Like [`is_unreachable`], if their file is missing or damaged.
+pub(crate) fn is_missing(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+    inner.is_some_and(|inner: &Unreachable| inner.is_missing)
+}
+
+/// Like [`is_unreachable`], if their loss was accepted. Then no retry will help, on any node.
 pub fn is_lost(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
-    inner.is_some_and(|inner: &Unreachable| inner.is_lost)
+    inner.is_some_and(|inner: &Unreachable| inner.is_missing && inner.is_accepted)
 }
 
 /// Whether an error is that of one file, and not of the archive at a URL. A missing folder may only be unmounted.
@@ -174,11 +183,12 @@ impl Remote {
         urls.retain(|url| !url.is_empty());
         urls.dedup();
         let place = urls.first().cloned().unwrap_or_default();
-        let failure = |cause: &str| unreachable(&place, cause, false);
+        let failure = |cause: &str| unreachable(&place, cause, (false, false));
+        let name = IndexName::parse(index);
         let permit = self.admit().map_err(|cause| failure(&cause))?;
         let (index, (sender, receiver)) = (index.to_owned(), mpsc::sync_channel(1));
         let work = move || {
-            let (this, mut first_error, mut is_lost) = (&*permit.0, None, true);
+            let (this, mut first_error, mut is_missing) = (&*permit.0, None, true);
             for url in urls {
                 let cached = |store| Arc::new(Cached(store, this.cache.clone())) as Store;
                 match this
@@ -194,14 +204,14 @@ impl Remote {
                         if url == own_url && !is_outage(&error) {
                             this.add_suspect(index.clone());
                         }
-                        is_lost &= is_about_file(&error, &url);
+                        is_missing &= is_about_file(&error, &url);
                         first_error.get_or_insert(error);
                     }
                 }
             }
             this.forget();
             let error = first_error.unwrap_or(ErrorKind::NotFound.into());
-            let _ = sender.send(Err((error, is_lost)));
+            let _ = sender.send(Err((error, is_missing)));
         };
         let spawned = thread::Builder::new().name("archive".into()).spawn(work);
         spawned.map_err(|error| failure(&error.to_string()))?;
@@ -213,11 +223,16 @@ impl Remote {
             let message = format!("it has not responded within {READ_TIMEOUT:?}");
             Err((io::Error::new(ErrorKind::TimedOut, message), false))
         });
-        result.map_err(|(error, is_lost)| {
+        result.map_err(|(error, is_missing)| {
             if is_outage(&error) {
                 lock(&self.state).outage = Some((Instant::now(), error.to_string()));
             }
-            unreachable(&place, &error.to_string(), is_lost)
+            let overlaps = |it: &Loss| {
+                name.iter()
+                    .any(|own| own.first <= it.last && it.first <= own.last)
+            };
+            let is_accepted = self.lost().iter().any(|it| it.is_accepted && overlaps(it));
+            unreachable(&place, &error.to_string(), (is_missing, is_accepted))
         })
     }
 
@@ -268,14 +283,21 @@ impl Remote {
     }
 }
 
-fn unreachable(place: &str, cause: &str, is_lost: bool) -> io::Error {
+fn unreachable(place: &str, cause: &str, (is_missing, is_accepted): (bool, bool)) -> io::Error {
     let (cause, hint) = split_hint(cause);
     let hint = hint.filter(|hint| !crate::error::DAMAGE_HINT.ends_with(hint));
     let hint = hint.unwrap_or("check that this node can reach the archive, and that none of its files is missing or damaged");
     let message = format!(
         "old events are only in the archive {place}, which cannot be read: {cause}; hint: {hint}"
     );
-    io::Error::new(ErrorKind::NotFound, Unreachable { message, is_lost })
+    io::Error::new(
+        ErrorKind::NotFound,
+        Unreachable {
+            message,
+            is_missing,
+            is_accepted,
+        },
+    )
 }
 
 /// A read that is running.

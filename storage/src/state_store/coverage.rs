@@ -14,7 +14,7 @@ use super::{columns, events};
 use crate::codec::segment_index::{DIRECTORY, MENTION, Outline, RemoteFiles, SHORT_HASH_BYTES};
 use crate::codec::{self, keys};
 use crate::file_store::{Listing, Store, is_outage};
-use crate::segment::{Gap, IndexContent, IndexFile, IndexName, Loss};
+use crate::segment::{Gap, IndexContent, IndexFile, IndexName, Loss, is_missing};
 
 /// The files of a segment, and its part of the directory.
 pub(super) struct Checked(pub RemoteFiles, Vec<u8>);
@@ -288,10 +288,11 @@ impl<'a> Listed<'a> {
                 _ => return result.and(Err(ErrorKind::Interrupted.into())),
             };
             let (url, first) = (self.store.locate(""), covered + 1);
-            let is_moving = earlier_url.is_some() && events::read(self.db, first, 2, 0).is_ok();
+            let is_moving = earlier_url.is_some()
+                && !events::read(self.db, first, 2, 0).is_err_and(|it| is_missing(&it));
             let hint = match &earlier_url {
                 Some(old) if is_moving => format!(
-                    "set archive.url to {old} again, or keep that readable until the leader has copied its events"
+                    "set archive.url to {old} again, or keep that readable until the leader has copied its events; if it is gone for good, create it again, empty"
                 ),
                 _ => format!(
                     "check that its share is mounted, put the files back, or copy all files of another backup there; if they are gone for good, run `snakepit backup '{url}' --accept-loss`"

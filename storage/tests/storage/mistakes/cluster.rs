@@ -150,7 +150,7 @@ impl Cluster {
             let request = BackupRequest {
                 size: leader.state.head().position,
                 time: leader.time(now_ms()),
-                accepts_loss,
+                accepts_through: if accepts_loss { u64::MAX } else { 0 },
                 lost,
                 ..BackupRequest::default()
             };

@@ -2,6 +2,7 @@
 //! that cannot be read has no label.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ const NVIDIA: (&str, &[&str]) = (
 );
 /// The driver of AMD lists processors and devices here.
 const AMD_NODES: &str = "/sys/class/kfd/kfd/topology/nodes";
-/// Memory limit of the control group of this process.
-const CGROUP_MEMORY: &str = "/sys/fs/cgroup/memory.max";
+/// Where the control groups are mounted.
+const CGROUPS: &str = "/sys/fs/cgroup";
 /// Maximum length of a label's value, in bytes.
 const VALUE_BYTES_MAX: usize = 256;
 
@@ -93,10 +94,33 @@ fn features() -> Vec<&'static str> {
 /// Memory that this process may use.
 fn memory_bytes() -> Option<u64> {
     let machine = total_memory_bytes(&std::fs::read_to_string("/proc/meminfo").ok()?)?;
-    let limit = std::fs::read_to_string(CGROUP_MEMORY).ok();
-    // Without a limit, the file contains the word `max`.
-    let limit = limit.and_then(|text| text.trim().parse().ok());
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limit = cgroup_limit(Path::new(CGROUPS), &groups);
     Some(machine.min(limit.unwrap_or(u64::MAX)))
+}
+
+/// The lowest memory limit of the groups in `/proc/self/cgroup` and their ancestors, with cgroup v1 or v2. A container may
+/// see its own group as the root.
+fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controllers {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let limits = Path::new(group).ancestors().filter_map(|group| {
+            let path = mount.join(controllers).join(group).join(file);
+            // Without a limit, the file contains the word `max`, or a huge number.
+            std::fs::read_to_string(path)
+                .ok()?
+                .trim()
+                .parse::<u64>()
+                .ok()
+        });
+        limits.min()
+    });
+    limits.min()
 }
 
 /// `MemTotal` of `/proc/meminfo`, in bytes.
@@ -216,6 +240,30 @@ mod tests {
         assert_eq!(total_memory_bytes(text), Some(16_303_428 << 10));
         assert_eq!(nearest_gib(16_303_428 << 10), 16);
         assert_eq!(total_memory_bytes("MemFree: 1 kB\n"), None);
+    }
+
+    #[test]
+    fn memory_limits_of_both_cgroup_versions_are_found() {
+        let mount = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("memory/memory.limit_in_bytes", "600\n"),
+            ("memory/a/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("slice/memory.max", "400\n"),
+            ("slice/unit/memory.max", "max\n"),
+        ] {
+            let path = mount.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, limit).unwrap();
+        }
+        for (groups, expected) in [
+            ("5:cpu,cpuacct:/\n4:memory:/a\n0::/\n", Some(600)),
+            ("4:memory:/kubepods/not-mounted\n", Some(600)),
+            ("0::/slice/unit\n", Some(400)),
+            ("0::/\n", None),
+            ("", None),
+        ] {
+            assert_eq!(cgroup_limit(mount.path(), groups), expected, "{groups}");
+        }
     }
 
     #[tokio::test]

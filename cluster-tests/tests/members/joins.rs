@@ -45,6 +45,10 @@ async fn nodes_without_ids_form_a_cluster_and_return_after_the_loss_of_a_disk() 
     cluster.node(2).lose_disk();
     cluster.node(2).start();
     wait_for_voters(&cluster, &[1, 3, 4]).await;
+    for id in cluster.ids() {
+        let log = cluster.node_ref(id).log();
+        assert!(!log.contains("between nodes was rejected"), "{log}");
+    }
     cluster.kill(&[1, 2]);
     cluster.node(2).start();
     assert_eq!(cluster.status(2).await.node_id, 4);

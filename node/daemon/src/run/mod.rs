@@ -147,6 +147,7 @@ pub async fn run(
     let ignored_rank = identity.replaced_by;
     let local = LocalNode::new(identity)
         .with_address(address)
+        .with_automatic_join(!settings.node.join.trim().is_empty())
         .with_security(security.unwrap_or_default());
     // The servers for HTTP, other nodes and workers stop last, because running requests need them.
     let late_stop = CancellationToken::new();

@@ -15,7 +15,7 @@ use tonic::{Code, Request, Status};
 
 use crate::members::addresses::Addresses;
 use crate::members::local_node::LocalNode;
-use crate::members::refusals::Refusals;
+use crate::members::refusals::{REPLACING, Refusals};
 use crate::network::new_channel;
 use crate::runtime::{self, Instant, LogBackend, StateBackend, lock, planted};
 
@@ -62,6 +62,18 @@ struct Claim {
     from: u64,
     acknowledged: u64,
     reason: String,
+}
+
+/// Why a call is refused, and the kind of the error if it has one.
+struct Refusal {
+    reason: String,
+    kind: Option<&'static str>,
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Self { reason, kind: None }
+    }
 }
 
 impl Guard {
@@ -140,9 +152,9 @@ impl Interceptor for Guard {
                 "node {} is no longer a member; hint: stop it",
                 introduction.from
             );
-            self.shared.refusals.log(introduction.from, &reason);
             let mut status = Status::failed_precondition(reason);
             headers::insert_text(status.metadata_mut(), headers::ERROR_KIND, REMOVED);
+            self.shared.refusals.log(introduction.from, &status);
             return Err(status);
         }
         match self.shared.check(&introduction) {
@@ -156,13 +168,16 @@ impl Interceptor for Guard {
                 self.shared.addresses.hear(introduction.from, address);
                 Ok(request)
             }
-            Err(reason) => {
-                self.shared.refusals.log(introduction.from, &reason);
+            Err(Refusal { reason, kind }) => {
                 // A claim may be wrong, so this refusal is temporary.
                 let mut status = match self.shared.claim.borrow().is_some() {
                     true => Status::unavailable(reason),
                     false => Status::failed_precondition(reason),
                 };
+                if let Some(kind) = kind {
+                    headers::insert_text(status.metadata_mut(), headers::ERROR_KIND, kind);
+                }
+                self.shared.refusals.log(introduction.from, &status);
                 // So old nodes learn that a restored cluster has replaced theirs.
                 if let Some(rank) = self.shared.state.history_rank() {
                     headers::insert_text(
@@ -178,13 +193,13 @@ impl Interceptor for Guard {
 }
 
 impl Shared {
-    fn check(&self, introduction: &peer::Introduction) -> Result<(), String> {
+    fn check(&self, introduction: &peer::Introduction) -> Result<(), Refusal> {
         planted!(AnyDirectory => return Ok(()));
         let applied = self.state.applied().map_err(|error| error.to_string())?;
         self.check_receiver(introduction, &applied)?;
         check_sender(introduction, &applied)?;
         self.check_run(introduction)?;
-        self.check_log(introduction, &applied)
+        Ok(self.check_log(introduction, &applied)?)
     }
 
     /// Whether the cluster has removed the sender. It has not learned this if it was down at the time.
@@ -222,14 +237,14 @@ impl Shared {
         &self,
         introduction: &peer::Introduction,
         applied: &AppliedState,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let identity = &self.local.identity;
         let id = identity.node_id;
         if introduction.cluster_id != identity.cluster_id {
             return Err(format!(
                 "node {id} belongs to cluster {}, not to {}; hint: correct the addresses of the nodes",
                 identity.cluster_id, introduction.cluster_id
-            ));
+            ).into());
         }
         let is_member = |incarnation: &String| {
             let mut members = applied.membership.nodes.values();
@@ -243,21 +258,35 @@ impl Shared {
                 "node {} belongs to another history of cluster {}, in which node {} had this address; hint: the \
                  cluster was restored or bootstrapped again, so stop the nodes of the abandoned one",
                 introduction.from, identity.cluster_id, introduction.to
-            ));
+            ).into());
+        }
+        let to = introduction.to;
+        // Until the replacement is complete, the others still call the lost member. Its id is lower, because ids only grow.
+        let known = applied.membership.nodes.get(&to);
+        let had_this_address = known.is_none_or(|known| known.peer == self.local.address().peer);
+        if self.local.joins_automatically
+            && introduction.to_incarnation != identity.incarnation
+            && (applied.last.is_none() || (to < id && had_this_address))
+        {
+            return Err(Refusal {
+                reason: format!(
+                    "a new node has the address of node {to}, and is replacing it through node.join"
+                ),
+                kind: Some(REPLACING),
+            });
         }
         // An empty node has no id that others should know it by.
-        let to = introduction.to;
         if to != id && applied.last.is_some() {
             return Err(format!(
                 "node {id} answers at the address of node {}; hint: correct the addresses of the nodes",
                 introduction.to
-            ));
+            ).into());
         }
         if to != id || introduction.to_incarnation != identity.incarnation {
             return Err(format!(
                 "the data directory of node {to} is not the one that the cluster knows, so the node has no vote; \
                  hint: start it with its original directory; if that is lost, run `snakepit cluster replace {to}`"
-            ));
+            ).into());
         }
         Ok(())
     }

@@ -21,6 +21,8 @@ pub struct LocalNode {
     address: NodeAddress,
     security: Security,
     is_visitor: bool,
+    /// Whether the node asks to be added when it is empty, so that it replaces the member that had its addresses.
+    pub(super) joins_automatically: bool,
 }
 
 impl LocalNode {
@@ -37,6 +39,7 @@ impl LocalNode {
             address: NodeAddress::default(),
             security: Security::Plain,
             is_visitor: false,
+            joins_automatically: false,
         }
     }
 
@@ -54,6 +57,13 @@ impl LocalNode {
     #[must_use]
     pub fn with_security(self, security: Security) -> Self {
         Self { security, ..self }
+    }
+
+    /// The same node, with or without `node.join`.
+    #[must_use]
+    pub fn with_automatic_join(mut self, is_on: bool) -> Self {
+        self.joins_automatically = is_on;
+        self
     }
 
     /// The same node for calls that leave no trace. Earlier releases also ignore an empty address, and no start.

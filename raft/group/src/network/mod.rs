@@ -122,7 +122,7 @@ impl Connection {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(status)) => {
                 if status.code() == Code::FailedPrecondition {
-                    self.channels.refusals.log(self.target, status.message());
+                    self.channels.refusals.log(self.target, &status);
                 }
                 Err(unreachable_peer(&status))
             }

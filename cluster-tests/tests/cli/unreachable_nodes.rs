@@ -56,6 +56,26 @@ fn a_missing_cluster_is_reported_at_once() {
     );
 }
 
+#[test]
+fn init_says_how_long_it_has_waited() {
+    let sandbox = Sandbox::for_nodes(1);
+    let endpoint = format!("127.0.0.1:{}", sandbox.base_port);
+    let (code, error) = sandbox.fail(&[
+        "cluster",
+        "init",
+        "--endpoints",
+        &endpoint,
+        "--timeout",
+        "300ms",
+    ]);
+    assert_eq!(code, Some(3));
+    assert!(
+        error.contains(&format!("within 0.3 s: {endpoint}")),
+        "{error}"
+    );
+    assert!(error.contains("wait longer with --timeout"), "{error}");
+}
+
 /// Nodes in containers name addresses that only other containers know.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_with_unknown_addresses_are_managed_through_the_given_ones() {

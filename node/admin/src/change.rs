@@ -79,13 +79,10 @@ pub async fn warn_if_lost(client: &Client, notes: Notes) -> bool {
     lost.is_some()
 }
 
-/// Add the remaining members to the client, because it may know only nodes that leave.
+/// Add the remaining members that it can reach to the client, because it may know only nodes that leave.
 pub async fn find_remaining(client: &Client, mut members: Vec<Member>, leaving: &[u64]) {
     members.retain(|member| !leaving.contains(&member.node_id));
-    for (_, endpoint) in client.locate(members).await {
-        // It fails only for a client that must use the addresses of its connection string.
-        let _ = endpoint.and_then(|endpoint| client.at(&endpoint));
-    }
+    client.locate(members).await;
 }
 
 /// Wait until these nodes have joined and left. Returns the members.

@@ -201,6 +201,9 @@ impl Client {
             }
             let mut message = Request::new(request.clone());
             *message.metadata_mut() = metadata.clone();
+            if let Some(member) = self.relay_to {
+                message.extensions_mut().insert(member);
+            }
             let histories = &self.connections.histories;
             if retry != Retry::Probe {
                 histories.tell(message.metadata_mut());

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::attempt::FailedAttempt;
 use crate::connections::{Connections, Node};
+use crate::endpoint::RelayTo;
 use crate::error::Result;
 use crate::{ClientOptions, Consistency, Endpoint};
 
@@ -15,6 +16,8 @@ pub struct Client {
     pub(crate) options: Arc<ClientOptions>,
     /// Index of the only node that may be used.
     pub(crate) pinned: Option<usize>,
+    /// The member to which that node relays the requests.
+    pub(crate) relay_to: Option<RelayTo>,
     /// Id for all writes; empty for a new id for each write.
     pub(crate) request_id: String,
     /// Id of the optimization that writes belong to; empty for none.
@@ -40,6 +43,7 @@ impl Client {
             connections: Arc::new(connections),
             options: Arc::new(options),
             pinned: None,
+            relay_to: None,
             request_id: String::new(),
             optimization_id: String::new(),
             idempotency_key: String::new(),
@@ -55,6 +59,7 @@ impl Client {
     pub fn at(&self, endpoint: &Endpoint) -> Result<Self> {
         Ok(Self {
             pinned: Some(self.connections.index_of(endpoint)?),
+            relay_to: None,
             ..self.clone()
         })
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::{
     ChangeNodesRequest, ChangeNodesResponse, DescribeNodeRequest, InitializeRequest, JoinRequest,
@@ -13,11 +14,11 @@ use snakepit_proto::cluster::{
 use tokio::time::{Instant, sleep};
 
 use crate::call::{Retry, Timeout, rpc};
-use crate::error::Result;
-use crate::{Client, ClientError, Endpoint, Indexed};
+use crate::error::{Result, rounded};
+use crate::{Client, ClientError, Endpoint, Indexed, backoff};
 
 /// Timeout for each member when all members are called.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Wait before the nodes of a new cluster are called again.
 const MEMBERS_RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -83,8 +84,13 @@ impl Client {
                 Self::new([endpoint.clone()], self.options().clone())?
             }
         };
+        client.probe().await
+    }
+
+    /// Get the status of the current node, with a single attempt.
+    pub(crate) async fn probe(&self) -> Result<StatusResponse> {
         let (retry, limit) = (Retry::Probe, Timeout::Attempt);
-        let request = client.call(
+        let request = self.call(
             retry,
             limit,
             StatusRequest::default(),
@@ -138,13 +144,23 @@ impl Client {
     pub async fn initialize_cluster(&self) -> Result<Vec<Member>> {
         let deadline = Instant::now() + self.options.timeout;
         let client = self.clone().with_timeout(MEMBER_TIMEOUT);
+        let mut attempts = 0;
         let nodes: Vec<_> = loop {
-            let statuses = client.status_all().await.into_iter();
-            match statuses.map(|(_, status)| status).collect() {
+            let calls = self.endpoints().into_iter();
+            let calls = calls.map(async |endpoint| client.at(&endpoint)?.probe().await);
+            match join_all(calls).await.into_iter().collect() {
                 Ok(nodes) => break nodes,
-                Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => sleep(MEMBERS_RETRY_AFTER).await,
+                Err(_) if Instant::now() < deadline => attempts += 1,
+                Err(ClientError::Unavailable(text) | ClientError::Unknown(text)) => {
+                    let (reason, hint) = split_hint(&text);
+                    let time = rounded(self.options.timeout);
+                    let hint = hint.unwrap_or("start all nodes, or wait longer with --timeout");
+                    let text = format!("not all nodes have responded within {time}: {reason}");
+                    return Err(ClientError::Unavailable(join_hint(&text, hint).into()));
+                }
+                Err(error) => return Err(error),
             }
+            sleep(backoff::delay(attempts, 1)).await;
         };
         let members = initial_members(&nodes)?;
         let request = InitializeRequest {
@@ -302,53 +318,11 @@ impl Client {
         let status = self.status().await?;
         let mut members = status.members.into_iter();
         let leader = members.find(|member| member.node_id == status.leader_id);
-        let found = self.locate(leader.into_iter().collect()).await;
-        match found.into_iter().next() {
-            Some((_, Ok(endpoint))) => self.at(&endpoint),
-            _ => Ok(self.clone()),
-        }
-    }
-
-    /// Find out at which address each member answers: at its own, or at an endpoint of this client. The members of a
-    /// cluster in containers have names that other machines may not know.
-    ///
-    /// The result contains the error of each member that does not answer.
-    pub async fn locate(&self, members: Vec<Member>) -> Vec<(Member, Result<Endpoint>)> {
-        let timeout = self.options.timeout.min(MEMBER_TIMEOUT);
-        let client = &self.clone().with_timeout(timeout);
-        let calls = members.into_iter().map(async |member| {
-            let call = async {
-                let endpoint = member.client_address.parse()?;
-                let status = client.status_at(&endpoint).await?;
-                match is_member(&status, &member) {
-                    true => Ok(endpoint),
-                    false => Err(ClientError::Unavailable(format!(
-                        "{endpoint} is the address of node {}, but with a different data directory",
-                        status.node_id
-                    ).into())),
-                }
-            };
-            let result = call.await;
-            (member, result)
-        });
-        let mut located = join_all(calls).await;
-        if located.iter().all(|(_, endpoint)| endpoint.is_ok()) {
-            return located;
-        }
-        let mut endpoints = self.endpoints();
-        endpoints.retain(|endpoint| {
-            let mut members = located.iter().map(|(member, _)| &member.client_address);
-            !members.any(|address| address == endpoint.authority())
-        });
-        let statuses = endpoints.iter().map(|endpoint| client.status_at(endpoint));
-        for (endpoint, status) in endpoints.iter().zip(join_all(statuses).await) {
-            let status = status.unwrap_or_default();
-            let mut missing = located.iter_mut().filter(|(_, found)| found.is_err());
-            if let Some((_, found)) = missing.find(|(member, _)| is_member(&status, member)) {
-                *found = Ok(endpoint.clone());
-            }
-        }
-        located
+        let Some(leader) = leader else {
+            return Ok(self.clone());
+        };
+        let reached = self.reach(&leader).await;
+        Ok(reached.map_or_else(|_| self.clone(), |leader| leader.client))
     }
 
     /// Transfer leadership to a node. With 0, the leader chooses the node.
@@ -393,11 +367,11 @@ impl Client {
     }
 
     /// Send a request to all members concurrently, each with its own timeout. Returns a response or an error for each
-    /// member, whose `client_address` is the one that answered.
+    /// member.
     ///
     /// # Errors
     ///
-    /// If no node returns the list of members.
+    /// If no node returns the list of members, or if a running member is out of reach.
     pub(crate) async fn call_members<T>(
         &self,
         request: impl AsyncFn(Client) -> Result<T>,
@@ -411,12 +385,13 @@ impl Client {
             ));
         }
         let members = self.locate(members).await;
-        let calls = members.into_iter().map(async |(mut member, endpoint)| {
-            let call = async {
-                let endpoint = endpoint?;
-                member.client_address = endpoint.to_string();
-                request(self.at(&endpoint)?.with_timeout(timeout)).await
-            };
+        for (_, reached) in &members {
+            if let Err(error @ ClientError::Other(_)) = reached {
+                return Err(error.clone());
+            }
+        }
+        let calls = members.into_iter().map(async |(member, reached)| {
+            let call = async { request(reached?.client.with_timeout(timeout)).await };
             let result = call.await;
             (member, result)
         });

@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use tonic::codegen::http::Request;
+
 use crate::ClientError;
 
 /// The client address of a node, as host:port.
@@ -69,6 +71,21 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, ClientError> {
         Self::parse(text).map_err(|reason| invalid(text, reason))
+    }
+}
+
+/// The id of the member to which the node at an endpoint relays a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RelayTo(pub u64);
+
+impl RelayTo {
+    /// If the extensions of a request name a member, append `@` and its id to the path. A node of an earlier release would
+    /// ignore a header, and take the request for its own.
+    pub fn move_to_path<B>(request: &mut Request<B>) {
+        if let Some(Self(id)) = request.extensions_mut().remove() {
+            let path = format!("{}@{id}", request.uri().path());
+            *request.uri_mut() = path.parse().expect("paths may contain @ and digits");
+        }
     }
 }
 

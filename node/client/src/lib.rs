@@ -38,6 +38,7 @@ mod optimization;
 mod options;
 mod program;
 mod progress;
+mod relay;
 mod releases;
 mod resumable;
 mod session;
@@ -74,6 +75,7 @@ pub use json::{
 pub use optimization::{Lock, Optimization, Optimizing, Stopped};
 pub use options::{ClientOptions, Consistency};
 pub use program::{Program, PutProgram};
+pub use relay::Reached;
 pub use resumable::ItemStream;
 pub use session::{NewSession, Session, SessionQuery};
 pub use stream::{Chunk, ChunkStream};

@@ -15,6 +15,8 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::transport::{Channel, Error};
 
+use crate::endpoint::RelayTo;
+
 /// Whether a part of a response has arrived since the last look.
 #[derive(Clone, Default)]
 pub(crate) struct Progress(Arc<AtomicBool>);
@@ -65,7 +67,8 @@ impl Service<http::Request<Body>> for AttemptChannel {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        RelayTo::move_to_path(&mut request);
         let (response, progress) = (self.inner.call(request), self.progress.clone());
         Box::pin(async move {
             let mut response = response.await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
-use snakepit_client::{Client, EventQuery, Moment};
+use snakepit_client::{Client, ClientError, EventQuery, Moment};
 use snakepit_proto::hex;
 use snakepit_storage::base::{Base, Claims};
 use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
@@ -95,7 +95,8 @@ fn verifying_key(argument: &str) -> Result<VerifyingKey> {
 }
 
 /// Running nodes: those of the client if the user has named them, or else all members. Each node is in the
-/// result once, although several endpoints may lead to it.
+/// result once, although several endpoints may lead to it. A tunnel or a proxy stands for all members, because the user
+/// cannot name those behind it.
 pub async fn running_nodes(
     client: &Client,
     are_named: bool,
@@ -108,24 +109,31 @@ pub async fn running_nodes(
         Err(_) => Vec::new(),
     };
     let count = members.len();
-    let mut endpoints = client.endpoints();
-    if !are_named && count > 0 {
-        let located = client.locate(members).await.into_iter();
-        let located = located.filter_map(|(member, endpoint)| {
-            let own = || member.client_address.parse().ok();
-            endpoint.ok().or_else(own)
-        });
-        endpoints = located.collect();
+    let members = client.locate(members).await;
+    let has_hidden = members.iter().any(|(_, reached)| match reached {
+        Ok(reached) => reached.client.is_relayed(),
+        Err(error) => matches!(error, ClientError::Other(_)),
+    });
+    let mut clients: Vec<(String, Result<Client>)> = Vec::new();
+    if count > 0 && (has_hidden || !are_named) {
+        for (member, reached) in members {
+            let reached = reached.map_err(|error| Error::unavailable(error.message()));
+            clients.push((member.client_address, reached.map(|node| node.client)));
+        }
+    } else {
+        for endpoint in client.endpoints() {
+            clients.push((endpoint.to_string(), Ok(client.at(&endpoint)?)));
+        }
     }
     // A node may lack the last events of the checkpoint for a moment.
     let at_least_index = match has_checkpoint {
         true => source::last_index(client).await.unwrap_or(0),
         false => 0,
     };
-    let requests = endpoints.iter().map(|endpoint| async {
-        let node = async { running_node(client.at(endpoint)?, at_least_index).await };
+    let requests = clients.into_iter().map(|(name, client)| async move {
+        let node = async { running_node(client?, at_least_index).await };
         node.await.unwrap_or_else(|error: Error| NodeLog {
-            name: endpoint.to_string(),
+            name,
             fault: Some(error),
             ..Default::default()
         })

@@ -230,9 +230,11 @@ def test_the_verifier_escapes_what_it_prints(cli: Commands, tmp_path: Path) -> N
     assert_harmless(subprocess.run(verify, check=True, capture_output=True).stdout.decode())
 
 
-def test_a_restart_names_a_dead_node_once() -> None:
+def test_a_restart_fails_for_a_dead_node_and_names_it_once() -> None:
     with local_cluster(3, adapter="tests.cluster.command_tools", workers=1) as cluster:
-        cluster.kill(cluster.leader() % 3 + 1)
-        _, messages = Commands(cluster.endpoints).run("worker", "restart", "--all", "--wait", "60s")
+        dead = cluster.leader() % 3 + 1
+        cluster.kill(dead)
+        _, messages = Commands(cluster.endpoints).run("worker", "restart", "--all", "--wait", "60s", code=1)
+    assert f"the workers on node {dead} were not restarted" in messages
     assert messages.count("no answer from") == 1, messages
     assert "the new workers are ready" in messages

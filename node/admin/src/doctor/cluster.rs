@@ -285,7 +285,9 @@ async fn hash_at(client: &Client, node: &NodeStatus, position: u64) -> Result<Ve
         limit: 1,
         ..EventQuery::default()
     };
-    let mut events = client.at(&node.client.parse()?)?.read_events(query);
+    let own = node.status.as_ref().and_then(|status| status.own.clone());
+    let reached = client.reach(&own.unwrap_or_default()).await?;
+    let mut events = reached.client.read_events(query);
     match events.next().await {
         Some(event) => Ok(event?.hash.to_vec()),
         None => Err(failed!("there is no event {position}")),

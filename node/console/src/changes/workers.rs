@@ -1,5 +1,6 @@
 //! Lists workers, and restarts or drains them.
 
+use axum::http::StatusCode;
 use axum::response::Redirect;
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, Worker, WorkerAction};
@@ -22,16 +23,19 @@ const COLUMNS: &[&str] = &[
 /// The selected workers. With the field `action`, the page asks whether to do this to them.
 pub(crate) async fn form(request: Request) -> Result {
     let live = live::start(&request, Subject::Cluster).await?;
-    let workers: Vec<_> = selected(&request)
-        .await?
-        .into_iter()
-        .flat_map(|(_, workers)| workers)
-        .collect();
+    let (nodes, silent) = selected(&request).await?;
+    let workers: Vec<_> = nodes.into_iter().flat_map(|(_, workers)| workers).collect();
     let selection = SELECTION.map(|name| (name, request.text(name)));
     let asks = !request.text("action").is_empty();
     let columns = &COLUMNS[..COLUMNS.len() - usize::from(asks)];
     let table = Table::new("Workers", columns, workers.iter().take(ROWS).map(row));
-    let mut blocks = vec![table.or("No workers found.")];
+    let note = |node| {
+        Block::Note(Text::plain(format!(
+            "Could not list the workers on node {node}."
+        )))
+    };
+    let mut blocks: Vec<_> = silent.into_iter().map(note).collect();
+    blocks.push(table.or("No workers found."));
     if workers.len() > ROWS {
         blocks.push(Block::Text(Text::dim(format!(
             "{} are not shown.",
@@ -95,8 +99,8 @@ pub(crate) async fn form(request: Request) -> Result {
 
 pub(crate) async fn submit(request: Request) -> Result<Redirect> {
     let (action, pool) = (action(&request)?, request.text("pool"));
-    let nodes = selected(&request).await?;
-    if nodes.is_empty() {
+    let (nodes, silent) = selected(&request).await?;
+    if nodes.is_empty() && silent.is_empty() {
         return Err(Problem::not_found("these workers have already exited"));
     }
     for (client, _) in nodes {
@@ -104,6 +108,12 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
         client
             .control_workers(action, request.text("worker"), pool)
             .await?;
+    }
+    if let Some(node) = silent.first() {
+        let message = format!(
+            "node {node} does not respond, so its workers are unchanged; hint: try again when it is back"
+        );
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }
     Ok(redirect(&url("/workers", &[("pool", pool)])))
 }
@@ -118,10 +128,13 @@ fn action(request: &Request) -> Result<WorkerAction> {
     }
 }
 
-/// The clients of the nodes that have selected workers, and these workers.
-async fn selected(request: &Request) -> Result<Vec<(Client, Vec<Worker>)>> {
+/// The clients of the nodes that have selected workers, and these workers. Also the selected nodes that do not respond.
+async fn selected(request: &Request) -> Result<(Vec<(Client, Vec<Worker>)>, Vec<u64>)> {
     let (client, node) = (request.quick_client(), request.number("node")?);
-    let mut nodes = nodes::ask(&client, &client.status().await?).await;
+    let status = client.status().await?;
+    let mut nodes = nodes::ask(&client, &status).await;
+    let mut silent: Vec<_> = status.members.iter().map(|member| member.node_id).collect();
+    silent.retain(|id| !nodes.contains_key(id) && (node == 0 || node == *id));
     nodes.retain(|id, _| node == 0 || node == *id);
     let matches = |name, value: &str| request.text(name).is_empty() || request.text(name) == value;
     let mut nodes = try_join_all(nodes.into_values().map(async |node| {
@@ -131,7 +144,7 @@ async fn selected(request: &Request) -> Result<Vec<(Client, Vec<Worker>)>> {
     }))
     .await?;
     nodes.retain(|(_, workers)| !workers.is_empty());
-    Ok(nodes)
+    Ok((nodes, silent))
 }
 
 fn row(worker: &Worker) -> Vec<Text> {

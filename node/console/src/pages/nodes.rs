@@ -4,48 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use snakepit_client::{Client, Endpoint, Pool, StatusResponse};
+pub(crate) use snakepit_client::Reached as Node;
+use snakepit_client::{Client, Pool, StatusResponse};
 
 use crate::html::{Block, Table, Text, count};
 use crate::links::url;
 
-/// Maximum time to wait for all nodes.
+/// Timeout of each request to a node.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node that answers.
-pub(crate) struct Node {
-    pub status: StatusResponse,
-    /// Asks only this node.
-    pub client: Client,
-}
-
-/// The members of a cluster that answer, by id. They are asked at their own addresses and at those that the client knows,
-/// because nodes in containers have names that other machines may not know.
+/// The members of a cluster that answer, by id. A node without a cluster stands for itself.
 pub(crate) async fn ask(client: &Client, status: &StatusResponse) -> BTreeMap<u64, Node> {
     let client = client.clone().with_timeout(TIMEOUT);
-    let own = status
-        .members
-        .iter()
-        .map(|member| member.client_address.clone());
-    let addresses: BTreeSet<_> = own
-        .chain(client.endpoints().iter().map(Endpoint::to_string))
-        .collect();
-    let ask = async |address: &String| {
-        let endpoint = address.parse().ok()?;
-        let client = client.at(&endpoint).ok()?;
-        let status = client.status_at(&endpoint).await.ok()?;
-        Some((status.node_id, Node { status, client }))
-    };
-    let nodes = join_all(addresses.iter().map(ask))
-        .await
-        .into_iter()
-        .flatten();
-    nodes
-        .filter(|(_, node)| {
-            let is_member = |member| snakepit_client::is_member(&node.status, member);
-            status.members.is_empty() || status.members.iter().any(is_member)
-        })
-        .filter(|(_, node)| node.status.cluster_id == status.cluster_id)
+    if status.members.is_empty() {
+        let status = status.clone();
+        return BTreeMap::from([(status.node_id, Node { client, status })]);
+    }
+    let members = client.locate(status.members.clone()).await.into_iter();
+    members
+        .filter_map(|(member, node)| Some((member.node_id, node.ok()?)))
         .collect()
 }
 

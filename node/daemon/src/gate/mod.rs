@@ -10,6 +10,7 @@ mod odd_names;
 mod permissions;
 mod receive_limit;
 mod refusals;
+mod relay;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -43,6 +44,7 @@ pub(crate) use self::permissions::{
 use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
 use self::receive_limit::ReceiveLimit;
 use self::refusals::Refusals;
+pub(crate) use self::relay::Relay;
 pub(crate) use self::token::is_wrong_form;
 use self::token::take_token;
 pub(crate) use self::token_end::TokenEnd;
@@ -127,6 +129,9 @@ impl Gate {
         &self,
         request: &mut Request<B>,
     ) -> Result<(Option<TokenHash>, Permission), Status> {
+        if self.users.is_some() {
+            relay::take_target(request);
+        }
         let token = match take_token(request.headers_mut()) {
             _ if self.users.is_none() => None,
             // Health checks are open to all, also with a wrong token.

@@ -23,7 +23,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tower::{Layer as _, Service as _};
 
-use crate::gate::{Gate, HistoryGate, Users};
+use crate::gate::{Gate, HistoryGate, Relay, Users};
 use crate::health::{Readiness, report_health};
 use crate::listen::{Listener, tool_frames, with_grace_period};
 use crate::services::{Grpc, Node};
@@ -96,8 +96,14 @@ pub(crate) async fn serve_clients(
     let mut routes = Routes::builder();
     routes
         .add_service(sized_service!(BridgeServiceServer, node))
-        .add_service(ClusterServer::new(Grpc(node.clone())))
-        .add_service(AuditServer::new(Grpc(node.clone())))
+        .add_service(Relay(
+            node.replica.clone(),
+            ClusterServer::new(Grpc(node.clone())),
+        ))
+        .add_service(Relay(
+            node.replica.clone(),
+            AuditServer::new(Grpc(node.clone())),
+        ))
         .add_service(sized_service!(SessionsServer, node))
         .add_service(sized_service!(JobsServer, node))
         .add_service(

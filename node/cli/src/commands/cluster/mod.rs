@@ -58,6 +58,8 @@ pub(crate) enum Verb {
         cluster: ClusterDir,
     },
     /// Bootstrap a cluster from the nodes in --endpoints, which must be running with empty data directories
+    ///
+    /// It waits until all of them respond, for at most --timeout.
     Init,
     /// Generate a node key, the secret shared by all nodes of an encrypted cluster
     Keygen(node_key::Args),

@@ -77,7 +77,11 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
             if must_work {
                 return fetch_from_all(&client, &name).await.map(|pool| vec![pool]);
             }
-            let mut pools = fetch(&client, |_| {}).await?;
+            // The pool exists, even if its workers cannot be checked.
+            let mut pools = fetch(&client, |_| {})
+                .await
+                .inspect_err(warn)
+                .unwrap_or_default();
             pools.retain(|pool| pool.name == name);
             Ok(pools)
         };

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::json;
-use snakepit_client::{Client, Endpoint, Worker, WorkerAction};
+use snakepit_client::{Client, Member, Worker, WorkerAction};
 use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::without_hint;
 use tokio::time::Instant;
@@ -137,7 +137,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Kill { id } => (WorkerAction::Kill, id, no_wait),
     };
     let worker = members.find(&id)?;
-    let node = client.at(members.node(worker.node_id)?)?;
+    let node = client.reach(members.node(worker.node_id)?).await?.client;
     let ids = node.control_workers(action, &worker.id, "").await?.value;
     if ids.is_empty() {
         let error = failed!("worker {} has already exited", worker.id);
@@ -158,29 +158,43 @@ async fn restart_all(
         let mut workers = members.workers.values();
         workers.any(|worker| worker.node_id == node && (pool.is_empty() || worker.pool == pool))
     };
-    let mut workers = Vec::new();
-    let mut failed = None;
-    for (id, endpoint) in members.nodes.iter().filter(|(id, _)| runs_workers(**id)) {
-        let node = client.at(endpoint)?;
-        match node.control_workers(WorkerAction::Restart, "", pool).await {
+    let (mut workers, mut failed) = (Vec::new(), None);
+    // A node that does not answer may still run its old workers.
+    let mut left_out = members.silent.clone();
+    for (id, member) in members.nodes.iter().filter(|(id, _)| runs_workers(**id)) {
+        let restart = async {
+            let node = client.reach(member).await?.client;
+            node.control_workers(WorkerAction::Restart, "", pool).await
+        };
+        match restart.await {
             Ok(response) => workers.extend(response.value),
             Err(error) => {
                 note!("node {id}: {error}");
+                left_out.insert(*id);
                 failed = Some(error);
             }
         }
     }
     match failed {
         Some(error) if workers.is_empty() => Err(error.into()),
-        Some(_) => {
-            let error = failed!("some nodes did not restart their workers");
-            Ok((workers, Some(error)))
+        _ if !left_out.is_empty() => {
+            let ids: Vec<_> = left_out.iter().map(u64::to_string).collect();
+            let error = failed!(
+                "the workers on node {} were not restarted",
+                ids.join(", node ")
+            );
+            let error =
+                error.hint("repeat the command when `snakepit cluster status` shows all nodes");
+            match workers.is_empty() {
+                true => Err(error),
+                false => Ok((workers, Some(error))),
+            }
         }
-        None if workers.is_empty() && !pool.is_empty() => {
+        _ if workers.is_empty() && !pool.is_empty() => {
             let error = failed!("pool {pool} has no workers");
             Err(error.hint("`snakepit pool ls` shows all pools and their worker counts"))
         }
-        None => Ok((workers, None)),
+        _ => Ok((workers, None)),
     }
 }
 
@@ -232,8 +246,8 @@ fn problem(worker: &Worker) -> Cell {
 struct Members {
     /// By node and worker id. A node may list workers of other nodes too, but each worker is here only once.
     workers: BTreeMap<(u64, String), Worker>,
-    /// Client addresses of the nodes, by node number.
-    nodes: BTreeMap<u64, Endpoint>,
+    /// By node id.
+    nodes: BTreeMap<u64, Member>,
     /// The nodes that did not answer.
     silent: BTreeSet<u64>,
 }
@@ -243,9 +257,7 @@ impl Members {
     async fn fetch(client: &Client, reported: &BTreeSet<u64>) -> Result<Self> {
         let mut members = Self::default();
         for (member, workers) in client.list_workers_of_members().await? {
-            if let Ok(endpoint) = member.client_address.parse() {
-                members.nodes.insert(member.node_id, endpoint);
-            }
+            members.nodes.insert(member.node_id, member.clone());
             match workers {
                 Ok(workers) => workers.into_iter().for_each(|worker| {
                     let key = (worker.node_id, worker.id.clone());
@@ -280,7 +292,7 @@ impl Members {
         }
     }
 
-    fn node(&self, id: u64) -> Result<&Endpoint> {
+    fn node(&self, id: u64) -> Result<&Member> {
         let node = self.nodes.get(&id);
         node.ok_or_else(|| failed!("the address of node {id} is unknown"))
     }

@@ -1,0 +1,123 @@
+//! Relays a request to the member whose id follows `@` in its path, for clients that can reach only this node.
+//!
+//! The gate checks the request first. The member then checks it again, with the caller's own credentials, so it grants
+//! the same rights and records the same principal as on a direct connection.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use hyper::header::{AUTHORIZATION, HeaderValue};
+use snakepit_client::{Access, Client, ClientOptions};
+use snakepit_proto::transport::{NodeKeys, causes, never_begun};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::server::NamedService;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+use crate::failure::{ErrorKind, marked_status, unavailable};
+use crate::replica::{Replica, VerifiedUser};
+
+/// The package of the services that are wrapped in a [`Relay`].
+const PACKAGE: &str = "/snakepit.cluster.v1.";
+
+/// The member that a request is for.
+#[derive(Clone)]
+struct Target {
+    node: u64,
+    /// The gate removes these headers from the request.
+    authorization: Vec<HeaderValue>,
+}
+
+/// Move the target of a request from its path to its extensions.
+pub(super) fn take_target<B>(request: &mut Request<B>) {
+    let path = request.uri().path();
+    if path.starts_with(PACKAGE)
+        && let Some((method, node)) = path.split_once('@')
+        && let (Ok(method), Ok(node)) = (method.parse(), node.parse())
+    {
+        *request.uri_mut() = method;
+        let authorization = request.headers().get_all(AUTHORIZATION).iter();
+        let authorization = authorization.cloned().collect();
+        let target = Target {
+            node,
+            authorization,
+        };
+        request.extensions_mut().insert(target);
+    }
+}
+
+/// A service that passes on the requests for other members.
+#[derive(Clone)]
+pub(crate) struct Relay<S>(pub(crate) Arc<Replica>, pub(crate) S);
+
+impl<S: NamedService> NamedService for Relay<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<Request<Body>> for Relay<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Response<Body>, Infallible>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.1.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let target = request.extensions_mut().remove::<Target>();
+        let Some(target) = target.filter(|target| target.node != self.0.id()) else {
+            return Box::pin(self.1.call(request));
+        };
+        let response = relay(self.0.clone(), target, request);
+        Box::pin(async { Ok(response.await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+async fn relay(
+    replica: Arc<Replica>,
+    target: Target,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let problem = |cause: String| {
+        let (own, node) = (replica.id(), target.node);
+        format!("node {own} cannot reach node {node}: {cause}")
+    };
+    let is_verified = request.extensions().get::<Arc<VerifiedUser>>().is_some();
+    let channel = connect(&replica, target.node, is_verified);
+    let channel = channel.map_err(|error| unavailable(problem(error.to_string())))?;
+    request.extensions_mut().clear();
+    for mut value in target.authorization.iter().filter(|_| is_verified).cloned() {
+        value.set_sensitive(true);
+        request.headers_mut().append(AUTHORIZATION, value);
+    }
+    channel.oneshot(request).await.map_err(|error| {
+        let status = Status::from_error(Box::new(error));
+        let cause = causes(&status).last().map(ToString::to_string);
+        let message = problem(cause.unwrap_or_default());
+        match never_begun(&status) {
+            true => unavailable(message),
+            false => marked_status(Code::Unknown, ErrorKind::Unknown, true, message),
+        }
+    })
+}
+
+/// A token needs TLS, and takes precedence over the node key. An anonymous caller must not get that key's name in the log.
+fn connect(replica: &Replica, node: u64, is_verified: bool) -> anyhow::Result<Channel> {
+    let status = replica.group.status();
+    let Some(address) = status.address_of(node) else {
+        anyhow::bail!("it knows no such member");
+    };
+    let mut options = ClientOptions::default();
+    if is_verified {
+        options.access = Access::node(NodeKeys::load(&replica.settings.node.key)?);
+    }
+    Ok(Client::new([address.client.parse()?], options)?.channel())
+}

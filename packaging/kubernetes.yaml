@@ -46,7 +46,13 @@ spec:
       # Enough for pools with a drain_timeout_ms of up to five minutes. An idle node stops at once.
       terminationGracePeriodSeconds: 330
       # The user of the image. Its group may read the node key and write to the volume.
-      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        seccompProfile: {type: RuntimeDefault}
+      # Nodes don't use the Kubernetes API, and tools could read the token.
+      automountServiceAccountToken: false
       # Only a preference, so that a platform with fewer machines than pods can run them too.
       affinity:
         podAntiAffinity:
@@ -61,6 +67,13 @@ spec:
           image: localhost/snakepit:0.5.0
           imagePullPolicy: IfNotPresent
           args: [node]
+          # With the pod's settings above, this meets the Pod Security level `restricted`.
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          # Enough for a node and a few small workers. Add what your tools need.
+          resources:
+            requests: {cpu: 250m, memory: 512Mi}
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

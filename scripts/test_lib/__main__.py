@@ -10,6 +10,7 @@ suites:
   extended  the five above
   all       core and extended; `rust` and `python` run their tests in one language
   soak      longer and reseeded variants, and a cluster with nodes of the previous release
+  kubernetes  the manual's commands on a real Kubernetes; in none of the above
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ import sys
 from . import report, selection
 from .plans import LOGS, ROOT, TARGET, plan
 from .stages import run
-from .suites import CORE, EXTENDED, SOAK
+from .suites import CORE, EXTENDED, KUBERNETES, SOAK
 
 _LANGUAGES = ("rust", "python")
 _SUITES = {
-    **{suite: {suite} for suite in (CORE, *EXTENDED, SOAK)},
+    **{suite: {suite} for suite in (CORE, *EXTENDED, SOAK, KUBERNETES)},
     "extended": {*EXTENDED},
     "all": {CORE, *EXTENDED},
     **{language: {CORE, *EXTENDED} for language in _LANGUAGES},

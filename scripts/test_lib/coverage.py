@@ -1,4 +1,4 @@
-"""Checks that `scripts/test` and `scripts/test extended` together select each test outside `soak` once."""
+"""Checks that `scripts/test` and `scripts/test extended` together select each test of CI once."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def main() -> int:
     problems = [
         f"{test} is in the suite {suites.suite_of(test)}, and is selected {selected[test]} times"
         for test in everything
-        if selected[test] != (suites.suite_of(test) != suites.SOAK)
+        if selected[test] != (suites.suite_of(test) not in (suites.SOAK, suites.KUBERNETES))
     ]
     unused = suites.PREFIXES.keys() - map(suites.prefix_of, everything)
     problems += [f"suites.toml has the prefix {prefix!r}, which decides for no test" for prefix in unused]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from . import selection, suites
 from .stages import Stage
-from .suites import CORE, SOAK
+from .suites import CORE, KUBERNETES, SOAK
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -25,6 +25,7 @@ _SETUP = {
     "interop": ["--extended", "--s3", "npm", "chromium"],
     "release": ["--extended", "--containers", "npm", "chromium", "debhelper", "lintian"],
     SOAK: ["--extended", "--previous"],
+    KUBERNETES: ["--extended", "--containers"],
 }
 # Tests of other suites that `soak` makes longer: a name, and the variable that sets its size.
 _LONGER = {
@@ -64,7 +65,7 @@ def plan(
     needed = {*selected, *named}
     options = sorted({option for suite in needed for option in _SETUP[suite]})
     stages = [Stage("setup", ["scripts/setup", *options], is_alone=True), _build(selected, languages)]
-    if "release" in needed and "python" in languages:
+    if {"release", KUBERNETES} & needed and "python" in languages:
         stages.append(Stage("demo", ["scripts/test_lib/same_build"], ["build"], is_alone=True))
         stages.append(Stage("packages", ["scripts/package", "--fast"], ["build"], ["demo"], is_alone=True))
     ready = stages[-1].name
@@ -125,7 +126,7 @@ def _suites(selected: Collection[str], languages: Collection[str], seed: int) ->
 def _find(name: str) -> list[selection.Test]:
     """The tests with this name. Those of `soak` need a long build, so they only match on their own."""
     found = selection.find(ROOT, name)
-    return [test for test in found if suites.suite_of(test.id) != SOAK] or found
+    return [test for test in found if suites.suite_of(test.id) not in (SOAK, KUBERNETES)] or found
 
 
 def _named(

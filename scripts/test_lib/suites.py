@@ -10,7 +10,7 @@ import tomllib
 from collections.abc import Collection
 from pathlib import Path
 
-CORE, SOAK = "core", "soak"
+CORE, SOAK, KUBERNETES = "core", "soak", "kubernetes"
 EXTENDED = ("lint", "faults", "compat", "interop", "release")
 PYTHON = "python "
 PREFIXES: dict[str, str] = {

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
 
 from tests.manual.examples import Block, examples_of, read
 from tests.manual.manual import commands
-from tests.manual.pods import environment
 from tests.support import podman as engine
 from tests.support.machines import ROOT
 from tests.support.podman import Podman
@@ -99,6 +100,18 @@ def test_compose(podman: Podman, image: str, examples: list[Block], is_locked_do
     assert add_one(podman, ENDPOINTS) == 3
     assert podman.run("snakepit log verify").count(" ok\n") == 3
     podman.run(f"{compose} down --volumes")
+
+
+def environment(variables: list[dict[str, Any]], fields: dict[str, str]) -> dict[str, str]:
+    """The environment variables of a container."""
+    values: dict[str, str] = {}
+    for variable in variables:
+        if "value" in variable:
+            value = re.sub(r"\$\((\w+)\)", lambda match: values[match[1]], variable["value"])
+        else:
+            value = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+        values[variable["name"]] = value
+    return values
 
 
 def start_pod(podman: Podman, image: str) -> str:

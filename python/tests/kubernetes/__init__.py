@@ -1,0 +1,1 @@
+"""The suite `kubernetes`, which is not part of CI."""

@@ -207,7 +207,7 @@ def upgrade_pods(operator: Operator, upgrade: Block) -> None:
             text = command.text.replace("exec snakepit-1", f"exec snakepit-{checking}")
             operator.run(text.replace("pod snakepit-3", f"pod snakepit-{deleted}"))
     assert operator.ids() == before
-    assert '"memory.gib" = "2"' in operator.run("kubectl exec snakepit-1 -- snakepit node --print-config")
+    assert 'memory.gib = "2"' in operator.run("kubectl exec snakepit-1 -- snakepit node --print-config")
 
 
 def evict_pods(operator: Operator) -> None:
@@ -250,9 +250,7 @@ def test_life_on_kubernetes(
     operator.type(lose)
     returned = operator.ids()
     assert returned == first | {"snakepit-2": 4}
-    log = operator.run("kubectl logs -l app=snakepit --tail=-1")
-    assert "cluster replace" not in log
-    assert "address of node 2; hint" not in log
+    rejoin_log = operator.run("kubectl logs -l app=snakepit --tail=-1")
     operator.type(grow)
     operator.type(shrink, operator.ids(4)["snakepit-4"])
     assert operator.ids() == returned
@@ -269,3 +267,5 @@ def test_life_on_kubernetes(
     assert time.monotonic() - began < 300
     operator.nodes()
     assert operator.run(f"{client} snakepit var get n -s kept") == "7\n"
+    advice = ("cluster replace 2", "correct the addresses")
+    assert not [line for line in rejoin_log.splitlines() if any(text in line for text in advice)]

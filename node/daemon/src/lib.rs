@@ -28,4 +28,6 @@ mod telemetry;
 pub mod web;
 mod web_client;
 
+pub use releases::{STRICT_ROLLOUT, rollout_warnings};
+pub use router::parse_pool;
 pub use system::user;

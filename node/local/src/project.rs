@@ -11,6 +11,8 @@ use snakepit_evidence::{Error, Result, failed};
 pub const MANIFEST: &str = "pyproject.toml";
 /// The secrets of a project on the developer's machine.
 pub const ENV_FILE: &str = ".env";
+/// These decide what a release contains, and are no settings of its pool.
+const RELEASE_SETTINGS: [&str; 3] = ["include", "exclude", "extras"];
 const EXAMPLE: &str = "add the table [tool.snakepit], with a line such as adapter = \"my_tools\"";
 
 /// The pool that a project defines. It doesn't depend on the machine or on the location of the project.
@@ -33,16 +35,24 @@ impl Project {
     fn parse(text: &str) -> Result<Self> {
         let manifest: Json = toml::from_str(without_byte_order_mark(text))
             .map_err(|error| Error::failed(error.to_string().trim_end()))?;
-        let name = manifest["project"]["name"].as_str().ok_or_else(|| {
-            failed!("the project has no name").hint("set `name` in the table [project]")
+        let table =
+            match manifest["tool"]["poetry"].is_object() && manifest["project"]["name"].is_null() {
+                true => (&manifest["tool"]["poetry"], "tool.poetry"),
+                false => (&manifest["project"], "project"),
+            };
+        let name = table.0["name"].as_str().ok_or_else(|| {
+            failed!("the project has no name")
+                .hint(format!("set `name` in the table [{}]", table.1))
         })?;
         let settings = manifest["tool"]["snakepit"].as_object();
         let settings = settings.filter(|settings| settings.contains_key("adapter"));
         let settings = settings.ok_or_else(|| failed!("no adapter is set").hint(EXAMPLE))?;
+        let mut settings = settings.clone();
+        settings.retain(|name, _| !RELEASE_SETTINGS.contains(&&**name));
         Ok(Self {
             // Python treats both characters alike, and pool names have no dots.
             name: name.replace('.', "-"),
-            settings: with_defaults(settings.clone()),
+            settings: with_defaults(settings),
         })
     }
 
@@ -103,6 +113,14 @@ mod tests {
             assert_eq!(settings["slots"], slots, "{line}");
             assert_eq!(settings["concurrency"], concurrency, "{line}");
         }
+    }
+
+    #[test]
+    fn poetry_names_a_project_too() {
+        let text = "tool.poetry.name = 'a'\ntool.snakepit = {adapter = 'm', extras = ['x']}";
+        let project = Project::parse(text).unwrap();
+        assert_eq!(project.name, "a");
+        assert!(!project.settings.contains_key("extras"));
     }
 
     #[test]

@@ -53,6 +53,12 @@ pub(crate) const RESERVED: &[&str] = &[
 /// Marks all processes of one run of a node, even if they change their process group or session; see `guard`.
 pub(crate) const INSTANCE: &str = "SNAKEPIT_INSTANCE";
 
+/// Whether only the node may have this environment variable. The headers of a telemetry exporter contain its
+/// credentials.
+pub(crate) fn is_node_only(name: &[u8]) -> bool {
+    name.starts_with(b"SNAKEPIT_") || (name.starts_with(b"OTEL_") && name.ends_with(b"_HEADERS"))
+}
+
 macro_rules! word {
     ($(#[$doc:meta])* $name:ident { $($(#[$item_doc:meta])* $item:ident = $text:literal),* $(,)? }) => {
         $(#[$doc])*
@@ -232,6 +238,8 @@ pool_settings! {
         /// A file on each node with secrets as `NAME=value` lines, which is read whenever a worker starts. See
         /// docs/operations/pools.md#secrets. Range: a path.
         env_file: String = String::new();
+        /// Expand `${NAME}` and `${NAME:-default}` in the values of `env_file`, except in single quotes.
+        env_file_expand: bool = false;
         /// Concurrency model of each worker. See docs/operations/pools.md#concurrency. Default: `"process"`, or `"thread"` with
         /// more than one slot.
         concurrency: Concurrency = Concurrency::default();

@@ -102,7 +102,9 @@ impl Cache {
         let (reserve, interpreter) = (self.disk_reserve_bytes, runtime.clone());
         let (name, archive, plan) = blocking(move || {
             let archive = Archive::decode(&bytes)?;
-            lock::check_python(&archive.source, &interpreter.python_version)?;
+            let manifest = lock::table(&archive.source, MANIFEST);
+            let required = manifest["project"]["requires-python"].as_str();
+            lock::check_python(required.unwrap_or_default(), &interpreter.python_version)?;
             let plan = Plan::new(&archive, &interpreter, &dir);
             Ok((hex(&digest(&bytes)), Arc::new(archive), plan))
         })
@@ -281,7 +283,14 @@ impl Record {
         let metadata = release.join(METADATA).display().to_string();
         let mut paths = vec![src.unwrap_or_default(), self.python_path, metadata];
         paths.retain(|path| !path.is_empty());
-        let env = BTreeMap::from([("PYTHONPATH".to_owned(), paths.join(":"))]);
+        let env = BTreeMap::from([
+            ("PYTHONPATH".to_owned(), paths.join(":")),
+            // Workers search it last, because its modules could hide those of the standard library.
+            (
+                "SNAKEPIT_WORKER_SRC".to_owned(),
+                format!("{}/src", source.display()),
+            ),
+        ]);
         Installed { source, venv, env }
     }
 }
@@ -318,9 +327,11 @@ fn write_metadata(archive: &Archive, release: &Path) -> Result {
             .replace(|it: char| !it.is_ascii_alphanumeric(), "_")
     };
     let manifest = lock::table(&archive.source, MANIFEST);
-    let project = &manifest["project"];
-    let (Some(name), Some(version)) = (project["name"].as_str(), project["version"].as_str())
-    else {
+    let field = |name: &str| {
+        let poetry = manifest["tool"]["poetry"][name].as_str();
+        manifest["project"][name].as_str().or(poetry)
+    };
+    let (Some(name), Some(version)) = (field("name"), field("version")) else {
         return Ok(());
     };
     // It would hide the metadata of a dependency with the same name.

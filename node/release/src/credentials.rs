@@ -8,13 +8,17 @@ use snakepit_evidence::{Result, failed};
 /// User names that only tell a keyring which password to supply.
 const PUBLIC_USERS: [&str; 4] = ["__token__", "aws", "oauth2accesstoken", "VssSessionToken"];
 const SECRET_PARAMETERS: [&str; 5] = ["token", "key", "password", "signature", "sig"];
-const PACKAGING_FILES: [&str; 6] = [
+const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
+const PACKAGING_FILES: [&str; 9] = [
     "pyproject.toml",
     "uv.toml",
     "uv.lock",
     "pip.conf",
     "Pipfile",
     "poetry.lock",
+    "pylock.toml",
+    "pdm.lock",
+    "Pipfile.lock",
 ];
 
 /// Check a file, if it is one that names dependencies.
@@ -30,7 +34,10 @@ pub(crate) fn check_file(path: &Path) -> Result {
     let bytes = fs::read(path).unwrap_or_default();
     // Without its zeros, UTF-16 from PowerShell reads as ASCII.
     let text = String::from_utf8_lossy(&bytes).replace('\0', "");
-    check(&path.display().to_string(), &text)
+    let checked = check(&path.display().to_string(), &text);
+    checked.map_err(|error| {
+        error.further_hint("if they are no secret, name the file in `include` in [tool.snakepit]")
+    })
 }
 
 pub(crate) fn check(name: &str, text: &str) -> Result {
@@ -65,6 +72,17 @@ fn user(rest: &str) -> Option<&str> {
 }
 
 fn is_secret((before, rest): (&str, &str)) -> bool {
+    // Test settings often have a URL such as that of a local database.
+    let host = rest
+        .split(['/', '?'])
+        .next()
+        .and_then(|it| it.rsplit('@').next());
+    let mut ports = LOOPBACK_HOSTS
+        .iter()
+        .filter_map(|it| host?.strip_prefix(it));
+    if ports.any(|port| port.is_empty() || port.starts_with(':')) {
+        return false;
+    }
     // Requirements files can refer to environment variables.
     let is_literal = |value: &str| !value.is_empty() && !value.starts_with("${");
     let in_user = user(rest).is_some_and(|user| match user.split_once(':') {

@@ -8,11 +8,14 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use snakepit_evidence::{Error, Result};
+use snakepit_evidence::{Error, Result, failed};
 use snakepit_proto::files::{self, Readers};
 
 use crate::archive::Archive;
+use crate::credentials::without_users;
+use crate::indexes::{LOGIN, expand};
 use crate::lock::{self, Package};
+use crate::workspace::SIBLINGS;
 use crate::{Runtime, disk, fingerprint, programs};
 
 /// What an environment contains.
@@ -22,6 +25,8 @@ pub(crate) struct Plan {
     /// Requirements files, by the origin of their packages. Their paths are relative to a copy of the source.
     pub requirements: BTreeMap<String, String>,
     pub needs_source: bool,
+    /// URLs of indexes with variables in them.
+    logins: Vec<String>,
 }
 
 impl Plan {
@@ -47,7 +52,11 @@ impl Plan {
                 None => file.extend([package.requirement, "\n"]),
             }
         }
+        let lines = archive.contents.lock.lines();
         Self {
+            logins: lines
+                .filter_map(|it| Some(it.strip_prefix(LOGIN)?.into()))
+                .collect(),
             key: fingerprint(parts),
             requirements,
             needs_source,
@@ -75,7 +84,23 @@ impl Plan {
             uv.args(["--requirements=requirements.txt", "--link-mode=hardlink"]);
             uv.arg("--python").arg(venv.join("bin/python"));
             uv.arg("--cache-dir").arg(downloads);
-            uv.args(Some(origin).filter(|origin| !origin.is_empty()));
+            // A sibling may name others with `workspace = true`, but the workspace is not here.
+            uv.args(requirements.contains(SIBLINGS).then_some("--no-sources"));
+            let is_origin = |url: &&String| *origin == format!("--index={}", without_users(url));
+            match self
+                .logins
+                .iter()
+                .find(is_origin)
+                .map(|url| (url, expand(url)))
+            {
+                // Other users could read an argument.
+                Some((_, Some(expanded))) => uv.env("UV_INDEX", expanded),
+                Some((url, None)) if origin.contains("${") => {
+                    return Err(failed!("a variable in the index {url} is not set")
+                        .hint("set it in the environment of each node"));
+                }
+                _ => uv.args(Some(origin).filter(|origin| !origin.is_empty())),
+            };
             uv.args(origin.starts_with("--find-links").then_some("--no-index"));
             let installed = programs::run_in_background(uv).await;
             installed.map_err(|error| error.after("cannot install the dependencies"))?;

@@ -7,24 +7,37 @@ mod cache;
 mod credentials;
 mod disk;
 mod environment;
+mod exports;
+mod git;
+mod indexes;
 mod lock;
 mod programs;
 mod resolve;
+mod review;
 mod runtime;
+mod selection;
 mod source;
 mod versions;
+mod workspace;
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use snakepit_evidence::{Error, Result, failed};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Files};
+use crate::selection::{Patterns, Selection};
+use crate::workspace::SIBLINGS;
 
 pub use crate::cache::{Cache, Installed};
 pub use crate::resolve::Target;
 pub use crate::runtime::Runtime;
-pub use crate::source::{Listing, list};
+pub use crate::source::Listing;
+
+/// Written by [`unpack`]. It is not part of a bundle.
+const ORIGIN: &str = ".snakepit-release/origin.json";
 
 /// Maximum size of a bundle, which is compressed.
 pub const BYTES_MAX: usize = 16 << 20;
@@ -43,6 +56,30 @@ pub struct Bundle {
     pub git_commit: String,
     /// Whether the project differs from this commit.
     pub is_dirty: bool,
+    /// Warnings about the dependencies and the settings. The listing has those about files.
+    pub warnings: Vec<String>,
+    /// The versions that differ from the previous release, such as `httpx 0.27.2 -> 0.28.1`.
+    pub changes: Vec<String>,
+}
+
+/// Where an unpacked release came from, so that deploying it to another cluster gives the same release.
+#[derive(Default, Serialize, Deserialize)]
+struct Origin {
+    files: Vec<String>,
+    /// The fingerprint of these files.
+    source: String,
+    git_commit: String,
+    is_dirty: bool,
+}
+
+impl Origin {
+    fn read(dir: &Path) -> Option<Self> {
+        // With a repository of its own, the folder has become an ordinary project.
+        let json = fs::read(dir.join(ORIGIN))
+            .ok()
+            .filter(|_| !dir.join(".git").exists());
+        serde_json::from_slice(&json?).ok()
+    }
 }
 
 /// What a bundle contains besides the source.
@@ -54,38 +91,105 @@ pub struct Contents {
     pub lock: String,
 }
 
+/// The project's own files that would be packed. Fails if one of them has a URL with credentials for a dependency.
+pub fn list(dir: &Path) -> Result<Listing> {
+    let dir = &dir.canonicalize().map_err(Error::file("read", dir))?;
+    let (mut listing, origin) = (Listing::default(), Origin::read(dir).unwrap_or_default());
+    listing.add(dir, "", &Selection::read(dir)?, &origin.files)?;
+    Ok(listing)
+}
+
 /// Lock the dependencies of the project in `dir`, and pack it. The same input always gives the same bytes.
 pub async fn pack(dir: &Path, settings_json: &str, target: &Target) -> Result<Bundle> {
     let dir = &dir.canonicalize().map_err(Error::file("read", dir))?;
-    let listing = list(dir)?;
-    let source = source::read(dir, &listing)?;
-    let (lock, git) = tokio::join!(resolve::lock(dir, &source, target), git_state(dir));
+    let (mut listing, selection) = (list(dir)?, Selection::read(dir)?);
+    let mut source = source::read(&listing, |name| dir.join(name))?;
+    let (lock, mut warnings) = resolve::lock(dir, &source, &selection.extras, target).await?;
+    let siblings = add_siblings(dir, &lock, &selection, &mut listing, &mut source)?;
+    for pattern in selection
+        .include
+        .chunks(1)
+        .filter(|it| !it[0].starts_with('!'))
+    {
+        let matcher = Patterns::new(pattern)?;
+        if !source.keys().any(|name| matcher.matches(name, false)) {
+            warnings.push(format!(
+                "`include` has {}, but no such file is packed",
+                pattern[0]
+            ));
+        }
+    }
+    let (git_commit, is_dirty) = match Origin::read(dir) {
+        Some(origin) => {
+            let is_changed = !origin.git_commit.is_empty() && origin.source != source_key(&source);
+            (origin.git_commit, origin.is_dirty || is_changed)
+        }
+        None => git::state(dir).map_or_else(Default::default, |(commit, is_dirty)| {
+            let has_dirty_sibling = siblings
+                .iter()
+                .any(|it| git::state(it).is_some_and(|it| it.1));
+            (
+                commit,
+                is_dirty || has_dirty_sibling || listing.includes_untracked,
+            )
+        }),
+    };
+    let changes = review::changes(&target.previous_lock, &lock);
+    let settings_json = settings_json.to_owned();
     let contents = Contents {
-        settings_json: settings_json.to_owned(),
-        lock: lock?,
+        settings_json,
+        lock,
     };
     let bytes = Archive { source, contents }.encode()?;
     if bytes.len() > BYTES_MAX {
         return Err(listing.too_large(&format!("{} MiB compressed", BYTES_MAX >> 20)));
     }
-    let (git_commit, is_dirty) = git.unwrap_or_default();
     Ok(Bundle {
         bytes,
         listing,
         git_commit,
         is_dirty,
+        warnings,
+        changes,
     })
 }
 
-async fn git_state(dir: &Path) -> Option<(String, bool)> {
-    let mut git = programs::command("git");
-    git.current_dir(dir).env("GIT_OPTIONAL_LOCKS", "0");
-    git.args(["status", "--porcelain=v2", "--branch", "-unormal", "."]);
-    let status = programs::run(git).await.ok()?;
-    let mut lines = status.lines();
-    let commit = lines.next()?.strip_prefix("# branch.oid ")?;
-    let is_dirty = lines.any(|line| !line.starts_with('#'));
-    (commit != "(initial)").then(|| (commit.to_owned(), is_dirty))
+/// Add the path dependencies from outside the project, and return their paths. Fails if any path dependency is missing.
+fn add_siblings(
+    dir: &Path,
+    lock: &str,
+    selection: &Selection,
+    listing: &mut Listing,
+    source: &mut Files,
+) -> Result<Vec<PathBuf>> {
+    let paths = || lock::packages(lock).filter_map(lock::Package::path);
+    let is_missing = |path: &str, source: &Files| lock::files_in(source, path).next().is_none();
+    let root = workspace::root(dir).unwrap_or(dir);
+    let locate = |name: &str| match Path::new(name).strip_prefix(SIBLINGS) {
+        Ok(sibling) if !dir.join(SIBLINGS).exists() => root.join(sibling),
+        _ => dir.join(name),
+    };
+    let mut siblings = Vec::new();
+    for path in paths().filter(|it| it.starts_with(SIBLINGS) && is_missing(it, source)) {
+        listing.add(&locate(path), path, selection, &[])?;
+        siblings.push(locate(path));
+    }
+    if !siblings.is_empty() {
+        *source = source::read(listing, locate)?;
+    }
+    match paths().find(|path| is_missing(path, source)) {
+        Some(path) => Err(failed!("the path dependency {path} would not be packed")
+            .hint("list it in `include` in [tool.snakepit], and not in `exclude`")),
+        None => Ok(siblings),
+    }
+}
+
+fn source_key(source: &Files) -> String {
+    fingerprint(
+        source
+            .iter()
+            .flat_map(|(name, file)| [name.as_bytes(), &file.bytes]),
+    )
 }
 
 /// The digest of a bundle.
@@ -98,15 +202,23 @@ pub fn inspect(bytes: &[u8]) -> Result<Contents> {
     Ok(Archive::decode(bytes)?.contents)
 }
 
-/// Write the source into `dir`, which must be empty or absent. The lock and the settings go into its subfolder
-/// `.snakepit-release`. Blocks.
-pub fn unpack(bytes: &[u8], dir: &Path) -> Result {
+/// Write the source into `dir`, which must be empty or absent. The lock, the settings and the release's Git state go
+/// into its subfolder `.snakepit-release`. Blocks.
+pub fn unpack(bytes: &[u8], dir: &Path, git_commit: &str, is_dirty: bool) -> Result {
     let archive = Archive::decode(bytes)?;
     if dir.read_dir().is_ok_and(|mut names| names.next().is_some()) {
         return Err(failed!("{} is not empty", dir.display()).hint("choose another directory"));
     }
+    let origin = Origin {
+        files: archive.source.keys().cloned().collect(),
+        source: source_key(&archive.source),
+        git_commit: git_commit.to_owned(),
+        is_dirty,
+    };
     let mut files = archive.into_files().into_iter();
-    files.try_for_each(|(path, file)| file.write(dir, &path))
+    files.try_for_each(|(path, file)| file.write(dir, &path))?;
+    let (path, json) = (dir.join(ORIGIN), serde_json::to_vec(&origin));
+    fs::write(&path, json.map_err(Error::failed)?).map_err(Error::file("write", &path))
 }
 
 /// A short name for a list of values.

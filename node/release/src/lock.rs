@@ -1,11 +1,17 @@
 //! A lock is a requirements file with one line for each package. A package from one of the project's own indexes ends in
 //! a comment with uv's option for that index. All others come from whichever index a node uses.
 
+use std::path::Path;
+
 use serde_json::Value as Json;
+use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_evidence::{Result, failed};
 
-use crate::archive::{Files, MANIFEST};
+use crate::archive::Files;
 use crate::versions::satisfies;
+
+/// Nodes bring their own runtime, and packages with these names on an index are not ours.
+pub(crate) const OWN_NAMES: [&str; 3] = ["snakepit", "snakepit-cluster", "snakepit-server"];
 
 /// One line of a lock.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +31,30 @@ pub(crate) fn packages(lock: &str) -> impl Iterator<Item = Package<'_>> {
             origin,
         }
     })
+}
+
+/// The exact versions in a requirements file, as the lines of a lock.
+pub(crate) fn pins(requirements: &str) -> String {
+    let text = without_byte_order_mark(requirements).replace('\r', "");
+    let text = text.replace("\\\n", " ");
+    let pins = text.lines().filter_map(|line| {
+        let (name, rest) = split_name(line.split('#').next()?.trim());
+        let rest = match rest.trim_start().strip_prefix('[') {
+            Some(extras) => extras.split_once(']')?.1,
+            None => rest,
+        };
+        let rest = rest.trim_start().strip_prefix("==")?.trim_start();
+        let (version, conditions) =
+            rest.split_at(rest.find([' ', '\t', ';']).unwrap_or(rest.len()));
+        let line = format!("{}=={version} {}", normal_name(name), conditions.trim());
+        (!version.contains(['*', ','])).then(|| format!("{}\n", line.trim_end()))
+    });
+    pins.collect()
+}
+
+/// The spelling of a name by which it is compared.
+pub(crate) fn normal_name(name: &str) -> String {
+    name.to_ascii_lowercase().replace(['_', '.'], "-")
 }
 
 /// The name at the start of a requirement, and the rest.
@@ -66,7 +96,7 @@ impl<'a> Package<'a> {
 /// The files at or below a path. The empty path stands for the whole project.
 pub(crate) fn files_in<'a>(source: &'a Files, path: &'a str) -> impl Iterator<Item = &'a String> {
     let names = source.keys();
-    names.filter(move |name| std::path::Path::new(name).starts_with(path))
+    names.filter(move |name| Path::new(name).starts_with(path))
 }
 
 /// A TOML file of the project. Null if it is missing or invalid.
@@ -75,12 +105,26 @@ pub(crate) fn table(source: &Files, path: &str) -> Json {
     table.and_then(Result::ok).unwrap_or_default()
 }
 
-/// Check `requires-python` against a minor version, such as 3.11.
-pub(crate) fn check_python(source: &Files, version: &str) -> Result {
-    let manifest = table(source, MANIFEST);
-    let required = manifest["project"]["requires-python"].as_str();
-    let required = required.unwrap_or_default();
-    if (0..100).any(|patch| satisfies(&format!("{version}.{patch}"), required)) {
+/// A TOML file on disk. Null if it is missing or invalid.
+pub(crate) fn table_at(path: &Path) -> Json {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    toml::from_str(without_byte_order_mark(&text)).unwrap_or_default()
+}
+
+/// The items of an array, if it is one.
+pub(crate) fn entries(value: &Json) -> impl Iterator<Item = &Json> {
+    value.as_array().into_iter().flatten()
+}
+
+/// A string, or the strings in an array.
+pub(crate) fn strings(value: &Json) -> impl Iterator<Item = &str> {
+    entries(value).chain([value]).filter_map(Json::as_str)
+}
+
+/// Check the Python versions that a project allows against a minor version, such as 3.11.
+pub(crate) fn check_python(required: &str, version: &str) -> Result {
+    let allows = |range| (0..100).any(|patch| satisfies(&format!("{version}.{patch}"), range));
+    if required.split("||").any(allows) {
         return Ok(());
     }
     Err(
@@ -88,4 +132,25 @@ pub(crate) fn check_python(source: &Files, version: &str) -> Result {
             "change requires-python, or install that version and Snakepit on the nodes and set `python` in [tool.snakepit]",
         ),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pins_are_read_as_people_and_tools_write_them() {
+        let text = "\u{feff}A_b[x] == 1.0;os_name=='nt' \\\r\n  --hash=h\r\n  # via c==1\n-e .\nd>=1\ne==1.*\nf==2 # why";
+        let pins = pins(text);
+        let pins: Vec<_> = packages(&pins).filter_map(Package::pin).collect();
+        assert_eq!(pins, [("a-b", "1.0"), ("f", "2")]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn pins_are_their_own_pins(text in r"([aé\[\]; #1\n]|==){0,20}") {
+            let once = pins(&text);
+            proptest::prop_assert_eq!(pins(&once).lines().count(), once.lines().count());
+        }
+    }
 }

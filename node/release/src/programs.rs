@@ -69,6 +69,15 @@ pub(crate) async fn find_uv(python: &Path) -> Result<PathBuf> {
     })
 }
 
+/// This machine's uv, in the folder of a project.
+pub(crate) async fn uv(dir: &Path) -> Result<Command> {
+    let python = env::var_os("SNAKEPIT_PYTHON").filter(|python| !python.is_empty());
+    let python = PathBuf::from(python.unwrap_or_else(|| "python3".into()));
+    let mut uv = command(find_uv(&python).await?);
+    uv.current_dir(dir);
+    Ok(uv)
+}
+
 /// Run a command, and return what it prints. The error has the end of its error output.
 pub(crate) async fn run(mut command: Command) -> Result<String> {
     outcome(command.output().await)

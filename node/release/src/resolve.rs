@@ -1,23 +1,33 @@
-//! Locks a project's dependencies with uv, on the machine that deploys.
+//! Locks a project's dependencies, on the machine that deploys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::Value as Json;
 use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_evidence::{Error, Result, failed};
-use tokio::process::Command;
 
 use crate::archive::{Files, LOCK, MANIFEST};
-use crate::lock::{self, Package, packages, split_conditions, split_name};
-use crate::{credentials, fingerprint, programs};
+use crate::exports::{self, POETRY_LOCK, PYLOCK};
+use crate::indexes::{self, INDEX_OPTIONS, Indexes, LINK_OPTIONS, LOGIN, options};
+use crate::lock::{
+    self, OWN_NAMES, Package, entries, normal_name, packages, split_conditions, split_name, strings,
+};
+use crate::workspace::{self, SIBLINGS, UV_LOCK, inside};
+use crate::{credentials, fingerprint, programs, review};
 
-const UV_LOCK: &str = "uv.lock";
 const REQUIREMENTS: &str = "requirements.txt";
-/// Nodes bring their own runtime, and packages with these names on an index are not ours.
-const OWN_NAMES: [&str; 3] = ["snakepit", "snakepit-cluster", "snakepit-server"];
+/// Lock files that must be exported first, and the commands for that.
+const UNREAD_LOCKS: [(&str, &str); 3] = [
+    ("pdm.lock", "pdm export --prod -o requirements.txt"),
+    (
+        "Pipfile.lock",
+        "pipenv requirements --hash > requirements.txt",
+    ),
+    ("requirements.lock", "cp requirements.lock requirements.txt"),
+];
 /// uv's settings, and files that describe a path dependency.
 const METADATA_ENDINGS: [&str; 6] = [
     "uv.toml",
@@ -27,18 +37,11 @@ const METADATA_ENDINGS: [&str; 6] = [
     ".whl",
     ".tar.gz",
 ];
-const MIRROR_VARIABLES: [&str; 5] = [
-    "UV_DEFAULT_INDEX",
-    "UV_INDEX",
-    "UV_INDEX_URL",
-    "UV_EXTRA_INDEX_URL",
-    "UV_FIND_LINKS",
-];
 
 /// The nodes for which dependencies are locked.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
-    /// Their oldest Python, such as `3.11`.
+    /// Their oldest Python, such as `3.11`. If it is empty, the oldest that the project allows is assumed.
     pub python_version: String,
     /// What their runtime requires.
     pub requirements: Vec<String>,
@@ -48,66 +51,80 @@ pub struct Target {
 
 struct Project<'a> {
     dir: &'a Path,
+    /// The folder of its lock file: `dir`, or the root of its workspace.
+    base: &'a Path,
     source: &'a Files,
+    extras: &'a [String],
     manifest: Json,
-    /// The files that list dependencies, including those that are not packed.
+    /// The lock files, including those that are not packed.
+    locks: BTreeMap<String, String>,
+    /// `requirements.txt` and the files that it includes.
     lists: BTreeMap<String, String>,
     /// Whether a list includes a file outside the project.
     includes_outside: bool,
 }
 
-/// The lock for a project. `dir` is canonical.
-pub(crate) async fn lock(dir: &Path, source: &Files, target: &Target) -> Result<String> {
-    lock::check_python(source, &target.python_version)?;
-    let project = Project::read(dir, source)?;
-    let header = format!("# Locked by Snakepit from {}\n", project.inputs(target));
+/// The lock for a project, and warnings about it. `dir` is canonical.
+pub(crate) async fn lock(
+    dir: &Path,
+    source: &Files,
+    extras: &[String],
+    target: &Target,
+) -> Result<(String, Vec<String>)> {
+    let project = Project::read(dir, source, extras)?;
+    let (input, mut target) = (project.input()?, target.clone());
+    target.python_version = project.python(input, &target.python_version)?;
+    let (packed, surroundings) = project.fingerprints(&target);
+    let start = format!("# Locked by Snakepit from {packed} ");
+    let (header, mut warnings) = (format!("{start}{surroundings}\n"), Vec::new());
     // A release that was unpacked here has brought its own lock.
     let unpacked = fs::read_to_string(dir.join(LOCK)).unwrap_or_default();
-    let earlier = [&unpacked, &target.previous_lock];
-    // The header doesn't cover these sources of dependencies.
-    let is_covered = !project.includes_outside && !project.is_dynamic();
-    let is_current = |lock: &str| is_covered && lock.starts_with(&header);
-    let lock = match earlier.iter().find(|lock| is_current(lock)) {
-        Some(lock) => (*lock).clone(),
-        None => {
-            let seed = earlier[usize::from(unpacked.is_empty())];
-            header + &project.normalize(&project.resolve(target, seed).await?)?
-        }
-    };
-    check(&lock, source, target).map(|()| lock)
-}
-
-fn check(lock: &str, source: &Files, target: &Target) -> Result {
-    credentials::check("the locked dependencies", lock)?;
-    for package in packages(lock) {
-        if let Some(path) = package.path()
-            && lock::files_in(source, path).next().is_none()
-        {
-            return Err(failed!("the path dependency {path} would not be packed")
-                .hint("check that no .gitignore excludes it"));
-        }
-        // A package can have several versions, for different platforms.
-        let conflicts = |other: Package<'_>| other.conflict(&target.requirements).is_some();
-        if let Some(required) = package.conflict(&target.requirements)
-            && let Some((name, version)) = package.pin()
-            && (packages(lock).filter(|it| it.pin().is_some_and(|pin| pin.0 == name)))
-                .all(conflicts)
-        {
-            return Err(failed!(
-                "the project locks {name} {version}, but Snakepit's workers need {required}"
-            )
-            .hint(format!(
-                "run `uv add '{required}'`; if another package pins {name}, upgrade or replace that one, which `uv tree --invert --package {name}` finds"
-            )));
-        }
+    if unpacked.starts_with(&start) && !project.is_dynamic() {
+        return review::check_conflicts(&unpacked, input, &target).map(|()| (unpacked, warnings));
     }
-    Ok(())
+    let previous = &target.previous_lock;
+    let seed = if unpacked.is_empty() {
+        previous
+    } else {
+        &unpacked
+    };
+    // The header doesn't cover these sources of dependencies.
+    let is_covered = !project.includes_outside
+        && !previous.contains(SIBLINGS)
+        && (input == POETRY_LOCK || !project.is_dynamic());
+    let lock = match input {
+        _ if is_covered && previous.starts_with(&header) => previous.clone(),
+        _ => match project.export(input, &target, seed).await {
+            Ok(output) => header + &project.normalize(input, &output)?,
+            // Such a file may be left over from another tool, and has never prevented a deploy.
+            Err(error)
+                if [PYLOCK, POETRY_LOCK].contains(&input)
+                    && let Some(list) = project.list()
+                    && !project.is_poetry_1() =>
+            {
+                let hint = error.hint.unwrap_or_default();
+                warnings.push(format!(
+                    "resolved {list} instead: {}; hint: {hint}",
+                    error.message
+                ));
+                project.normalize(list, &project.compile(list, input, &target, seed).await?)?
+            }
+            Err(error) => return Err(error),
+        },
+    };
+    credentials::check("the locked dependencies", &lock)?;
+    review::check_conflicts(&lock, input, &target)?;
+    if input == MANIFEST || input == REQUIREMENTS || input.is_empty() {
+        warnings.extend(project.not_locked(&lock, input, &target));
+    }
+    warnings.extend(review::unverified(&lock));
+    Ok((lock, warnings))
 }
 
 impl<'a> Project<'a> {
-    fn read(dir: &'a Path, source: &'a Files) -> Result<Self> {
+    fn read(dir: &'a Path, source: &'a Files, extras: &'a [String]) -> Result<Self> {
         let (mut lists, mut includes_outside) = (BTreeMap::<String, String>::new(), false);
-        let mut unread = vec![UV_LOCK.to_owned(), REQUIREMENTS.to_owned()];
+        let mut unread = vec![REQUIREMENTS.to_owned()];
         while let Some(name) = unread.pop() {
             let Ok(bytes) = fs::read(dir.join(&name)) else {
                 continue;
@@ -127,15 +144,56 @@ impl<'a> Project<'a> {
             unread.extend(included.filter(|it| *it != name && !lists.contains_key(it)));
             lists.insert(name, text);
         }
-        lists.extend(workspace_lock(dir).map(|text| (UV_LOCK.to_owned(), text)));
-        let manifest = lock::table(source, MANIFEST);
+        let base = workspace::locked_in(dir).unwrap_or(dir);
+        let locks = [(UV_LOCK, base), (PYLOCK, dir), (POETRY_LOCK, dir)].into_iter();
+        let locks = locks
+            .filter_map(|(name, it)| Some((name.into(), fs::read_to_string(it.join(name)).ok()?)));
         Ok(Self {
             dir,
+            base,
             source,
-            manifest,
+            extras,
+            manifest: lock::table(source, MANIFEST),
+            locks: locks.collect(),
             lists,
             includes_outside,
         })
+    }
+
+    /// The file that decides the dependencies. Empty if there is none.
+    fn input(&self) -> Result<&'static str> {
+        let has = |name: &&str| self.locks.contains_key(*name);
+        let other = [POETRY_LOCK, PYLOCK].into_iter().find(has);
+        match other {
+            None if self.is_poetry_1() && self.list().is_none_or(|it| it == MANIFEST && !self.is_dynamic()) => {
+                Err(failed!("the dependencies in [tool.poetry] are not locked").hint("run `poetry lock`"))
+            }
+            _ if !has(&UV_LOCK) => Ok(other.or(self.list()).unwrap_or_default()),
+            // uv locks nothing of `[tool.poetry]`.
+            Some(POETRY_LOCK) if self.is_poetry_1() => Ok(POETRY_LOCK),
+            _ if self.list() != Some(MANIFEST) && self.has_requirements() => Err(failed!(
+                "{REQUIREMENTS} would be ignored, because {UV_LOCK} exists, and {MANIFEST} declares no dependencies"
+            )
+            .hint("run `uv add -r requirements.txt`, or delete one of uv.lock and requirements.txt")),
+            _ => Ok(UV_LOCK),
+        }
+    }
+
+    /// The file that declares the dependencies.
+    fn list(&self) -> Option<&'static str> {
+        let is_declared =
+            self.manifest["project"]["dependencies"].get(0).is_some() || self.is_dynamic();
+        match self.lists.contains_key(REQUIREMENTS) {
+            true if !is_declared && self.extras.is_empty() => Some(REQUIREMENTS),
+            _ => (is_declared || !self.extras.is_empty()).then_some(MANIFEST),
+        }
+    }
+
+    /// Whether only `[tool.poetry]` has dependencies.
+    fn is_poetry_1(&self) -> bool {
+        let table = self.manifest["tool"]["poetry"]["dependencies"].as_object();
+        self.manifest["project"]["dependencies"].get(0).is_none()
+            && table.is_some_and(|table| table.keys().any(|name| name != "python"))
     }
 
     /// Whether the build backend computes the dependencies.
@@ -157,59 +215,146 @@ impl<'a> Project<'a> {
             })
     }
 
-    /// A fingerprint of everything that the lock depends on, except for the indexes.
-    fn inputs(&self, target: &Target) -> String {
+    /// A lock file as a table. Null if it is missing or invalid.
+    fn table(&self, name: &str) -> Json {
+        let table = self.locks.get(name).map(|text| toml::from_str(text));
+        table.and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// The Python to lock for. On a version that Poetry hasn't locked for, its markers would skip every package.
+    fn python(&self, input: &str, given: &str) -> Result<String> {
+        let locked = self.table(input);
+        let limits = [
+            &self.manifest["project"]["requires-python"],
+            &locked["metadata"]["python-versions"],
+        ];
+        let check = |version: &str| {
+            limits
+                .into_iter()
+                .flat_map(strings)
+                .try_for_each(|it| lock::check_python(it, version))
+        };
+        let oldest = (11..30)
+            .map(|minor| format!("3.{minor}"))
+            .find(|it| check(it).is_ok());
+        let version = if given.is_empty() {
+            oldest.as_deref().unwrap_or("3.11")
+        } else {
+            given
+        };
+        check(version).map(|()| version.to_owned())
+    }
+
+    /// Fingerprints of what the lock depends on, except for the indexes: of the packed files, and of everything else.
+    fn fingerprints(&self, target: &Target) -> (String, String) {
         let mut manifest = self.manifest.clone();
         let mut remove = |table: &str, key: &str| {
             let table = manifest.get_mut(table).and_then(Json::as_object_mut);
-            table.map(|table| table.remove(key));
+            table
+                .and_then(|table| table.remove(key))
+                .unwrap_or_default()
         };
         remove("tool", "snakepit");
-        if !self.lists.contains_key(UV_LOCK) {
-            remove("project", "version");
+        let version = Some(remove("project", "version").to_string());
+        let mut packed = vec![
+            manifest.to_string(),
+            target.python_version.clone(),
+            self.extras.join(","),
+        ];
+        let mut others = target.requirements.clone();
+        others.extend(version.filter(|_| self.locks.contains_key(UV_LOCK)));
+        let root = workspace::uv_root(self.dir);
+        others.extend(root.and_then(|root| fs::read_to_string(root.join(MANIFEST)).ok()));
+        for (name, text) in self.locks.iter().chain(&self.lists) {
+            let is_packed =
+                self.source.contains_key(name) && (name != UV_LOCK || self.base == self.dir);
+            if is_packed { &mut packed } else { &mut others }.push(text.clone());
         }
-        let manifest = manifest.to_string();
-        let texts = [&manifest, &target.python_version].into_iter();
-        let texts = texts.chain(&target.requirements).chain(self.lists.values());
-        let is_metadata = |name: &str| METADATA_ENDINGS.iter().any(|it| name.ends_with(it));
+        let is_metadata = |name: &str| {
+            !name.starts_with(SIBLINGS) && METADATA_ENDINGS.iter().any(|it| name.ends_with(it))
+        };
         let files = self.source.iter().filter(|(name, _)| is_metadata(name));
         let files = files.flat_map(|(name, file)| [name.as_bytes(), &file.bytes]);
-        fingerprint(texts.map(String::as_bytes).chain(files))
+        (
+            fingerprint(packed.iter().map(String::as_bytes).chain(files)),
+            fingerprint(others),
+        )
     }
 
-    /// A requirements file from uv.
-    async fn resolve(&self, target: &Target, seed: &str) -> Result<String> {
-        let project = &self.manifest["project"];
-        let is_declared = project["dependencies"].get(0).is_some() || self.is_dynamic();
-        let input = if self.lists.contains_key(UV_LOCK) {
-            if !is_declared && self.has_requirements() {
-                return Err(failed!(
-                    "{REQUIREMENTS} would be ignored, because {UV_LOCK} exists, and {MANIFEST} declares no dependencies"
-                )
-                .hint("run `uv add -r requirements.txt`, or delete one of uv.lock and requirements.txt"));
+    /// The dependencies as a requirements file.
+    async fn export(&self, input: &str, target: &Target, seed: &str) -> Result<String> {
+        match input {
+            UV_LOCK => exports::uv(self.dir, &self.manifest, self.extras).await,
+            POETRY_LOCK => exports::poetry(self.dir, self.extras).await,
+            PYLOCK => exports::pylock(&self.table(PYLOCK), &self.manifest, self.extras),
+            "" => Ok(String::new()),
+            _ => self.compile(input, REQUIREMENTS, target, seed).await,
+        }
+    }
+
+    /// The versions that a file pins, as the lines of a lock.
+    fn pins(&self, file: &str) -> String {
+        if file == REQUIREMENTS {
+            return self.lists.values().map(|text| lock::pins(text)).collect();
+        }
+        let table = self.table(file);
+        let all = entries(&table["package"]).chain(entries(&table["packages"]));
+        let pins = all.filter_map(|it| {
+            Some(format!(
+                "{}=={}\n",
+                it["name"].as_str()?,
+                it["version"].as_str()?
+            ))
+        });
+        lock::pins(&pins.collect::<String>())
+    }
+
+    /// Resolve the file `input`. Prefer the versions that the file `pinned_in` has, and then those of the lock `seed`.
+    async fn compile(
+        &self,
+        input: &str,
+        pinned_in: &str,
+        target: &Target,
+        seed: &str,
+    ) -> Result<String> {
+        let (mut pins, mut index_lines) = (self.pins(pinned_in), String::new());
+        if input == REQUIREMENTS {
+            review::check_conflicts(&lock::pins(&self.lists[input]), input, target)?;
+        } else if pinned_in == REQUIREMENTS && !pins.is_empty() {
+            let is_index = |line: &&str| {
+                INDEX_OPTIONS
+                    .iter()
+                    .chain(&LINK_OPTIONS)
+                    .any(|it| line.starts_with(it))
+            };
+            let lines = self
+                .lists
+                .values()
+                .flat_map(|text| text.lines().filter(is_index));
+            index_lines = lines.collect::<Vec<_>>().join("\n");
+        }
+        let pinned: BTreeSet<_> = packages(&pins)
+            .filter_map(|it| Some(it.pin()?.0.to_owned()))
+            .collect();
+        for (name, version) in packages(seed).filter_map(Package::pin) {
+            if !pinned.contains(name) {
+                let _ = writeln!(pins, "{name}=={version}");
             }
-            return self.export().await;
-        } else if is_declared {
-            MANIFEST
-        } else if self.lists.contains_key(REQUIREMENTS) {
-            REQUIREMENTS
-        } else {
-            return Ok(String::new());
-        };
-        let mut uv = self.uv().await?;
+        }
+        let mut uv = programs::uv(self.dir).await?;
         uv.args(["pip", "compile", input, "--universal", "--generate-hashes"]);
         uv.args(["--emit-index-annotation", "--no-annotate", "--no-header"]);
         uv.args(["--strip-extras", "--python-version", &target.python_version]);
-        let pins = packages(seed).filter_map(Package::pin);
-        let pins: Vec<_> = pins.map(|(name, it)| format!("{name}=={it}")).collect();
+        uv.args(self.extras.iter().map(|name| format!("--extra={name}")));
+        uv.args(self.foreign_indexes().options());
         let scratch = tempfile::tempdir().map_err(Error::file("create", &std::env::temp_dir()))?;
         // uv prefers the versions that it finds in the output file.
         for (option, name, lines) in [
-            ("--output-file", "lock.txt", pins.join("\n")),
+            ("--output-file", "lock.txt", pins),
             (
                 "--constraints",
                 "runtime.txt",
-                target.requirements.join("\n"),
+                format!("{index_lines}\n{}", target.requirements.join("\n")),
             ),
             ("--excludes", "excludes.txt", OWN_NAMES.join("\n")),
         ] {
@@ -218,188 +363,143 @@ impl<'a> Project<'a> {
             uv.arg(option).arg(path);
         }
         programs::run(uv).await.map_err(|mut error| {
-            let mut needs = target.requirements.iter();
-            if let Some(it) = needs.find(|it| error.message.contains(split_name(it).0)) {
-                error = error.hint(format!("Snakepit's workers need {it}"));
+            let needs = target.requirements.iter().map(String::as_str);
+            let needs: Vec<_> = needs.filter(|it| error.message.contains(split_name(it).0)).collect();
+            if error.message.contains("unsafe-best-match") {
+                error = error.hint("to search all indexes as pip does, set index-strategy = \"unsafe-best-match\" in [tool.uv]");
+            } else if !needs.is_empty() {
+                error = error.hint(format!("Snakepit's workers need {}", needs.join(" and ")));
             }
             error.after(&format!("cannot resolve the dependencies in {input}"))
         })
     }
 
-    async fn export(&self) -> Result<String> {
-        let export = async |hidden: &[&str]| {
-            let mut uv = self.uv().await?;
-            // Offline, an outdated lock fails without asking an index for anything.
-            uv.args(["export", "--locked", "--offline", "--no-default-groups"]);
-            uv.args(["--no-emit-project", "--no-annotate", "--no-header"]);
-            uv.args(OWN_NAMES.map(|name| format!("--prune={name}")));
-            // This overrides `.python-version`.
-            let python = self.manifest["project"]["requires-python"].as_str();
-            uv.args(["--python", python.unwrap_or("3")]);
-            for name in hidden {
-                uv.env_remove(name);
-            }
-            programs::run(uv).await
+    /// The warning for a project without a lock file, unless it pins everything anyway.
+    fn not_locked(&self, lock: &str, input: &str, target: &Target) -> Option<String> {
+        let declared: Vec<_> = strings(&self.manifest["project"]["dependencies"]).collect();
+        let pins = self.pins(REQUIREMENTS) + &lock::pins(&declared.join("\n"));
+        let (file, remedy) = match self.lists.contains_key(REQUIREMENTS) {
+            true if input == REQUIREMENTS => (
+                REQUIREMENTS,
+                "pin them there, for example with `uv pip compile`",
+            ),
+            true => (
+                REQUIREMENTS,
+                "compile that file again, or run `uv lock` and commit uv.lock",
+            ),
+            false => (MANIFEST, "run `uv lock`, and commit uv.lock"),
         };
-        // To uv, a lock that was made without this machine's mirror is outdated.
-        let exported = match export(&[]).await {
-            Err(error) => export(&MIRROR_VARIABLES).await.map_err(|_| error),
-            exported => exported,
-        };
-        exported.map_err(|error| {
-            let is_outdated = ["--locked", "network", "No solution"];
-            match is_outdated.iter().any(|it| error.message.contains(it)) {
-                true => failed!("{UV_LOCK} is out of date").hint("run `uv lock`"),
-                false => error.after(&format!("cannot read {UV_LOCK}")),
-            }
-        })
+        let unpinned = review::unpinned(lock, &pins, file, &target.python_version);
+        let mut unread = UNREAD_LOCKS
+            .iter()
+            .filter(|_| unpinned.is_some() || input.is_empty());
+        match unread.find(|(name, _)| self.dir.join(name).exists()) {
+            Some((name, command)) => Some(format!(
+                "the versions in {name} are ignored; hint: run `{command}`"
+            )),
+            None => unpinned.map(|warning| format!("{warning}; hint: {remedy}")),
+        }
     }
 
-    async fn uv(&self) -> Result<Command> {
-        let python = std::env::var_os("SNAKEPIT_PYTHON").filter(|python| !python.is_empty());
-        let python = PathBuf::from(python.unwrap_or_else(|| "python3".into()));
-        let mut uv = programs::command(programs::find_uv(&python).await?);
-        uv.current_dir(self.dir);
-        Ok(uv)
-    }
-
-    /// Turn uv's output into the lines of a lock, which name nothing that belongs to this machine.
-    fn normalize(&self, output: &str) -> Result<String> {
-        let (indexes, mut lock) = (self.indexes(), String::new());
-        let uv_lock = self.lists.get(UV_LOCK).map(|text| toml::from_str(text));
-        let uv_lock: Json = uv_lock.and_then(Result::ok).unwrap_or_default();
-        let locked = uv_lock["package"].as_array().map_or(&[][..], Vec::as_slice);
+    /// Turn a requirements file into the lines of a lock, which name nothing that belongs to this machine.
+    fn normalize(&self, input: &str, output: &str) -> Result<String> {
+        let base = if input == UV_LOCK {
+            self.base
+        } else {
+            self.dir
+        };
         let output = output
             .replace(" \\\n    ", " ")
             .replace("\n    # from", "  #");
+        let (mut lock, mut logins, mut pins) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut indexes = self.indexes();
         for package in packages(&output) {
-            let requirement = package.requirement.trim_start_matches("-e ");
-            let (what, conditions) = split_conditions(requirement);
+            let (what, conditions) =
+                split_conditions(package.requirement.trim_start_matches("-e "));
             let location = what.split_once(" @ ").map_or(what, |(_, it)| it);
-            if what.starts_with('-') {
-                // uv's settings can add options, which may name this machine's mirror.
+            let name = normal_name(split_name(what).0);
+            // uv's settings can add options, which may name this machine's mirror.
+            if what.starts_with('-') || OWN_NAMES.contains(&&*name) {
                 continue;
-            } else if let Some((name, version)) = package.pin() {
-                let entry =
-                    (locked.iter()).find(|it| it["name"] == name && it["version"] == version);
-                let registry = entry.and_then(|it| it["source"]["registry"].as_str());
-                let origin = indexes.get(&self.location(registry.unwrap_or(package.origin)));
-                let comment = origin.map_or(String::new(), |option| format!("  # {option}"));
-                let _ = writeln!(lock, "{requirement}{comment}");
+            } else if let Some((_, version)) = location
+                .split_once("==")
+                .filter(|_| !location.contains('/'))
+            {
+                lock.push(format!("{name}=={version}{conditions}"));
+                pins.push((lock.len() - 1, name, version, package.origin));
             } else if location.contains("://") && !location.starts_with("file:") {
-                let _ = writeln!(lock, "{requirement}");
+                lock.push(format!("{what}{conditions}"));
             } else {
-                let path = self.location(location);
-                if !path.starts_with("./") {
-                    return Err(failed!("the path dependency {location} is outside the project")
-                        .hint("move it into the project, or publish it to an index or a Git repository"));
-                } else if path != "./" {
-                    let _ = writeln!(lock, "{path}{conditions}");
-                }
+                let path = indexes::location(self.dir, base, location);
+                indexes.add_from_uv(&self.dir.join(&path));
+                let path = self.packed_path(&path)?;
+                lock.extend((path != "./").then(|| format!("{path}{conditions}")));
             }
         }
-        Ok(lock)
+        let locked = self.table(input);
+        for (line, name, version, origin) in pins {
+            let is_it = |it: &&Json| {
+                strings(&it["name"]).any(|it| normal_name(it) == name) && it["version"] == version
+            };
+            let sources = entries(&locked["package"])
+                .filter(is_it)
+                .map(|it| &it["source"]);
+            let mut urls = sources.filter_map(|it| it["registry"].as_str().or(it["url"].as_str()));
+            let url = urls.next().unwrap_or(origin);
+            if let Some(index) = indexes.get(base, url).filter(|_| !url.is_empty()) {
+                lock[line] += &format!("  # {}", index.option);
+                logins.extend(index.login.iter().map(|url| format!("{LOGIN}{url}")));
+            }
+        }
+        Ok(lock
+            .into_iter()
+            .chain(logins)
+            .map(|line| line + "\n")
+            .collect())
     }
 
-    /// The indexes that packed files declare: their locations, and uv's option for each.
-    fn indexes(&self) -> BTreeMap<String, String> {
-        let mut indexes = BTreeMap::new();
-        let mut add = |url: &str, is_flat: bool, name: Option<&str>| {
-            let url = self.location(url);
-            // The name selects the variables that have the credentials.
-            let option = match name {
-                _ if is_flat => format!("--find-links={url}"),
-                Some(name) => format!("--index={name}={url}"),
-                None => format!("--index={url}"),
-            };
-            indexes.insert(url, option);
-        };
-        let uv_toml = lock::table(self.source, "uv.toml");
-        let settings = [&self.manifest["tool"]["uv"], &uv_toml];
-        for table in settings.into_iter().flat_map(|it| [&it["pip"], it]) {
-            for key in ["index-url", "extra-index-url", "find-links"] {
-                strings(&table[key]).for_each(|url| add(url, key == "find-links", None));
-            }
-            for index in table["index"].as_array().into_iter().flatten() {
-                let (is_flat, name) = (index["format"] == "flat", index["name"].as_str());
-                strings(&index["url"]).for_each(|url| add(url, is_flat, name));
-            }
+    /// Where the release has a path dependency.
+    fn packed_path(&self, path: &str) -> Result<String> {
+        let sibling = || inside(workspace::root(self.dir)?, Path::new(path));
+        if path.starts_with("./") {
+            Ok(path.to_owned())
+        } else if let Some(sibling) = sibling() {
+            Ok(format!("./{SIBLINGS}/{sibling}")
+                .trim_end_matches('/')
+                .to_owned())
+        } else {
+            Err(
+                failed!("the path dependency {path} is outside the project and its repository")
+                    .hint("move it there, or publish it to an index or a Git repository"),
+            )
         }
-        let packed = self.lists.iter();
-        for (_, text) in packed.filter(|(name, _)| self.source.contains_key(*name)) {
-            options(text, &["--index-url", "--extra-index-url", "-i"])
-                .for_each(|url| add(url, false, None));
-            options(text, &["--find-links", "-f"]).for_each(|url| add(url, true, None));
-        }
-        // Nodes may use a mirror for it.
-        indexes.remove("https://pypi.org/simple");
+    }
+
+    /// The indexes that the project and its workspace declare.
+    fn indexes(&self) -> Indexes<'a> {
+        let mut indexes = self.foreign_indexes();
+        let members = workspace::local_packages(self.base);
+        let folders = members
+            .iter()
+            .map(|it| &**it)
+            .chain(workspace::uv_root(self.dir));
+        folders
+            .chain([self.dir])
+            .for_each(|folder| indexes.add_from_uv(folder));
+        self.lists
+            .values()
+            .for_each(|text| indexes.add_from_requirements(text));
         indexes
     }
 
-    /// One spelling for a URL or path. A path in the project starts with `./`.
-    fn location(&self, text: &str) -> String {
-        let path = match text.strip_prefix("file:") {
-            Some(url) => percent_decoded(url.strip_prefix("//").unwrap_or(url)),
-            None if text.contains("://") => {
-                return credentials::without_users(text.trim_end_matches('/'));
-            }
-            None => text.to_owned(),
-        };
-        let path = PathBuf::from(path.replace("${PROJECT_ROOT}", "."));
-        match inside(self.dir, &path) {
-            Some(relative) => format!("./{relative}"),
-            None => self
-                .dir
-                .join(path)
-                .components()
-                .as_path()
-                .display()
-                .to_string(),
+    /// The indexes that uv doesn't find by itself.
+    fn foreign_indexes(&self) -> Indexes<'a> {
+        let (mut indexes, pylock) = (Indexes::new(self.dir), self.table(PYLOCK));
+        let urls = entries(&pylock["packages"]).flat_map(|it| strings(&it["index"]));
+        for url in urls.filter(|url| !indexes::is_mirror(url)) {
+            indexes.add(self.dir, url, false, None);
         }
+        indexes.add_named(self.dir, &self.manifest["tool"]["poetry"]["source"]);
+        indexes
     }
-}
-
-/// The lock of the uv workspace in a parent folder, if `dir` is one of its members.
-fn workspace_lock(dir: &Path) -> Option<String> {
-    dir.ancestors().skip(1).find_map(|root| {
-        let text = fs::read_to_string(root.join(UV_LOCK)).ok()?;
-        let lock: Json = toml::from_str(&text).ok()?;
-        let is_member = lock["package"].as_array()?.iter().any(|package| {
-            let source = &package["source"];
-            let mut paths = strings(&source["editable"]).chain(strings(&source["virtual"]));
-            paths.any(|path| root.join(path) == dir)
-                && strings(&lock["manifest"]["members"]).any(|name| package["name"] == name)
-        });
-        is_member.then_some(text)
-    })
-}
-
-/// The path relative to `dir`, if it exists in there.
-fn inside(dir: &Path, path: &Path) -> Option<String> {
-    let path = dir.join(path).canonicalize().ok()?;
-    Some(path.strip_prefix(dir).ok()?.to_str()?.to_owned())
-}
-
-/// The values of these options in a requirements file.
-fn options<'a>(text: &'a str, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
-    without_byte_order_mark(text).lines().filter_map(|line| {
-        let value = names.iter().find_map(|it| line.trim().strip_prefix(it))?;
-        let value = value.split(" #").next()?;
-        Some(value.trim_matches([' ', '=', '"', '\'']))
-    })
-}
-
-/// A string, or the strings in an array.
-fn strings(value: &Json) -> impl Iterator<Item = &str> {
-    let items = value.as_array().into_iter().flatten();
-    items.chain([value]).filter_map(Json::as_str)
-}
-
-fn percent_decoded(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for (code, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
-        bytes.extend(u8::from_str_radix(code, 16).into_iter().chain(rest.bytes()));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
 
+use snakepit_evidence::format::first_names;
 use snakepit_evidence::{Error, Result, failed};
 
 use crate::archive::{FILES_MAX, File, Files, MANIFEST, OWN_FOLDER, SOURCE_BYTES_MAX};
-use crate::{credentials, programs};
+use crate::selection::{Patterns, Selection};
+use crate::{credentials, git};
 
 /// Names that are left out without a word.
 const CLUTTER: [&str; 7] = [
@@ -26,13 +27,8 @@ const CLUTTER: [&str; 7] = [
 const CACHE_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 /// The entries that identify a local cluster, and a node's data directory.
 const CLUSTER_MARKERS: [[&str; 2]; 2] = [["cluster.json", "lock"], ["identity.json", "state"]];
-/// Ignored folders whose Python files nobody misses.
-const BUILD_FOLDERS: [&str; 6] = ["build", "_build", "dist", "site-packages", ".tox", ".eggs"];
-/// Limits for the search of each ignored folder, which may be a large data set.
-const IGNORED_SEARCHED_MAX: usize = 2_000;
-const IGNORED_SHOWN_MAX: usize = 10;
 /// The last parts of paths.
-const CREDENTIALS: [&str; 14] = [
+const CREDENTIALS: [&str; 24] = [
     ".ssh",
     ".aws",
     ".gnupg",
@@ -47,8 +43,22 @@ const CREDENTIALS: [&str; 14] = [
     "secrets.yaml",
     "secrets.yml",
     "secrets.json",
+    ".secrets",
+    ".secrets.toml",
+    ".azure",
+    ".config/gcloud",
+    ".boto",
+    ".s3cfg",
+    ".htpasswd",
+    ".vault-token",
+    "kubeconfig",
+    "kaggle.json",
 ];
-const KEY_ENDINGS: [&str; 5] = [".key", ".p12", ".pfx", ".jks", ".ppk"];
+const KEY_ENDINGS: [&str; 7] = [".key", ".p12", ".pfx", ".jks", ".ppk", ".keystore", ".kdbx"];
+const STATE_ENDINGS: [&str; 2] = [".tfstate", ".tfstate.backup"];
+/// JSON files with these names are left out if they have one of these fields.
+const OAUTH_NAMES: [&str; 3] = ["credentials", "client_secret", "token.json"];
+const OAUTH_FIELDS: [&str; 3] = ["\"private_key\"", "\"client_secret\"", "\"refresh_token\""];
 const EXAMPLE_ENDINGS: [&str; 3] = ["example", "sample", "template"];
 /// Larger files are not searched for private keys.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -61,137 +71,238 @@ pub struct Listing {
     pub files: Vec<(String, u64)>,
     /// What was left out but may be missed, and why.
     pub left_out: Vec<(String, &'static str)>,
+    /// What was left out because Git ignores it. Folders end in `/`.
+    pub ignored: Vec<String>,
+    /// The files that Git doesn't track and `include` doesn't ask for.
+    pub untracked: Vec<String>,
+    /// Whether `include` adds a file that Git doesn't track.
+    pub(crate) includes_untracked: bool,
 }
 
 impl Listing {
+    /// What may surprise the user, with at most this many names in each line.
+    pub fn warnings(&self, names_max: usize) -> Vec<String> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (path, reason) in &self.left_out {
+            groups.entry(*reason).or_default().push(path.clone());
+        }
+        let groups = groups
+            .iter()
+            .map(|(reason, paths)| (format!("left out what {reason}"), paths, ""));
+        let by_git = [
+            (
+                "left out what Git ignores".into(),
+                &self.ignored,
+                "; hint: list it in `include` or `exclude` in [tool.snakepit]",
+            ),
+            (
+                "packed what Git doesn't track".into(),
+                &self.untracked,
+                "; hint: commit it, or list it in `include` or `exclude` in [tool.snakepit]",
+            ),
+        ];
+        let all = groups
+            .chain(by_git)
+            .filter(|(_, paths, _)| !paths.is_empty());
+        all.map(|(what, paths, hint)| format!("{what}: {}{hint}", first_names(paths, names_max)))
+            .collect()
+    }
+
     pub(crate) fn too_large(&self, limit: &str) -> Error {
         let mut files: Vec<_> = self.files.iter().collect();
         files.sort_by_key(|(_, size)| Reverse(*size));
         let line = |(path, size): &(String, u64)| format!("\n{:>9} KiB  {path}", size >> 10);
         let largest: String = files.into_iter().take(LARGEST_SHOWN).map(line).collect();
         failed!("the project exceeds the limit of {limit}; its largest files are:{largest}")
-            .hint("add files to .gitignore; models and data sets belong on a hub or a volume")
+            .hint("list files in `exclude` in [tool.snakepit]; models and data sets belong on a hub or a volume")
     }
 }
 
-/// The files that would be packed. Fails if one of them has a URL with credentials for a dependency.
-pub fn list(dir: &Path) -> Result<Listing> {
-    let dir = &dir.canonicalize().map_err(Error::file("read", dir))?;
-    let (tracked, unignored) = (tracked(dir), unignored(dir));
-    let mut walk = ignore::WalkBuilder::new(dir);
-    walk.standard_filters(false);
-    let skipped = Arc::new(Mutex::new(Vec::new()));
-    let found = skipped.clone();
-    walk.filter_entry(move |entry| {
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy());
-        let note = |path: &Path, reason: &'static str| {
-            if let Ok(mut found) = found.lock() {
-                found.push((path.to_owned(), reason));
-            }
+/// The search of one folder of a release.
+struct Walk<'a> {
+    dir: &'a Path,
+    /// The path of `dir` in the release.
+    prefix: &'a str,
+    selection: &'a Selection,
+    include: Patterns,
+    exclude: Patterns,
+    /// The files that Git tracks, and their folders. Ignore rules don't apply to them. `None` outside a repository.
+    tracked: Option<BTreeSet<PathBuf>>,
+    unignored: BTreeSet<PathBuf>,
+    links: Vec<PathBuf>,
+    listing: &'a mut Listing,
+}
+
+impl Listing {
+    /// Add the files at or below `dir`, which is canonical, under the path `prefix`. `unpacked` are files that count as
+    /// tracked. Fails if a file has a URL with credentials for a dependency.
+    pub(crate) fn add(
+        &mut self,
+        dir: &Path,
+        prefix: &str,
+        selection: &Selection,
+        unpacked: &[String],
+    ) -> Result {
+        if let Some(file) = dir.metadata().ok().filter(fs::Metadata::is_file) {
+            self.files.push((prefix.to_owned(), file.len()));
+            return Ok(());
+        }
+        let mut tracked = git::files(dir, "--recurse-submodules");
+        for name in unpacked {
+            tracked.get_or_insert_default().insert(dir.join(name));
+        }
+        let mut walk = Walk {
+            dir,
+            prefix,
+            selection,
+            include: Patterns::new(&selection.include)?,
+            exclude: Patterns::new(&selection.exclude)?,
+            tracked: tracked.map(|files| {
+                files
+                    .iter()
+                    .flat_map(|it| it.ancestors())
+                    .map(Path::to_owned)
+                    .collect()
+            }),
+            unignored: unignored(dir),
+            links: Vec::new(),
+            listing: self,
         };
-        if is_clutter(path, &name) {
-            if tracked.contains(path) {
-                note(path, "is generated, although Git tracks it");
-            }
-        } else if !tracked.contains(path) && !unignored.contains(path) {
-            for module in modules(path) {
-                note(&module, "is ignored by Git");
-            }
-        } else if let Some(reason) = secrecy(path, &name.to_ascii_lowercase()) {
-            note(path, reason);
-        } else {
-            return true;
-        }
-        false
-    });
-    let (mut files, mut links, mut left_out) = (BTreeMap::new(), Vec::new(), Vec::new());
-    for entry in walk.build() {
-        let unreadable = |error| failed!("cannot read the project: {error}");
-        let entry = entry.map_err(unreadable)?;
-        let metadata = entry.metadata().map_err(unreadable)?;
-        if metadata.is_file() {
-            credentials::check_file(entry.path())?;
-            files.insert(relative(dir, entry.path())?, metadata.len());
-        } else if metadata.is_symlink() {
-            links.push(entry.into_path());
-        }
+        walk.visit(dir)?;
+        walk.copy_links()?;
+        self.files.sort();
+        self.files.dedup();
+        self.left_out.sort();
+        Ok(())
     }
-    // A link becomes a copy of the packed files that it points to.
-    let mut copies = Vec::new();
-    for link in links {
-        let (name, count) = (relative(dir, &link)?, copies.len());
-        let target = link.canonicalize().ok();
-        if let Some(target) = target.and_then(|target| relative(dir, &target).ok()) {
-            credentials::check_file(&link)?;
-            copies.extend(files.iter().filter_map(|(path, size)| {
-                let rest = path.strip_prefix(&target)?;
-                (rest.is_empty() || rest.starts_with('/')).then(|| (format!("{name}{rest}"), *size))
-            }));
-        }
-        if copies.len() == count {
-            left_out.push((name, "links to something that is not packed"));
-        }
-    }
-    files.extend(copies);
-    for (path, reason) in skipped.lock().map_err(Error::failed)?.iter() {
-        left_out.push((relative(dir, path)?, *reason));
-    }
-    left_out.sort();
-    let files = files.into_iter().collect();
-    Ok(Listing { files, left_out })
 }
 
-/// The files that Git tracks, and their folders. Ignore rules don't apply to them.
-fn tracked(dir: &Path) -> BTreeSet<PathBuf> {
-    let mut git = programs::command("git");
-    git.current_dir(dir)
-        .args(["ls-files", "-z", "--recurse-submodules"]);
-    let output = git
-        .as_std_mut()
-        .output()
-        .map(|output| output.stdout)
-        .unwrap_or_default();
-    let names = String::from_utf8_lossy(&output);
-    let paths = names
-        .split_terminator('\0')
-        .flat_map(|name| Path::new(name).ancestors());
-    paths.map(|path| dir.join(path)).collect()
+impl Walk<'_> {
+    fn visit(&mut self, folder: &Path) -> Result {
+        let entries = fs::read_dir(folder).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+        let mut entries = entries.map_err(Error::file("read", folder))?;
+        entries.sort_by_key(fs::DirEntry::file_name);
+        entries
+            .iter()
+            .try_for_each(|entry| self.consider(&entry.path()))
+    }
+
+    fn consider(&mut self, path: &Path) -> Result {
+        let metadata = path.symlink_metadata().map_err(Error::file("read", path))?;
+        let (name, is_dir) = (self.name(path), metadata.is_dir());
+        let base = name.rsplit('/').next().unwrap_or_default();
+        let is_tracked = self.tracked.as_ref().map(|it| it.contains(path));
+        let is_included = self.include.matches(&name, is_dir);
+        let is_ignored = !is_included && is_tracked != Some(true) && !self.unignored.contains(path);
+        let is_named = self.selection.names(&name);
+        let secrecy = || secrecy(path, &base.to_ascii_lowercase()).filter(|_| !is_named);
+        if self.exclude.matches(&name, is_dir) {
+            return Ok(());
+        } else if is_clutter(path, base) {
+            let note = (name.clone(), "is generated, although Git tracks it");
+            self.listing
+                .left_out
+                .extend((is_tracked == Some(true)).then_some(note));
+        } else if is_ignored && name != ".env" {
+            let (files, ignored) = (self.listing.files.len(), self.listing.ignored.len());
+            if is_dir
+                && !self.selection.include.is_empty()
+                && secrecy().is_none()
+                && path.read_dir().is_ok()
+            {
+                self.visit(path)?;
+            }
+            if self.listing.files.len() == files {
+                self.listing.ignored.truncate(ignored);
+                self.listing
+                    .ignored
+                    .push(format!("{name}{}", if is_dir { "/" } else { "" }));
+            }
+        } else if let Some(reason) = secrecy() {
+            self.listing.left_out.push((name, reason));
+        } else if is_dir {
+            self.visit(path)?;
+        } else if path
+            .strip_prefix(self.dir)
+            .ok()
+            .and_then(Path::to_str)
+            .is_none()
+        {
+            return Err(failed!("the name {} is not UTF-8", path.display())
+                .hint("rename it, or ignore it in Git"));
+        } else if metadata.is_symlink() {
+            self.links.push(path.to_owned());
+        } else if metadata.is_file() {
+            if !is_named {
+                credentials::check_file(path)?;
+            }
+            match (is_tracked, is_included) {
+                (Some(false), true) => self.listing.includes_untracked = true,
+                (Some(false), false) => self.listing.untracked.push(name.clone()),
+                _ => {}
+            }
+            self.listing.files.push((name, metadata.len()));
+        }
+        Ok(())
+    }
+
+    /// A link becomes a copy of the packed files that it points to.
+    fn copy_links(&mut self) -> Result {
+        let mut copies = Vec::new();
+        for link in &self.links {
+            let (name, count) = (self.name(link), copies.len());
+            let target = link
+                .canonicalize()
+                .ok()
+                .filter(|it| it.starts_with(self.dir));
+            if let Some(target) = target.map(|target| self.name(&target)) {
+                credentials::check_file(link)?;
+                copies.extend(self.listing.files.iter().filter_map(|(path, size)| {
+                    let rest = path.strip_prefix(&target)?;
+                    (rest.is_empty() || rest.starts_with('/'))
+                        .then(|| (format!("{name}{rest}"), *size))
+                }));
+            }
+            if copies.len() == count {
+                self.listing
+                    .left_out
+                    .push((name, "links to something that is not packed"));
+            }
+        }
+        self.listing.files.extend(copies);
+        Ok(())
+    }
+
+    /// The path in the release.
+    fn name(&self, path: &Path) -> String {
+        let relative = path.strip_prefix(self.dir).unwrap_or(path);
+        Path::new(self.prefix).join(relative).display().to_string()
+    }
 }
 
 /// The files and folders that no ignore rule matches.
 fn unignored(dir: &Path) -> BTreeSet<PathBuf> {
     // The `.gitignore` files of parent folders only count up to the root of a repository.
-    let is_in_git = dir.ancestors().any(|folder| folder.join(".git").exists());
+    let is_in_git = git::root(dir).is_some();
+    // Only Git knows all places that can set `core.excludesFile`.
+    let ignored = git::files(dir, "--others --ignored --exclude-standard --directory");
+    let ignored = ignored.unwrap_or_default();
     let mut walk = ignore::WalkBuilder::new(dir);
-    walk.hidden(false).ignore(false).git_global(false);
+    walk.hidden(false)
+        .ignore(false)
+        .current_dir(git::root(dir).unwrap_or(dir));
     walk.require_git(is_in_git).parents(is_in_git);
-    walk.filter_entry(|it| !is_clutter(it.path(), &it.file_name().to_string_lossy()));
+    walk.filter_entry(move |it| {
+        !ignored.contains(it.path()) && !is_clutter(it.path(), &it.file_name().to_string_lossy())
+    });
     walk.build()
         .flatten()
         .map(ignore::DirEntry::into_path)
         .collect()
 }
 
-/// The first Python files at or below an ignored path, outside environments and build folders.
-fn modules(path: &Path) -> Vec<PathBuf> {
-    fn is_source(path: &Path) -> bool {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        !BUILD_FOLDERS.contains(&&*name) && !is_clutter(path, &name)
-    }
-    if path.is_symlink() || !is_source(path) {
-        return Vec::new();
-    }
-    let mut walk = ignore::WalkBuilder::new(path);
-    walk.standard_filters(false)
-        .filter_entry(|it| is_source(it.path()));
-    let entries = walk.build().take(IGNORED_SEARCHED_MAX).flatten();
-    let paths = entries.map(ignore::DirEntry::into_path);
-    let modules = paths.filter(|it| it.to_str().is_some_and(|it| it.ends_with(".py")));
-    modules.take(IGNORED_SHOWN_MAX).collect()
-}
-
-/// Read the listed files.
-pub(crate) fn read(dir: &Path, listing: &Listing) -> Result<Files> {
+/// Read the listed files. `locate` returns where each one is.
+pub(crate) fn read(listing: &Listing, locate: impl Fn(&str) -> PathBuf) -> Result<Files> {
     let size: u64 = listing.files.iter().map(|(_, size)| size).sum();
     if size > SOURCE_BYTES_MAX {
         return Err(listing.too_large(&format!("{} MiB", SOURCE_BYTES_MAX >> 20)));
@@ -199,10 +310,10 @@ pub(crate) fn read(dir: &Path, listing: &Listing) -> Result<Files> {
         return Err(listing.too_large(&format!("{FILES_MAX} files")));
     } else if !listing.files.iter().any(|(path, _)| path == MANIFEST) {
         return Err(failed!("{MANIFEST} is missing, or would not be packed")
-            .hint("check that it has no private key, and that no .gitignore excludes it"));
+            .hint("check that it has no private key, and that neither `exclude` nor a .gitignore matches it"));
     }
     let files = listing.files.iter().map(|(name, _)| {
-        let path = dir.join(name);
+        let path = locate(name);
         let file = File {
             bytes: fs::read(&path).map_err(Error::file("read", &path))?,
             is_executable: path.metadata().is_ok_and(|it| it.mode() & 0o100 != 0),
@@ -210,13 +321,6 @@ pub(crate) fn read(dir: &Path, listing: &Listing) -> Result<Files> {
         Ok((name.clone(), file))
     });
     files.collect()
-}
-
-fn relative(dir: &Path, path: &Path) -> Result<String> {
-    let text = path.strip_prefix(dir).ok().and_then(Path::to_str);
-    text.map(str::to_owned).ok_or_else(|| {
-        failed!("the name {} is not UTF-8", path.display()).hint("rename it, or ignore it in Git")
-    })
 }
 
 fn is_clutter(path: &Path, name: &str) -> bool {
@@ -235,7 +339,10 @@ fn secrecy(path: &Path, name: &str) -> Option<&'static str> {
     } else if CREDENTIALS
         .iter()
         .any(|it| path.with_file_name(name).ends_with(it))
-        || (name == "credentials.json" && has_secret_field(path))
+        || ends_with(&STATE_ENDINGS)
+        || (name.ends_with(".json")
+            && OAUTH_NAMES.iter().any(|it| name.starts_with(it))
+            && has_secret_field(path))
     {
         Some("contains credentials")
     } else if ends_with(&KEY_ENDINGS) || has_private_key(path) {
@@ -251,7 +358,7 @@ fn has_secret_field(path: &Path) -> bool {
     let text = path
         .is_file()
         .then(|| fs::read_to_string(path).unwrap_or_default());
-    text.is_some_and(|it| it.contains("\"private_key\"") || it.contains("\"client_secret\""))
+    text.is_some_and(|it| OAUTH_FIELDS.iter().any(|field| it.contains(field)))
 }
 
 /// Finds keys in PEM format, also inside JSON or code. A header without a key doesn't count.

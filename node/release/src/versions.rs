@@ -3,7 +3,7 @@
 /// Whether the version satisfies all of the comma-separated specifiers.
 pub(crate) fn satisfies(version: &str, specifiers: &str) -> bool {
     specifiers.split(',').map(str::trim).all(|specifier| {
-        let bound = specifier.trim_start_matches(['<', '>', '=', '!', '~']);
+        let bound = specifier.trim_start_matches(['<', '>', '=', '!', '~', '^']);
         let operator = &specifier[..specifier.len() - bound.len()];
         let (mut have, mut want) = (numbers(version), numbers(bound.trim()));
         let (given, length) = (want.len(), have.len().max(want.len()));
@@ -19,6 +19,9 @@ pub(crate) fn satisfies(version: &str, specifiers: &str) -> bool {
             ">" => have > want,
             "<" => have < want,
             "~=" => have >= want && shares(given.saturating_sub(1)),
+            // Poetry's ranges.
+            "^" => have >= want && shares(given.min(1)),
+            "~" => have >= want && shares(given.min(2)),
             _ => true,
         }
     })
@@ -36,10 +39,27 @@ mod tests {
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        for specifiers in ["", "<8, >=3.9", "~=3.9", "==3.11.*", "> 3.11", "!=3.11"] {
+        for specifiers in [
+            "",
+            "<8, >=3.9",
+            "~=3.9",
+            "==3.11.*",
+            "> 3.11",
+            "!=3.11",
+            "^3.9",
+            "~3.11",
+        ] {
             assert!(satisfies("3.11.7+cpu", specifiers), "{specifiers}");
         }
-        for specifiers in [">=3.9,<3.11", "~=3.9.0", "!=3.*", "==3.11", "<=3.11"] {
+        for specifiers in [
+            ">=3.9,<3.11",
+            "~=3.9.0",
+            "!=3.*",
+            "==3.11",
+            "<=3.11",
+            "^3.12",
+            "~3.10",
+        ] {
             assert!(!satisfies("3.11.7", specifiers), "{specifiers}");
         }
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -136,6 +137,15 @@ def test_init_prints_a_test_command_that_passes(tmp_path: Path) -> None:
     assert not (folder / "pyproject.toml").exists()
 
 
+def test_uv_run_pytest_passes_after_init(tmp_path: Path) -> None:
+    run(tmp_path, "init", "chat")
+    steps = '. "$0"; use_pip_settings; cd "$1"; "$2" sync; "$2" run pytest'
+    library, uv = Path(__file__).parents[3] / "scripts/lib.sh", Path(sys.executable).with_name("uv")
+    script = ["bash", "-c", steps, str(library), str(tmp_path / "chat"), str(uv)]
+    tests = subprocess.run(script, check=False, capture_output=True, text=True)
+    assert "3 passed" in tests.stdout, tests.stdout + tests.stderr
+
+
 def test_dev_takes_secrets_from_the_env_file_of_the_project(dev: Dev) -> None:
     edit(dev.manifest, "# env_file", "env_file")
     edit(dev.tools, "hello {", "{__import__('os').environ['KEY']} {")
@@ -222,6 +232,7 @@ def test_dev_recovers_from_a_broken_start_and_follows_the_settings(dev: Dev) -> 
 
 
 def test_dev_uses_the_environment_of_the_project(dev: Dev) -> None:
+    shutil.rmtree(dev.folder / ".venv")
     dev.start()
     dev.expect("serving chat")
     venv.create(dev.folder / "new", symlinks=True)

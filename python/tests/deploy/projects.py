@@ -108,12 +108,17 @@ class Deployer:
     def ask(self, *words: str) -> Any:
         return succeeds(self.start(*words))
 
-    def begin(self, files: dict[str, str | bytes]) -> subprocess.Popen[str]:
-        """Run `deploy` until the project is packed, and delete the project."""
+    def write(self, files: dict[str, str | bytes]) -> Path:
         project = Path(tempfile.mkdtemp(dir=self.folder))
         for name, content in files.items():
+            (project / name).parent.mkdir(parents=True, exist_ok=True)
             (project / name).write_bytes(content.encode() if isinstance(content, str) else content)
-        process = self.start("deploy", str(project))
+        return project
+
+    def begin(self, files: dict[str, str | bytes], *options: str) -> subprocess.Popen[str]:
+        """Run `deploy` until the project is packed, and delete the project."""
+        project = self.write(files)
+        process = self.start("deploy", str(project), *options)
         read_until(process, "deploying release")
         shutil.rmtree(project)
         return process

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -159,9 +160,13 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         for setting in ("cwd=/opt", "adapter=other", "env.PYTHONPATH=/opt"):
             assert "its release decides" in fails(deployer.start("pool", "set", "app", setting))
         renamed = V1 | {"app.py": str(V1["app.py"]).replace("def atomic", "def renamed")}
-        _, warnings = deployer.begin(renamed).communicate(timeout=WAIT_S)
-        assert "removes the tool atomic" in warnings
-        assert "replace those that `pool set` has changed" in warnings
+        assert "stopped by --strict after 1 warning" in fails(deployer.begin(renamed, "--strict"))
+        warnings = succeeds(deployer.begin(V1))["warnings"]
+        assert warnings == ["the release's settings replace those that `pool set` has changed"]
+        assert "--strict: this release removes the tool atomic" in fails(deployer.begin(renamed, "--strict"))
+        assert succeeds(deployer.begin(V1, "--strict"))["warnings"] == []
+        assert {release for release, state in deployer.states() if state in ("current", "previous")} == {first}
+        assert "removes the tool atomic" in succeeds(deployer.begin(renamed))["warnings"][0]
 
         for setting, cause in [
             ("env.OPENAI_API_KEY = 'x'", "looks like a secret"),
@@ -173,6 +178,30 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         ]:
             (tmp_path / "pyproject.toml").write_text(str(version("", settings=setting)["pyproject.toml"]))
             assert cause in fails(deployer.start("deploy"))
+
+
+def test_a_dry_run_predicts_the_deploy(deployer: Deployer) -> None:
+    files = version("v1", imports="import shop, wave") | {
+        "src/shop/__init__.py": "",
+        "src/wave.py": "raise SystemExit('this hides the standard library')",
+        ".env": "API_KEY=local",
+    }
+    project = str(deployer.write(files))
+    with running(deployer, 1):
+        listed, notes = deployer.start("deploy", project, "--dry-run").communicate(timeout=WAIT_S)
+        assert "src/wave.py" in [file["path"] for file in json.loads(listed)]
+        assert ".env is not deployed" in fails(deployer.start("deploy", project, "--dry-run", "--strict"))
+        assert deployer.states() == []
+        result = deployer.ask("deploy", project)
+        assert f"packed release {result['release']}" in notes
+        assert f"warning: {result['warnings'][0]}" in notes
+        deployer.ask("deploy", project, "--set", "size=2")
+        assert len(deployer.ask("worker", "ls", "--pool", "app")) >= 2
+
+    # The node has stopped.
+    assert "`sise`" in fails(deployer.start("deploy", project, "--dry-run", "--set", "sise=2"))
+    Path(project, "video").write_bytes(os.urandom(17 << 20))
+    assert "`exclude`" in fails(deployer.start("deploy", project, "--dry-run"))
 
 
 def test_pools_without_workers(deployer: Deployer, tmp_path: Path) -> None:

@@ -2,20 +2,27 @@
 
 mod history;
 mod rollout;
+mod warnings;
 
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::Value as Json;
 use snakepit_client::{Client, ClientError};
-use snakepit_evidence::{Error, Notes, Result, failed};
-use snakepit_local::project::{MANIFEST, Project};
+use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
+use snakepit_local::python;
 use snakepit_node::config::expand_home;
+use snakepit_node::parse_pool;
 use snakepit_proto::cluster::Release;
-use snakepit_release::{Listing, Target};
+use snakepit_release::{Bundle, Runtime, Target};
 
 pub use self::history::{History, Record};
 pub use self::rollout::{Deployed, Rollout};
+pub use self::warnings::Warnings;
 
+/// How long a dry run looks for the cluster.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Words in the names of environment variables that contain secrets.
 const SECRETS: [&str; 7] = [
     "TOKEN",
@@ -33,9 +40,8 @@ pub fn is_secret(name: &str) -> bool {
     words.any(|word| SECRETS.contains(&word.as_str()))
 }
 
-/// Read a project, and check that it can be deployed.
-pub fn read_project(dir: &Path) -> Result<Project> {
-    let project = Project::read(dir)?;
+/// Check what nodes cannot know about a project's settings.
+fn check(dir: &Path, project: &Project) -> Result {
     let env = project.settings.get("env").and_then(Json::as_object);
     if let Some(name) = env
         .into_iter()
@@ -65,41 +71,100 @@ pub fn read_project(dir: &Path) -> Result<Project> {
         let is_it = |name: &String| dir.join(name).canonicalize().is_ok_and(|it| it == secrets);
         if let Some((name, _)) = files.iter().find(|(name, _)| is_it(name)) {
             return Err(failed!("the release would contain {name}, which env_file names, and the event log would keep it forever")
-                .hint("move it out of the project, or add it to .gitignore"));
+                .hint("move it out of the project, or list it in `exclude` in [tool.snakepit]"));
         }
     }
-    Ok(project)
+    Ok(())
 }
 
-/// Lock the dependencies of a project for the nodes, and pack it.
-pub async fn pack<'a>(
-    client: &'a Client,
+/// A project that is ready to be rolled out.
+#[derive(Debug)]
+pub struct Packed {
+    /// Its pool.
+    pub pool: String,
+    /// What the log will record about it.
+    pub release: Release,
+    /// Its `warnings` also cover the settings and the cluster.
+    pub bundle: Bundle,
+}
+
+/// Whether the cluster answers, and lets this user see releases.
+pub async fn is_reachable(client: &Client) -> bool {
+    let probe = tokio::time::timeout(PROBE_TIMEOUT, client.releases("", ""));
+    probe.await.is_ok_and(|releases| releases.is_ok())
+}
+
+/// Lock the dependencies of the project in `dir` for the nodes, and pack it. Without a client, this machine stands in
+/// for the nodes.
+pub async fn pack(
+    client: Option<&Client>,
     dir: &Path,
+    project: Project,
     notes: Notes,
-) -> Result<(Rollout<'a>, Listing)> {
-    let project = read_project(dir)?;
-    let definition_json = Json::Object(project.settings).to_string();
-    let plan = client.plan_release(&project.name, &definition_json).await;
-    let plan = plan.map_err(|error| match error {
-        ClientError::Invalid(_) => Error::from(error).after(MANIFEST),
-        error => explain(error),
-    })?;
-    let target = Target {
-        python_version: plan.python_version,
-        requirements: plan.requirements,
-        previous_lock: plan.current_lock,
+) -> Result<Packed> {
+    check(dir, &project)?;
+    let (pool, definition_json) = (project.name, Json::Object(project.settings).to_string());
+    let settings = parse_pool(&pool, &definition_json);
+    let target = match client {
+        Some(client) => plan(client, &pool, &definition_json).await?,
+        None => {
+            settings
+                .as_ref()
+                .map_err(|problem| Error::failed(problem).after(MANIFEST))?;
+            tell!(
+                notes,
+                "no cluster is available, so the Python and the labels of its nodes are not checked"
+            );
+            let runtime = Runtime::detect(&python::default()).await;
+            let requirements = runtime.map(|it| it.requirements).unwrap_or_default();
+            Target {
+                requirements,
+                ..Target::default()
+            }
+        }
     };
-    let bundle = snakepit_release::pack(dir, &definition_json, &target).await?;
+    let mut bundle = snakepit_release::pack(dir, &definition_json, &target).await?;
+    if target.previous_lock.is_empty() {
+        bundle.changes.clear();
+    }
+    let settings = settings.unwrap_or_default();
+    let mut local_secrets = bundle
+        .listing
+        .left_out
+        .extract_if(.., |(path, _)| path == ENV_FILE);
+    if local_secrets.next().is_some() && settings.env_file.is_empty() {
+        bundle.warnings.push(format!(
+            "{ENV_FILE} is not deployed, so the workers won't have its variables; hint: copy it to each node and set env_file to its path there, or list it in `exclude` in [tool.snakepit]"
+        ));
+    }
+    drop(local_secrets);
+    bundle.warnings.extend(settings.env_file_warning());
     let release = Release {
         digest: snakepit_release::digest(&bundle.bytes).to_vec().into(),
         size: bundle.bytes.len() as u64,
         definition_json,
-        git_commit: bundle.git_commit,
+        git_commit: bundle.git_commit.clone(),
         git_dirty: bundle.is_dirty,
         ..Release::default()
     };
-    let rollout = Rollout::new(client, project.name, release, bundle.bytes, notes);
-    Ok((rollout, bundle.listing))
+    Ok(Packed {
+        pool,
+        release,
+        bundle,
+    })
+}
+
+async fn plan(client: &Client, pool: &str, definition_json: &str) -> Result<Target> {
+    let plan = client.plan_release(pool, definition_json).await;
+    let plan = plan.map_err(|error| match error {
+        ClientError::Invalid(_) => Error::from(error).after(MANIFEST),
+        error => explain(error),
+    })?;
+    Ok(Target {
+        python_version: plan.python_version,
+        requirements: plan.requirements,
+        previous_lock: plan.current_lock,
+    })
 }
 
 /// Nodes of earlier releases do not know the requests.

@@ -1,16 +1,18 @@
 //! Begins a rollout, and follows it. The cluster ends it, even if this process does not live that long.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use snakepit_client::Client;
 use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::RELEASE_PART_BYTES;
+use snakepit_node::{STRICT_ROLLOUT, rollout_warnings};
 use snakepit_proto::cluster::{PoolReleases, Release, RolloutProgress};
 use snakepit_proto::release_id;
 
-use super::{History, explain};
+use super::warnings::has_size_0;
+use super::{History, Warnings, explain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the standby workers of a current release may take to replace the old ones.
@@ -28,7 +30,8 @@ pub struct Rollout<'a> {
     notes: Notes,
     /// The last line about each node.
     shown: BTreeMap<u64, String>,
-    orphaned_tools: BTreeSet<String>,
+    /// Those about the project, and those that the rollout adds.
+    pub warnings: Warnings,
 }
 
 /// A successful rollout.
@@ -57,7 +60,7 @@ impl<'a> Rollout<'a> {
             bundle,
             notes,
             shown: BTreeMap::new(),
-            orphaned_tools: BTreeSet::new(),
+            warnings: Warnings::new(notes, false),
         }
     }
 
@@ -98,13 +101,22 @@ impl<'a> Rollout<'a> {
     }
 
     async fn stage(&mut self) -> Result {
+        let definition = &self.release.definition_json;
+        self.warnings
+            .add_for_pool(Some(self.client), &self.pool, definition)
+            .await?;
+        self.warnings.check()?;
+        if self.warnings.is_strict {
+            self.release.rollout += STRICT_ROLLOUT;
+        }
         let (releases, _) = self.state("").await?;
         // The command was probably killed and repeated.
         if let Some(candidate) = releases
             .candidate
             .filter(|it| it.digest == self.release.digest)
         {
-            if candidate.uploaded < candidate.size {
+            let is_strict = candidate.rollout.ends_with(STRICT_ROLLOUT);
+            if candidate.uploaded < candidate.size && is_strict == self.warnings.is_strict {
                 self.release.rollout = candidate.rollout;
                 return Ok(());
             }
@@ -113,15 +125,14 @@ impl<'a> Rollout<'a> {
                 .cancel_rollout(&self.pool, &candidate.rollout)
                 .await?;
         }
-        if let Some(current) = releases.current {
-            let mut pools = self.client.list_pools().await?.value.into_iter();
-            if pools.any(|it| it.name == self.pool && it.definition_json != current.definition_json)
-            {
-                tell!(
-                    self.notes,
-                    "warning: the release's settings replace those that `pool set` has changed"
-                );
-            }
+        if releases
+            .current
+            .is_some_and(|it| it.digest == self.release.digest)
+        {
+            tell!(
+                self.notes,
+                "this release is already current, so only its workers are replaced"
+            );
         }
         Ok(self
             .client
@@ -173,6 +184,10 @@ impl<'a> Rollout<'a> {
                 self.show(&nodes);
                 let deadline = *deadline.get_or_insert_with(|| Instant::now() + SWITCH_TIMEOUT);
                 if let Some(result) = after_switch(&nodes, Instant::now() > deadline) {
+                    if self.warnings.check().is_err() {
+                        return Err(failed!("the release is current despite --strict, because the leader did not see its warnings")
+                            .hint("go back with `snakepit release rollback`, and upgrade any nodes that are older than 0.5"));
+                    }
                     return result.map_err(|error| {
                         let error = error.after("the release is current, but does not run");
                         error.further_hint("or go back with `snakepit release rollback`")
@@ -202,14 +217,7 @@ impl<'a> Rollout<'a> {
             if self.shown.insert(node.node_id, line.clone()).as_ref() != Some(&line) {
                 tell!(self.notes, "node {}: {line}", node.node_id);
             }
-            for tool in &node.orphaned_tools {
-                if self.orphaned_tools.insert(tool.clone()) {
-                    tell!(
-                        self.notes,
-                        "warning: this release removes the tool {tool}, whose unfinished jobs will wait"
-                    );
-                }
-            }
+            rollout_warnings(node).for_each(|warning| self.warnings.add(&warning));
         }
     }
 
@@ -262,11 +270,6 @@ impl<'a> Rollout<'a> {
         }
         Ok(failed!("the log does not have the rollout"))
     }
-}
-
-fn has_size_0(definition_json: &str) -> bool {
-    serde_json::from_str::<serde_json::Value>(definition_json)
-        .is_ok_and(|it| it["size"].as_u64() == Some(0))
 }
 
 fn node_error(node: &RolloutProgress) -> Error {

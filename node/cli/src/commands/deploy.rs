@@ -2,23 +2,33 @@
 
 use std::path::PathBuf;
 
-use snakepit_admin::releases::{pack, read_project};
+use snakepit_admin::releases::{Packed, Rollout, Warnings, is_reachable, pack};
 use snakepit_evidence::format::{counted, human_bytes};
+use snakepit_local::project::Project;
 use snakepit_proto::release_id;
-use snakepit_release::Listing;
 
+use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::signals::interrupted;
 use crate::output::{Cell, Column, print_note, rollout};
 use crate::{Context, Result, note};
+
+/// Maximum number of files that a warning names, except in a dry run.
+const FILES_SHOWN: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Directory of the project
     #[arg(default_value = ".", value_name = "DIR")]
     project: PathBuf,
-    /// List the files that would be sent, and send nothing
+    /// Check and pack the project, and list its files, but deploy nothing
     #[arg(long)]
     dry_run: bool,
+    /// Fail on any warning, before traffic switches
+    #[arg(long)]
+    strict: bool,
+    /// Override a pool setting of the project, such as size=8; can be repeated
+    #[arg(long, value_parser = assignment, value_name = "KEY=VALUE")]
+    set: Vec<Assignment>,
 }
 
 const FILES: &[Column<(String, u64)>] = &[
@@ -29,27 +39,49 @@ const FILES: &[Column<(String, u64)>] = &[
 ];
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
-    if args.dry_run {
-        read_project(&args.project)?;
-        let listing = snakepit_release::list(&args.project)?;
-        tell_left_out(&listing);
-        return context.table(FILES, &listing.files);
+    let mut project = Project::read(&args.project)?;
+    apply(&mut project.settings, args.set)?;
+    let client = match context.client() {
+        client if !args.dry_run => Some(client?),
+        Ok(client) if is_reachable(&client).await => Some(client),
+        _ => None,
+    };
+    let Packed {
+        pool,
+        release,
+        bundle,
+    } = pack(client.as_ref(), &args.project, project, print_note).await?;
+    let mut warnings = Warnings::new(print_note, args.strict);
+    let about_files = bundle.listing.warnings(if args.dry_run {
+        usize::MAX
+    } else {
+        FILES_SHOWN
+    });
+    about_files
+        .iter()
+        .chain(&bundle.warnings)
+        .for_each(|it| warnings.add(it));
+    if !bundle.changes.is_empty() {
+        note!(
+            "dependencies that differ from the current release: {}",
+            bundle.changes.join(", ")
+        );
     }
-    let client = context.client()?;
-    let (packed, listing) = pack(&client, &args.project, print_note).await?;
-    tell_left_out(&listing);
-    note!(
-        "deploying release {} of {}: {}, {}",
-        release_id(&packed.release.digest),
-        packed.pool,
-        counted(listing.files.len() as u64, "file"),
-        human_bytes(packed.release.size)
+    let (id, files) = (release_id(&release.digest), &bundle.listing.files);
+    let (count, size) = (
+        counted(files.len() as u64, "file"),
+        human_bytes(release.size),
     );
-    rollout::follow(context, &client, packed, interrupted()).await
-}
-
-fn tell_left_out(listing: &Listing) {
-    for (path, reason) in &listing.left_out {
-        note!("left out {path}: {reason}");
-    }
+    let Some(client) = client.as_ref().filter(|_| !args.dry_run) else {
+        warnings
+            .add_for_pool(client.as_ref(), &pool, &release.definition_json)
+            .await?;
+        context.table(FILES, files)?;
+        note!("packed release {id} of {pool}: {count}, {size}");
+        return warnings.check();
+    };
+    note!("deploying release {id} of {pool}: {count}, {size}");
+    let mut next = Rollout::new(client, pool, release, bundle.bytes, print_note);
+    next.warnings = warnings;
+    rollout::follow(context, client, next, interrupted()).await
 }

@@ -110,7 +110,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             let id = release_id(digest);
             // The name comes from the cluster.
             let to = to.unwrap_or_else(|| format!("{}-{id}", pool.replace('/', "-")).into());
-            snakepit_release::unpack(&history.bundle(&records).await?, &to)?;
+            let (bundle, release) = (history.bundle(&records).await?, &records[0].release);
+            snakepit_release::unpack(&bundle, &to, &release.git_commit, release.git_dirty)?;
             let json = json!({ "pool": pool, "release": id, "digest": hex(digest), "dir": to.to_string_lossy() });
             context.done(
                 &format!("unpacked release {id} of {pool} into {}", to.display()),

@@ -1,6 +1,7 @@
 //! What a command gets: its arguments, files, the login, and signals.
 
 mod arguments;
+pub(crate) mod assignments;
 mod cluster_dir;
 pub(crate) mod files;
 mod globals;

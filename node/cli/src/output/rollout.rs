@@ -8,7 +8,7 @@ use snakepit_client::Client;
 use snakepit_evidence::format::counted;
 use snakepit_proto::{hex, release_id};
 
-use crate::{Context, Result, note};
+use crate::{Context, Result};
 
 pub(crate) async fn follow(
     context: &Context,
@@ -17,17 +17,18 @@ pub(crate) async fn follow(
     interrupted: impl Future<Output = ()>,
 ) -> Result {
     let deployed = rollout.run(interrupted).await?;
+    let has = if rollout.is_untested() { "has" } else { "runs" };
     let (pool, id) = (&rollout.pool, release_id(&rollout.release.digest));
     for node in &deployed.pending {
-        note!(
-            "warning: node {node} does not serve the release yet; it switches once it has caught up with the cluster"
-        );
+        rollout.warnings.add(&format!(
+            "node {node} does not serve the release yet; it switches once it has caught up with the cluster"
+        ));
     }
     // This would wait for the pending nodes.
     if deployed.pending.is_empty() {
         let pools = fetch(client, |_| {}).await.unwrap_or_default();
         for overlap in overlaps(&pools, Some(pool)) {
-            note!("warning: {overlap}\nhint: {REMEDY}");
+            rollout.warnings.add(&format!("{overlap}; hint: {REMEDY}"));
         }
     }
     let json = json!({
@@ -36,11 +37,8 @@ pub(crate) async fn follow(
         "digest": hex(&rollout.release.digest),
         "serving_nodes": deployed.serving,
         "pending_nodes": deployed.pending,
+        "warnings": rollout.warnings.messages,
     });
     let nodes = counted(deployed.serving.len() as u64, "node");
-    if rollout.is_untested() {
-        note!("warning: the release has size = 0, so no worker has tested its code");
-        return context.done(&format!("{pool} has release {id} on {nodes}"), &json);
-    }
-    context.done(&format!("{pool} runs release {id} on {nodes}"), &json)
+    context.done(&format!("{pool} {has} release {id} on {nodes}"), &json)
 }

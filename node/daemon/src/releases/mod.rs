@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub(crate) use self::installer::interpreter;
 use self::installer::{Installer, Stage};
 pub(crate) use self::rollouts::Rollouts;
+pub use self::rollouts::{STRICT_ROLLOUT, rollout_warnings};
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 

@@ -1,9 +1,11 @@
 //! The leader's part of a rollout: it asks all nodes for their progress, and then ends the rollout.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use snakepit_evidence::format::cut;
 use snakepit_machine::{
     Body, EndRollout, Principal, Release, ReleasesRow, RolloutOutcome, RowsExt as _, json,
 };
@@ -23,6 +25,20 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const UPLOAD_IDLE_MAX_MS: u64 = 30_000;
 /// Time for a rollout after its upload, in addition to the pool's `start_timeout_ms`.
 const INSTALL_MAX_MS: u64 = 30 * 60_000;
+
+/// Limits the reason that the log records.
+const WARNINGS_CHARS_MAX: usize = 1_000;
+/// The id of a rollout ends in this if warnings must fail it. Only the leader can do that before traffic switches, and the
+/// id reaches it without a new command of the state machine.
+pub const STRICT_ROLLOUT: &str = "-strict";
+
+/// What a node has found that the deployer should know.
+pub fn rollout_warnings(node: &RolloutProgress) -> impl Iterator<Item = String> {
+    let tools = node.orphaned_tools.iter();
+    tools.map(|tool| {
+        format!("this release removes the tool {tool}, whose unfinished jobs will wait")
+    })
+}
 
 /// Follows the rollouts of the cluster.
 pub(crate) struct Rollouts {
@@ -83,6 +99,7 @@ impl Rollouts {
     /// This node has led for `led`, so it knows nothing about silence before that.
     async fn check(&self, pool: &str, candidate: &Release, led: Duration) {
         let mut nodes = self.progress(pool, &candidate.rollout).await;
+        let mut absent: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
         // Nobody waits for a member that is down, or that still copies the cluster's data.
         for member in self.replica.group.status().members {
             let is_silent = member
@@ -94,12 +111,17 @@ impl Rollouts {
                 nodes.retain(|node| node.node_id != member.id || !lags(node));
             }
         }
+        absent.retain(|id| {
+            nodes
+                .iter()
+                .all(|it| it.node_id != *id || it.state == "stopping")
+        });
         let idle_ms = self
             .replica
             .group
             .now_ms()
             .saturating_sub(candidate.updated_ms);
-        let Some((outcome, reason)) = decide(candidate, &nodes, idle_ms) else {
+        let Some((outcome, reason)) = decide(candidate, &nodes, &absent, idle_ms) else {
             return;
         };
         let end = Body::EndRollout(EndRollout {
@@ -117,9 +139,11 @@ impl Rollouts {
 }
 
 /// How a rollout ends, and why. `None` while it must go on. `idle_ms` is the time since its last upload.
+/// `absent` are the members that will only catch up later.
 fn decide(
     candidate: &Release,
     nodes: &[RolloutProgress],
+    absent: &[u64],
     idle_ms: u64,
 ) -> Option<(RolloutOutcome, String)> {
     let failed = |reason: String| Some((RolloutOutcome::Failed, reason));
@@ -133,7 +157,20 @@ fn decide(
         |node: &&RolloutProgress| matches!(&*node.state, "ready" | "not_placed" | "stopping");
     match nodes.iter().find(|node| !is_done(node)) {
         None if nodes.iter().any(|node| node.state == "ready") => {
-            Some((RolloutOutcome::Deployed, String::new()))
+            let mut warnings: BTreeSet<_> = nodes.iter().flat_map(rollout_warnings).collect();
+            warnings.extend(
+                absent
+                    .iter()
+                    .map(|id| format!("node {id} cannot test the release")),
+            );
+            if warnings.is_empty() || !candidate.rollout.ends_with(STRICT_ROLLOUT) {
+                return Some((RolloutOutcome::Deployed, String::new()));
+            }
+            let text = Vec::from_iter(warnings).join("; ");
+            failed(format!(
+                "stopped by --strict: {}",
+                cut(&text, WARNINGS_CHARS_MAX)
+            ))
         }
         None => {
             failed("no available node has the labels that the pool's placement requires".into())
@@ -182,8 +219,31 @@ mod tests {
                 ..RolloutProgress::default()
             };
             let nodes: Vec<_> = states.split(' ').map(node).collect();
-            let outcome = decide(&candidate, &nodes, idle_ms).map(|(outcome, _)| outcome);
+            let outcome = decide(&candidate, &nodes, &[], idle_ms).map(|(outcome, _)| outcome);
             assert_eq!(outcome, expected, "{states} after {idle_ms} ms");
+        }
+    }
+
+    #[test]
+    fn warnings_fail_only_a_strict_rollout() {
+        for (rollout, tools, absent, expected) in [
+            ("a", &["mail"][..], &[3][..], Deployed),
+            ("a-strict", &[], &[], Deployed),
+            ("a-strict", &["mail"], &[], Failed),
+            ("a-strict", &[], &[3], Failed),
+        ] {
+            let candidate = Release {
+                rollout: rollout.into(),
+                size: 1,
+                parts: vec![1],
+                ..Release::default()
+            };
+            let node = RolloutProgress {
+                state: "ready".into(),
+                orphaned_tools: tools.iter().map(|it| (*it).into()).collect(),
+                ..RolloutProgress::default()
+            };
+            assert_eq!(decide(&candidate, &[node], absent, 0).unwrap().0, expected);
         }
     }
 }

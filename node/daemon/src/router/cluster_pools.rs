@@ -52,7 +52,7 @@ fn merge(
 }
 
 /// Parses and validates the definition of a pool.
-fn parse(name: &str, definition: &str) -> Result<PoolSettings, String> {
+pub fn parse(name: &str, definition: &str) -> Result<PoolSettings, String> {
     let value = json::read(definition).map_err(|error| {
         format!("the definition is not JSON: {error}; hint: send a JSON object")
     })?;

@@ -45,6 +45,7 @@ use self::catalog::Catalog;
 pub(crate) use self::catalog::ListedTool;
 use self::cluster_pools::ClusterPools;
 pub(crate) use self::cluster_pools::check_definition;
+pub use self::cluster_pools::parse as parse_pool;
 use self::idempotency::Idempotency;
 use self::intake::Intake;
 use self::jobs::{DurableCalls, JobTools};

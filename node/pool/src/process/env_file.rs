@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::problem::Problem;
-use crate::settings::{PoolSettings, RESERVED};
+use crate::settings::{PoolSettings, RESERVED, is_node_only};
 
 /// Linux limits one variable to 128 KiB.
 const BYTES_MAX: u64 = 100 << 10;
@@ -26,7 +26,11 @@ pub(crate) async fn read(settings: &PoolSettings) -> io::Result<Secrets> {
             let problem = format!("not a file of at most {} KiB", BYTES_MAX >> 10);
             return Err(io::Error::other(problem));
         }
-        parse(&tokio::fs::read_to_string(path).await?).map_err(io::Error::other)
+        let text = tokio::fs::read_to_string(path).await?;
+        if let Some(warning) = literal_references(settings, &text) {
+            tracing::warn!(pool = settings.name, "{warning}");
+        }
+        parse(&text, settings.env_file_expand).map_err(io::Error::other)
     };
     secrets.await.map_err(|error| {
         let hint = "create or correct this file on the node; the workers then start automatically";
@@ -35,15 +39,42 @@ pub(crate) async fn read(settings: &PoolSettings) -> io::Result<Secrets> {
     })
 }
 
-fn parse(text: &str) -> Result<Secrets, String> {
+impl PoolSettings {
+    /// The warning about the `env_file` on this machine, if there is one. Blocks.
+    pub fn env_file_warning(&self) -> Option<String> {
+        let file = std::fs::metadata(&self.env_file).ok();
+        file.filter(|file| file.is_file() && file.len() <= BYTES_MAX)?;
+        literal_references(self, &std::fs::read_to_string(&self.env_file).ok()?)
+    }
+}
+
+/// The warning about values that other tools would expand.
+fn literal_references(settings: &PoolSettings, text: &str) -> Option<String> {
+    let (used, expanded) = (
+        parse(text, settings.env_file_expand).ok()?,
+        parse(text, true).ok()?,
+    );
+    let names: Vec<_> = used
+        .keys()
+        .filter(|it| used.get(*it) != expanded.get(*it))
+        .cloned()
+        .collect();
+    (!names.is_empty()).then(|| format!(
+        "{}: ${{...}} is not expanded in {}; hint: set env_file_expand = true, or put the value in single quotes",
+        settings.env_file,
+        names.join(", ")
+    ))
+}
+
+fn parse(text: &str, expands: bool) -> Result<Secrets, String> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let (mut secrets, mut rest) = (Secrets::new(), text.trim_start());
     while !rest.is_empty() {
         let start = text.len() - rest.len();
         rest = match rest.starts_with('#') {
             true => split_line(rest).1,
-            false => assignment(rest, &mut secrets).map_err(|problem| {
-                let line = text[..start].matches('\n').count() + 1;
+            false => assignment(rest, &mut secrets, expands).map_err(|problem| {
+                let line = text[..start].matches(['\n', '\r']).count() + 1;
                 format!("line {line} {problem}")
             })?,
         }
@@ -53,7 +84,7 @@ fn parse(text: &str) -> Result<Secrets, String> {
 }
 
 /// Add the variable at the start of the text, and return the remaining text.
-fn assignment<'a>(text: &'a str, secrets: &mut Secrets) -> Result<&'a str, String> {
+fn assignment<'a>(text: &'a str, secrets: &mut Secrets, expands: bool) -> Result<&'a str, String> {
     let (name, rest) = text.split_once('=').unwrap_or_default();
     let is_blank = |it: char| it == ' ' || it == '\t';
     let exported = name.strip_prefix("export");
@@ -65,6 +96,7 @@ fn assignment<'a>(text: &'a str, secrets: &mut Secrets) -> Result<&'a str, Strin
     } else if RESERVED.contains(&name) || name == RELEASE {
         return Err(format!("sets {name}, which only the node may set"));
     }
+    let expands = expands && !rest.trim_start_matches(is_blank).starts_with('\'');
     let (value, rest) = match rest.trim_start_matches(is_blank).split_at_checked(1) {
         Some((quote @ ("'" | "\""), rest)) => {
             let (value, rest) = quoted(rest, quote == "\"").ok_or("has no closing quote")?;
@@ -79,11 +111,45 @@ fn assignment<'a>(text: &'a str, secrets: &mut Secrets) -> Result<&'a str, Strin
             (without_comment(line).to_owned(), rest)
         }
     };
+    let value = if expands {
+        expand(&value, secrets)?
+    } else {
+        value
+    };
     if value.contains('\0') {
         return Err("contains a NUL byte".into());
     }
     secrets.insert(name.to_owned(), value);
     Ok(rest)
+}
+
+/// Replace references with earlier variables of the file, or else with those that a worker inherits.
+fn expand(value: &str, earlier: &Secrets) -> Result<String, String> {
+    let (mut expanded, mut rest) = (String::new(), value);
+    while let Some((before, reference)) = rest.split_once("${")
+        && let Some((reference, after)) = reference.split_once('}')
+    {
+        let (name, default) = reference.split_once(":-").unwrap_or((reference, ""));
+        let inherited = || {
+            std::env::var(name)
+                .ok()
+                .filter(|_| !is_node_only(name.as_bytes()))
+        };
+        let found = earlier
+            .get(name)
+            .cloned()
+            .or_else(inherited)
+            .filter(|it| !it.is_empty());
+        expanded.extend([before, found.as_deref().unwrap_or(default)]);
+        if (expanded.len() + earlier.values().map(String::len).sum::<usize>()) as u64 > BYTES_MAX {
+            return Err(format!(
+                "expands the file to more than {} KiB",
+                BYTES_MAX >> 10
+            ));
+        }
+        rest = after;
+    }
+    Ok(expanded + rest)
 }
 
 /// The value up to the closing quote, and the text after that.
@@ -105,7 +171,7 @@ fn quoted(text: &str, is_double: bool) -> Option<(String, &str)> {
 }
 
 fn split_line(text: &str) -> (&str, &str) {
-    text.split_once('\n').unwrap_or((text, ""))
+    text.split_once(['\n', '\r']).unwrap_or((text, ""))
 }
 
 fn without_comment(line: &str) -> &str {
@@ -125,15 +191,37 @@ mod tests {
             ("A=#a#b=$HOME", "#a#b=$HOME"),
             ("A= # comment", ""),
             ("A=", ""),
+            ("A=1\r# comment\rA=2", "2"),
             ("A=é'", "é'"),
             (r#"A='a\n " #' # comment"#, r#"a\n " #"#),
             (r#"A="a\n\"\\\d ${B}""#, "a\n\"\\\\d ${B}"),
             ("A=\"one\r\n\r\n# two\"", "one\n\n# two"),
         ] {
-            let secrets = parse(&format!("\u{feff}# comment\r\n\r\n{line}\r\nexported=1")).unwrap();
+            let secrets = parse(
+                &format!("\u{feff}# comment\r\n\r\n{line}\r\nexported=1"),
+                false,
+            )
+            .unwrap();
             let expected = [("A", value), ("exported", "1")].map(|(a, b)| (a.into(), b.into()));
             assert_eq!(secrets, Secrets::from(expected), "{line}");
         }
+    }
+
+    #[test]
+    fn references_are_expanded_on_request_and_otherwise_named() {
+        let text = "P=s3cret\nA=a:${P}@${UNSET_HOST:-db}${}${P\nB='${P}'\nC=\"${P} $P\"";
+        let values: Vec<_> = parse(text, true).unwrap().into_values().collect();
+        assert_eq!(values, ["a:s3cret@db${P", "${P}", "s3cret $P", "s3cret"]);
+        let mut settings = PoolSettings::default();
+        let warning = literal_references(&settings, text).unwrap();
+        assert!(
+            warning.contains("in A, C;") && !warning.contains("s3"),
+            "{warning}"
+        );
+        settings.env_file_expand = true;
+        assert_eq!(literal_references(&settings, text), None);
+        let doubling = format!("A=a{}", "\nA=${A}${A}".repeat(64));
+        assert!(parse(&doubling, true).unwrap_err().contains("100 KiB"));
     }
 
     #[test]
@@ -147,7 +235,7 @@ mod tests {
             ("SNAKEPIT_POOL=s3cret", "sets SNAKEPIT_POOL"),
             ("SNAKEPIT_RELEASE=s3cret", "sets SNAKEPIT_RELEASE"),
         ] {
-            let error = parse(&format!("B='1\n2'\n\n{line}\nC=3")).unwrap_err();
+            let error = parse(&format!("B='1\n2'\n\n{line}\nC=3"), false).unwrap_err();
             assert!(error.starts_with(&format!("line 4 {problem}")), "{error}");
             assert!(!error.contains("s3"), "{error}");
         }

@@ -21,7 +21,7 @@ use crate::process::out_of_memory;
 use crate::process::output::Output;
 use crate::process::output_log::OutputLog;
 use crate::process::worker_process::Process;
-use crate::settings::{INSTANCE, PoolSettings};
+use crate::settings::{INSTANCE, PoolSettings, is_node_only};
 
 /// Maximum number of queued starts. `start_batch` limits the starts of each pool further.
 const JOBS_MAX: usize = 16;
@@ -59,12 +59,6 @@ pub(crate) struct Spawner {
     pub(crate) unrelated_children: BTreeSet<i32>,
     /// The recent output of all processes.
     pub(crate) output_log: Arc<OutputLog>,
-}
-
-/// Whether only the node may have this environment variable. The headers of a telemetry exporter contain its
-/// credentials.
-fn is_node_only(name: &[u8]) -> bool {
-    name.starts_with(b"SNAKEPIT_") || (name.starts_with(b"OTEL_") && name.ends_with(b"_HEADERS"))
 }
 
 impl Spawner {

@@ -37,8 +37,7 @@ fn secrets_and_clutter_are_left_out() {
 #[test]
 fn well_known_secret_files_are_left_out() {
     let project = Project::new();
-    let secrets =
-        ".docker/config.json .kube/config .npmrc .streamlit/secrets.toml a/credentials.json";
+    let secrets = ".docker/config.json .kube/config .npmrc .streamlit/secrets.toml a/credentials.json terraform.tfstate token.json";
     for name in secrets.split(' ').chain(["config.json"]) {
         project.write(name, r#"{"client_secret": "x"}"#);
     }
@@ -49,7 +48,7 @@ fn well_known_secret_files_are_left_out() {
 }
 
 #[test]
-fn tracked_files_are_packed_and_ignored_modules_are_named() {
+fn tracked_files_are_packed_and_ignored_ones_are_named() {
     let project = Project::new();
     project.write(".gitignore", "log*\n*_pb2.py\nbuild\nenv\n.env");
     let tracked = "logic.py logs/a.txt .env";
@@ -71,7 +70,73 @@ fn tracked_files_are_packed_and_ignored_modules_are_named() {
         ".gitignore logic.py logs/a.txt pyproject.toml"
     );
     let left_out: Vec<_> = listing.left_out.into_iter().map(|it| it.0).collect();
-    assert_eq!(left_out.join(" "), ".env a_pb2.py login/c.py");
+    assert_eq!(left_out.join(" "), ".env");
+    assert_eq!(
+        listing.ignored.join(" "),
+        "a_pb2.py build/ login/ logs/b.txt"
+    );
+    assert_eq!(listing.untracked.join(" "), ".gitignore pyproject.toml");
+}
+
+#[tokio::test]
+async fn include_and_exclude_override_git_but_secrets_must_be_named() {
+    let project = Project::new();
+    project.write(".gitignore", "models\n*.log\ncache");
+    for name in
+        "models/a/b.pkl models/c.bin data/.env data/test.key video/a.mp4 a.log cache/a".split(' ')
+    {
+        project.write(name, "");
+    }
+    git(&project.dir, "init");
+    git(&project.dir, "add .gitignore video");
+    project.manifest(
+        "[tool.snakepit]\ninclude = ['*.pkl', 'data', './data/test.key', 'typo']\nexclude = ['video/', '*.log']",
+    );
+    let bundle = project.pack(None).await.unwrap();
+    let files: Vec<_> = bundle.listing.files.iter().map(|it| &*it.0).collect();
+    assert_eq!(
+        files.join(" "),
+        ".gitignore data/test.key models/a/b.pkl pyproject.toml"
+    );
+    let warnings = bundle.listing.warnings(9);
+    let warnings: Vec<_> = warnings
+        .iter()
+        .flat_map(|it| it.split(';').next())
+        .collect();
+    let expected = [
+        "left out what may contain secrets: data/.env",
+        "left out what Git ignores: cache/, models/c.bin",
+        "packed what Git doesn't track: pyproject.toml",
+    ];
+    assert_eq!(warnings, expected);
+    assert_eq!(
+        bundle.warnings,
+        ["`include` has typo, but no such file is packed"]
+    );
+    project.manifest("[tool.snakepit]\nexclude = 'video'");
+    assert_fails(list(&project.dir), "must be lists of strings");
+}
+
+#[test]
+fn every_ignore_file_of_git_counts() {
+    let Some(_) = dependencies::mirror() else {
+        return;
+    };
+    let (project, home) = (Project::new(), std::env::var("HOME").unwrap());
+    project.write(&format!("{home}/.config/git/ignore"), ".idea/");
+    for name in [".idea/run.xml", "notes", "scratch"] {
+        project.write(name, "");
+    }
+    assert_eq!(list(&project.dir).unwrap().ignored, [".idea/"]);
+    git(project.root.path(), "init");
+    project.write("../.git/info/exclude", "notes");
+    assert_eq!(list(&project.dir).unwrap().ignored, [".idea/", "notes"]);
+    project.write(&format!("{home}/mine"), "scratch\n.idea");
+    git(&project.dir, "config core.excludesFile ~/mine");
+    assert_eq!(
+        list(&project.dir).unwrap().ignored,
+        [".idea/", "notes", "scratch"]
+    );
 }
 
 #[test]
@@ -81,6 +146,16 @@ fn urls_with_credentials_are_rejected() {
         (
             "uv.lock",
             "https://a.invalid/a.whl?X-Signature=s3cret",
+            true,
+        ),
+        (
+            "pyproject.toml",
+            "postgresql://a:s3cret@localhost:5432/test",
+            false,
+        ),
+        (
+            "pyproject.toml",
+            "postgresql://a:s3cret@localhost.invalid",
             true,
         ),
         ("uv.toml", "https://s3cret@a.invalid", true),
@@ -110,12 +185,15 @@ async fn an_unpacked_release_gives_the_same_bundle() {
     let bundle = project.pack(None).await.unwrap();
     assert_eq!(inspect(&bundle.bytes).unwrap().settings_json, SETTINGS);
     let copy = project.root.path().join("copy");
-    unpack(&bundle.bytes, &copy).unwrap();
-    assert_fails(unpack(&bundle.bytes, &copy), "not empty");
+    unpack(&bundle.bytes, &copy, "c0ffee", false).unwrap();
+    assert_fails(unpack(&bundle.bytes, &copy, "c0ffee", false), "not empty");
     let mode = copy.join(script).metadata().unwrap().permissions().mode();
     assert_ne!(mode & 0o100, 0);
     let again = pack(&copy, None).await.unwrap();
     assert_eq!(digest(&again.bytes), digest(&bundle.bytes));
+    assert_eq!((&*again.git_commit, again.is_dirty), ("c0ffee", false));
+    fs::write(copy.join("new.py"), "").unwrap();
+    assert!(pack(&copy, None).await.unwrap().is_dirty);
 }
 
 #[tokio::test]
@@ -203,7 +281,7 @@ proptest! {
         let bytes = compressed(&bytes);
         if inspect(&bytes).is_ok() {
             let root = tempfile::tempdir().unwrap();
-            unpack(&bytes, &root.path().join("out")).unwrap();
+            unpack(&bytes, &root.path().join("out"), "", false).unwrap();
             prop_assert_eq!(root.path().read_dir().unwrap().count(), 1);
         }
     }

@@ -8,10 +8,10 @@ use snakepit_release::{digest, unpack};
 
 use super::*;
 
-const WHEELS: &str = include_str!("wheels.py");
+pub(super) const WHEELS: &str = include_str!("wheels.py");
 
 /// Run this test again in a process in which uv is offline, and has only a folder as its mirror. Returns the folder there.
-fn mirror() -> Option<PathBuf> {
+pub(super) fn mirror() -> Option<PathBuf> {
     if let Some(mirror) = std::env::var_os("RELEASE_TEST_MIRROR") {
         return Some(mirror.into());
     }
@@ -25,7 +25,7 @@ fn mirror() -> Option<PathBuf> {
 }
 
 /// Runs the current test without this machine's settings.
-fn this_test(home: &Path) -> Command {
+pub(super) fn this_test(home: &Path) -> Command {
     let mut test = Command::new(std::env::current_exe().unwrap());
     test.args(["--exact", std::thread::current().name().unwrap()]);
     test.env_clear().env("SNAKEPIT_PYTHON", python());
@@ -36,19 +36,19 @@ fn this_test(home: &Path) -> Command {
     test
 }
 
-fn wheel(folder: &Path, words: &str) {
+pub(super) fn wheel(folder: &Path, words: &str) {
     let mut python = Command::new(python());
     python.args(["-Sc", WHEELS]).arg(folder);
     output(python.args(words.split(' ')));
 }
 
-fn pins(bundle: &Bundle) -> String {
+pub(super) fn pins(bundle: &Bundle) -> String {
     let lock = lock(bundle);
     let pins = lock.lines().skip(1).flat_map(|it| it.split(' ').next());
     pins.collect::<Vec<_>>().join(" ")
 }
 
-fn uv_lock(project: &Project) {
+pub(super) fn uv_lock(project: &Project) {
     output(Command::new("uv").current_dir(&project.dir).arg("lock"));
 }
 
@@ -101,7 +101,7 @@ async fn versions_stay_and_environments_are_shared() {
     assert_eq!(pins(&third), "a==1 b==1");
     let installed = project.install(&third, &runtime).await;
     let copy = project.root.path().join("copy");
-    unpack(&third.bytes, &copy).unwrap();
+    unpack(&third.bytes, &copy, "", false).unwrap();
     assert_eq!(pack(&copy, None).await.unwrap().bytes, third.bytes);
 
     let digests = [&first, &second, &third].map(|bundle| digest(&bundle.bytes));

@@ -3,6 +3,7 @@
 mod archives;
 mod dependencies;
 mod installs;
+mod layouts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,10 @@ fn output(command: &mut Command) -> String {
     let [text, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     assert!(output.status.success(), "{text}{errors}");
     text.trim().into()
+}
+
+fn git(dir: &Path, words: &str) {
+    output(Command::new("git").current_dir(dir).args(words.split(' ')));
 }
 
 /// What a worker of the release would print.

@@ -136,8 +136,6 @@ def load(
     typed_results: bool = False,
 ) -> Host:
     """Import `pkg.mod`, `pkg.mod.Class` or `pkg.mod:Class`. Raises Invalid if it fails or has no tools."""
-    if "" not in sys.path:
-        sys.path.insert(0, "")
     host = Host(_import(path), instance=instance, slots=slots, typed_results=typed_results)
     if concurrency == "thread":
         host.require_thread_safe()
@@ -146,12 +144,16 @@ def load(
 
 def preload(path: str) -> None:
     """Import an adapter without using it. Raises Invalid if it does not exist."""
-    if "" not in sys.path:
-        sys.path.insert(0, "")
     _import(path)
 
 
 def _import(path: str) -> type | ModuleType:
+    if "" not in sys.path:
+        sys.path.insert(0, "")
+    # A project's `src` comes last, as if it were installed, so that `src/logging.py` hides nothing.
+    src = os.environ.get("SNAKEPIT_WORKER_SRC", "")
+    if os.path.isdir(src) and src not in sys.path:
+        sys.path.append(src)
     # The zygote may have looked for the module before it was written.
     importlib.invalidate_caches()
     with log_stacks(), _code.observing(path):

@@ -7,7 +7,9 @@ use serde_json::{Value as Json, json};
 use snakepit_client::Client;
 use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
+use snakepit_node::parse_pool;
 
+use crate::output::warn;
 use crate::{Error, Result};
 
 /// Marks the pool, so that it can be removed after the project is renamed.
@@ -41,13 +43,18 @@ pub(super) fn read(dir: &Path, python: Option<&str>) -> Result<Project> {
     if let Json::Object(labels) = settings.entry("labels").or_insert(json!({})) {
         labels.insert(LABEL.into(), json!("true"));
     }
+    let src = dir.join("src");
     if has_src && let Json::Object(env) = settings.entry("env").or_insert(json!({})) {
         let given = env.get("PYTHONPATH").and_then(Json::as_str);
         let others = given.map(str::to_owned);
         let others = others.or_else(|| std::env::var("PYTHONPATH").ok());
         let others = others.map_or(String::new(), |others| format!(":{others}"));
-        let path = format!("{}{others}", dir.join("src").display());
+        let path = format!("{}{others}", src.display());
         env.insert("PYTHONPATH".into(), json!(path));
+    } else if src.is_dir()
+        && let Json::Object(env) = settings.entry("env").or_insert(json!({}))
+    {
+        env.insert("SNAKEPIT_WORKER_SRC".into(), json!(src.to_string_lossy()));
     }
     Ok(project)
 }
@@ -68,6 +75,11 @@ pub(super) async fn apply(client: &Client, project: &Project) -> Result {
         let definition = wanted.to_string();
         let put = client.put_pool(&project.name, &definition, 0, false).await;
         put.map_err(|error| Error::from(error).after(MANIFEST))?;
+    }
+    if let Ok(pool) = parse_pool(&project.name, &wanted.to_string())
+        && let Some(warning) = pool.env_file_warning()
+    {
+        warn(&Error::failed(warning));
     }
     Ok(())
 }

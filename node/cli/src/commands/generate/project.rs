@@ -67,7 +67,29 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let json = json!({ "name": project, "adapter": module, "files": paths });
     context.done(&format!("wrote {}", paths.join(", ")), &json)?;
     note_next_steps(dir, &absolute).await;
+    create_environment(&absolute).await;
     Ok(())
+}
+
+/// Without this `.venv`, `uv run` would create one that lacks Snakepit, and no index has our package.
+async fn create_environment(dir: &Path) {
+    let (venv, python) = (dir.join(".venv"), python::default());
+    if venv.symlink_metadata().is_ok() || python::unusable(&python).await.is_some() {
+        return;
+    }
+    let mut create = Command::new(&python);
+    let output = create
+        .args(["-Pc", include_str!("environment.py")])
+        .arg(&venv)
+        .output();
+    if output.is_ok_and(|output| output.status.success()) {
+        note!("\n`uv run pytest` works too: the new .venv also sees the packages of {python}");
+    } else {
+        let _ = fs::remove_dir_all(&venv);
+        warn(&crate::failed!(
+            "{python} cannot create .venv, so `uv run` won't find Snakepit"
+        ));
+    }
 }
 
 async fn note_next_steps(dir: &Path, absolute: &Path) {

@@ -9,8 +9,8 @@ use snakepit_admin::pools::{
     PoolStatus, Readiness, broken_pool, fetch, fetch_from_all, wait_for_workers,
 };
 
-use super::settings::{Assignment, apply, assignment};
 use super::{NOT_PLACED, folder, secrets};
+use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::{duration, pair};
 use crate::output::warn;
 use crate::{Context, Error, Result, failed, note};

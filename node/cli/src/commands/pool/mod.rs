@@ -9,8 +9,9 @@ mod tables;
 
 use serde_json::json;
 
-use self::settings::{assignment, change};
+use self::settings::change;
 use crate::bulk::DELETIONS_MAX;
+use crate::input::assignments::assignment;
 use crate::{Context, Error, Result, bulk};
 
 const NOT_PLACED: &str = "the pool does not run: no node has the required labels";

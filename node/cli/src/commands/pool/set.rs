@@ -7,7 +7,8 @@ use snakepit_admin::pools::{PoolStatus, Readiness, Replacement, fetch_from_all, 
 use tokio::time::Instant;
 
 use super::NOT_PLACED;
-use super::settings::{Assignment, assignment, change};
+use super::settings::change;
+use crate::input::assignments::{Assignment, assignment};
 use crate::input::duration;
 use crate::{Context, Result, failed, note};
 

@@ -1,0 +1,35 @@
+//! Asks Git about a project. Without Git or a repository, the answers are empty.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use crate::programs;
+
+/// The root of the repository that contains `dir`.
+pub(crate) fn root(dir: &Path) -> Option<&Path> {
+    dir.ancestors().find(|folder| folder.join(".git").exists())
+}
+
+/// The commit that is checked out, and whether `dir` differs from it.
+pub(crate) fn state(dir: &Path) -> Option<(String, bool)> {
+    let status = run(dir, "status --porcelain=v2 --branch -unormal .")?;
+    let mut lines = status.lines();
+    let commit = lines.next()?.strip_prefix("# branch.oid ")?;
+    let is_dirty = lines.any(|line| !line.starts_with('#'));
+    (commit != "(initial)").then(|| (commit.to_owned(), is_dirty))
+}
+
+/// The paths that `git ls-files` lists with these options.
+pub(crate) fn files(dir: &Path, options: &str) -> Option<BTreeSet<PathBuf>> {
+    let names = run(dir, &format!("ls-files -z {options}"))?;
+    let names = names.split_terminator('\0');
+    Some(names.map(|name| dir.join(name)).collect())
+}
+
+fn run(dir: &Path, words: &str) -> Option<String> {
+    let mut git = programs::command("git");
+    git.current_dir(dir).env("GIT_OPTIONAL_LOCKS", "0");
+    let output = git.args(words.split(' ')).as_std_mut().output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    output.status.success().then(|| text.into_owned())
+}

@@ -28,6 +28,14 @@ MODULES = {
     "snakepit/events/v1/events.proto": "events_v1",
 }
 
+# What the generators emit to refuse every runtime that is older than they are.
+_VERSION_CHECK = re.compile(
+    r"^from google\.protobuf import runtime_version as _runtime_version\n"
+    r"|^_runtime_version\.ValidateProtobufRuntimeVersion\(\n.*?^\)\n"
+    r"|^GRPC_GENERATED_VERSION = .*?^    \)\n",
+    re.MULTILINE | re.DOTALL,
+)
+
 
 def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT) -> list[Path]:
     """Write all modules and stubs to `output`; returns the files. Raises RuntimeError where protoc fails."""
@@ -57,7 +65,8 @@ def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT) -> list[Path]:
                 if suffix.startswith("_pb2_grpc") and "service " not in (schemas / schema).read_text():
                     continue
                 target = output / f"{stem}{suffix}"
-                target.write_text(_repackage(generated.read_text()))
+                text = _repackage(generated.read_text())
+                target.write_text(_without_version_check(text) if suffix.endswith(".py") else text)
                 written.append(target)
     return written
 
@@ -69,6 +78,18 @@ def _plugin(name: str) -> str:
     if found is None:
         raise RuntimeError(f"{name} is not installed: pip install -e 'python[dev]'")
     return found
+
+
+def _without_version_check(text: str) -> str:
+    """Remove the check of the runtime's version. The rest runs on the lowest versions, which tests prove.
+
+    An old generator is no alternative: it has no wheels for new Pythons, and some newer runtimes warn about
+    its output.
+    """
+    text, count = _VERSION_CHECK.subn("", text)
+    if not count:
+        raise RuntimeError("this version of grpcio-tools is not supported: its output has an unknown form")
+    return text
 
 
 def _repackage(text: str) -> str:

@@ -10,8 +10,8 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
-# The generated code refuses older runtimes, so grpcio and protobuf move with `build-system.requires`.
-DEPENDENCIES = ["grpcio>=1.85.1,<2", "hpack>=4.1,<5", "protobuf>=7.35.1,<8"]
+# Deployed projects must fit these ranges, so keep the floors low. The group `lowest` pins them for tests.
+DEPENDENCIES = ["grpcio>=1.64.1,<2", "hpack>=4,<5", "protobuf>=5.26,<8"]
 # Set by scripts/package. An installation from the repository uses the binary that is built there.
 WITH_SERVER = "SNAKEPIT_PACKAGE_WITH_SERVER"
 

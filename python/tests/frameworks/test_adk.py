@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from google.adk.cli import service_registry
-from google.adk.errors import StaleSessionError
 from google.adk.errors.already_exists_error import AlreadyExistsError
 from google.adk.errors.session_not_found_error import SessionNotFoundError
 from google.adk.events import Event, EventActions
@@ -21,7 +20,7 @@ from pydantic_core import PydanticSerializationError
 
 from snakepit import LocalCluster, errors
 from snakepit._client._sender import AsyncSender
-from snakepit.integrations.google_adk import SnakepitSessionService
+from snakepit.integrations.google_adk import SnakepitSessionService, StaleSessionError
 from tests.frameworks.common import ODD_IDS, in_loop, new_prefix
 from tests.manual.examples import Block, examples_of
 

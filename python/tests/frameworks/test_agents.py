@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from agents import Agent, RunConfig, Runner, function_tool
 from agents.memory import Session
-from agents.testing import ScriptedModel, assistant_message, function_call
 
 from snakepit import LocalCluster, errors
 from snakepit.integrations.openai_agents import SnakepitSession
@@ -21,6 +20,8 @@ def messages(*texts: object) -> list[Any]:
 
 @in_loop
 async def test_runner_continues_after_a_tool_call(cluster: LocalCluster) -> None:
+    from agents.testing import ScriptedModel, assistant_message, function_call
+
     @function_tool
     def double(number: int) -> int:
         return 2 * number

@@ -12,7 +12,6 @@ from typing import Annotated, Any, TypedDict
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from langchain_core.messages import AIMessage, HumanMessage, RemoveMessage
-from langgraph.channels.delta import DeltaChannel
 from langgraph.checkpoint.conformance import checkpointer_test, validate
 from langgraph.checkpoint.conformance.test_utils import generate_checkpoint, generate_config
 from langgraph.checkpoint.memory import InMemorySaver
@@ -243,12 +242,11 @@ def concatenate(state: list[int], writes: Sequence[list[int]]) -> list[int]:
     return [*state, *(item for write in writes for item in write)]
 
 
-class Numbers(TypedDict):
-    numbers: Annotated[list[int], DeltaChannel(concatenate, snapshot_frequency=3)]
-
-
 def test_prune_keeps_what_a_delta_channel_needs(saver: SnakepitSaver) -> None:
-    graph = StateGraph(Numbers).add_node("idle", lambda _: {}).add_edge(START, "idle").compile(saver)
+    from langgraph.channels.delta import DeltaChannel
+
+    channel = Annotated[list[int], DeltaChannel(concatenate, snapshot_frequency=3)]
+    graph = StateGraph(TypedDict("Numbers", {"numbers": channel})).add_node("idle", lambda _: {}).add_edge(START, "idle").compile(saver)
     for number in range(5):
         graph.invoke({"numbers": [number]}, THREAD)
     saver.prune(["chat"])

@@ -155,7 +155,7 @@ def test_missing_dependency_is_reported(node: FakeNode, tmp_path: Path, argument
     assert worker.returncode == 2
     last_line = worker.stderr.splitlines()[-1]
     assert "runtime 6.33.0; hint: " in last_line
-    assert "-m pip install 'protobuf<8,>=7" in last_line
+    assert "-m pip install 'protobuf<8,>=5" in last_line
 
 
 def test_slow_import_logs_its_stack(tmp_path: Path) -> None:

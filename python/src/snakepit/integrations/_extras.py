@@ -9,10 +9,10 @@ from typing import Final
 
 # The same as in pyproject.toml. Hints name these packages, because no index has this one with its extras.
 REQUIREMENTS: Final = {
-    "fastmcp": ("fastmcp>=4.2,<5", "py-key-value-aio>=0.5,<1"),
-    "google-adk": ("google-adk>=2.17,<3",),
-    "langgraph": ("langgraph>=1.3,<2", "langgraph-checkpoint>=4.4,<5"),
-    "openai-agents": ("openai-agents>=0.28,<1",),
+    "fastmcp": ("fastmcp>=3,<5", "py-key-value-aio>=0.4.4,<1"),
+    "google-adk": ("google-adk>=2,<3",),
+    "langgraph": ("langgraph>=1.0.1,<2", "langgraph-checkpoint>=3,<5"),
+    "openai-agents": ("openai-agents>=0.8,<1",),
 }
 
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from langgraph.store import base
 from langgraph.store.base import (
     GetOp,
     Item,
@@ -24,7 +25,6 @@ from langgraph.store.base import (
     Result,
     SearchItem,
     SearchOp,
-    validate_op_namespace,
 )
 
 from snakepit._client._scope import Scope, Steps
@@ -71,7 +71,9 @@ class Memories:
         for op in ops:
             if not isinstance(op, (GetOp, PutOp, SearchOp, ListNamespacesOp)):
                 raise Invalid(f"a {type(op).__name__} is not a store operation, so nothing was done")
-            validate_op_namespace(op)
+            # Before langgraph-checkpoint 4.3, no store checks the labels in a batch.
+            if hasattr(base, "validate_op_namespace"):
+                base.validate_op_namespace(op)
             if isinstance(op, PutOp):
                 value = None if op.value is None else _to_json(op.value)
                 changes.setdefault((tuple(op.namespace), _bucket_of(op.key)), {})[op.key] = value, _now()

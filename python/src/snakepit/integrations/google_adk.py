@@ -44,13 +44,18 @@ from snakepit.integrations._storage import (
 )
 
 with needs_extra("google-adk"):
-    from google.adk.errors import StaleSessionError
     from google.adk.errors.already_exists_error import AlreadyExistsError
     from google.adk.errors.session_not_found_error import SessionNotFoundError
     from google.adk.events import Event, EventActions
     from google.adk.sessions import BaseSessionService, Session, State
     from google.adk.sessions.base_session_service import GetSessionConfig, ListSessionsResponse
     from pydantic_core import PydanticSerializationError, to_jsonable_python
+
+try:
+    from google.adk.errors import StaleSessionError
+except ImportError:
+    # The services of older releases raise its base class.
+    StaleSessionError = ValueError  # type: ignore[assignment,misc]
 
 __all__ = ["SnakepitSessionService"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, TYPE_CHECKING, Any, Self
 
 from snakepit._client._aio_client import AsyncClient
 from snakepit._client._client import Client
@@ -21,7 +21,6 @@ with needs_extra("langgraph"):
         Checkpoint,
         CheckpointMetadata,
         CheckpointTuple,
-        DeltaChannelHistory,
         get_checkpoint_id,
         get_checkpoint_metadata,
     )
@@ -36,6 +35,10 @@ from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
 from snakepit.integrations._memories import Memories
 from snakepit.integrations._turns import aturn_input, turn_input
+
+if TYPE_CHECKING:
+    # Since langgraph-checkpoint 4.1.
+    from langgraph.checkpoint.base import DeltaChannelHistory
 
 __all__ = ["SnakepitSaver", "SnakepitStore", "aturn_input", "turn_input"]
 

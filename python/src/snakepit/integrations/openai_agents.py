@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import dataclasses
 import sys
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Awaitable, Mapping
+from typing import Any, Final, TypeVar
 
 from snakepit._client._ops import commits, sessions
 from snakepit._client._scope import Scope, Steps
@@ -28,14 +31,11 @@ from snakepit.integrations._storage import (
 
 with needs_extra("openai-agents"):
     from agents import TResponseInputItem
-    from agents.memory import (
-        SessionSettings,
-        await_session_mutation,
-        coerce_session_settings,
-        resolve_session_limit,
-    )
+    from agents.memory.session_settings import SessionSettings, resolve_session_limit
 
 __all__ = ["SnakepitSession"]
+
+T = TypeVar("T")
 
 _ITEMS: Final = "items"
 # This variable changes whenever the list gets a reference to parts. Most chats do not have it.
@@ -60,9 +60,7 @@ class SnakepitSession:
         session_settings: SessionSettings | dict[str, Any] | None = None,
     ) -> None:
         self.session_id = session_id
-        self.session_settings = (
-            None if session_settings is None else coerce_session_settings(session_settings)
-        )
+        self.session_settings = _as_settings(session_settings)
         self._connection = Connection(cluster, is_fenced=True)
         self._scope = Scope(f"{prefix}openai-agents/{name_for(session_id)}")
         self._ttl_s = ttl_s
@@ -81,16 +79,16 @@ class SnakepitSession:
         """Append items of any size atomically."""
         if items:
             packed = [_parts.pack(item, f"an item of {_ITEMS}") for item in items]
-            await await_session_mutation(self._connection.run(despite_conflicts(lambda: self._add(packed))))
+            await _to_completion(self._connection.run(despite_conflicts(lambda: self._add(packed))))
 
     async def pop_item(self) -> TResponseInputItem | None:
         """Remove and return the last item, or return None if there are no items."""
-        item: TResponseInputItem | None = await await_session_mutation(self._connection.run(self._pop()))
+        item: TResponseInputItem | None = await _to_completion(self._connection.run(self._pop()))
         return item
 
     async def clear_session(self) -> None:
         """Remove all items. This deletes the session, so it no longer counts toward the session limit."""
-        await await_session_mutation(self._connection.send(sessions.close(self._scope, force=False)))
+        await _to_completion(self._connection.send(sessions.close(self._scope, force=False)))
 
     async def close(self) -> None:
         """Close the client if this object created it. The items remain in the cluster."""
@@ -160,3 +158,24 @@ class SnakepitSession:
                 f"another process has removed the last item of {scope.id}", hint="retry"
             ) from error
         return last
+
+
+def _as_settings(settings: SessionSettings | dict[str, Any] | None) -> SessionSettings | None:
+    if not isinstance(settings, dict):
+        return settings
+    # Its constructor ignores unknown names.
+    if unknown := settings.keys() - {field.name for field in dataclasses.fields(SessionSettings)}:
+        raise TypeError(f"unknown session settings: {', '.join(sorted(unknown))}")
+    return SessionSettings(**settings)
+
+
+async def _to_completion(write: Awaitable[T]) -> T:
+    """Delay the caller's cancellation until the write has ended, as the SDK expects of sessions."""
+    task = asyncio.ensure_future(write)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        while not task.done():
+            with contextlib.suppress(asyncio.CancelledError, Exception):
+                await asyncio.shield(task)
+        raise

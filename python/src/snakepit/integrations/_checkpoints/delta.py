@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
-
-from langgraph.checkpoint.base import DeltaChannelHistory
+from typing import TYPE_CHECKING, Final
 
 from snakepit._client._scope import Steps
 from snakepit.integrations._checkpoints import records, values
@@ -13,6 +11,9 @@ from snakepit.integrations._checkpoints.lists import Lists, Record
 from snakepit.integrations._checkpoints.records import Key, Query
 from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.values import Form
+
+if TYPE_CHECKING:
+    from langgraph.checkpoint.base import DeltaChannelHistory
 
 # The number of checkpoints in the first read. Each further read has four times as many.
 _FIRST_PAGE: Final = 64

@@ -13,7 +13,6 @@ from langgraph.checkpoint.base import (
     Checkpoint,
     CheckpointMetadata,
     CheckpointTuple,
-    writes_sort_key,
 )
 
 from snakepit._client._scope import Steps
@@ -211,6 +210,7 @@ def valid_writes(records: Iterable[Record]) -> list[tuple[str, str, Form]]:
         task_id = record["task"]
         for number, channel, form in record["writes"]:
             if number < 0 or (task_id, number) not in writes:
-                order = writes_sort_key(record["path"], task_id, number)
+                # The order in which LangGraph applies them.
+                order = record["path"], task_id, number
                 writes[task_id, number] = order, (task_id, channel, form)
     return [write for _, write in sorted(writes.values(), key=lambda pair: pair[0])]

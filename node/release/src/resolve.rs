@@ -107,7 +107,12 @@ pub(crate) async fn lock(
                     "resolved {list} instead: {}; hint: {hint}",
                     error.message
                 ));
-                project.normalize(list, &project.compile(list, input, &target, seed).await?)?
+                let output = project.compile(list, input, &target, seed).await?;
+                // Without fingerprints, the next deploy tries the lock file again.
+                format!(
+                    "# Resolved by Snakepit\n{}",
+                    project.normalize(list, &output)?
+                )
             }
             Err(error) => return Err(error),
         },
@@ -223,15 +228,17 @@ impl<'a> Project<'a> {
 
     /// The Python to lock for. On a version that Poetry hasn't locked for, its markers would skip every package.
     fn python(&self, input: &str, given: &str) -> Result<String> {
-        let locked = self.table(input);
-        let limits = [
-            &self.manifest["project"]["requires-python"],
-            &locked["metadata"]["python-versions"],
-        ];
+        let poetry = self.table(input)["metadata"]["python-versions"].clone();
+        // Poetry also allows `3.11` and `>=3.9 <3.12`.
+        let poetry = strings(&poetry).map(|range| match range.starts_with(char::is_numeric) {
+            true => format!("~{range}"),
+            false => range.replace(" <", ",<"),
+        });
+        let standard = strings(&self.manifest["project"]["requires-python"]).map(str::to_owned);
+        let limits: Vec<_> = standard.chain(poetry).collect();
         let check = |version: &str| {
             limits
-                .into_iter()
-                .flat_map(strings)
+                .iter()
                 .try_for_each(|it| lock::check_python(it, version))
         };
         let oldest = (11..30)

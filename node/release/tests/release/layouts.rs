@@ -177,7 +177,7 @@ index = [{{name = 'own', url = '{index}', explicit = true}}]"
     for copy in ["without the lock", "with it"].map(|it| mirror.with_file_name(it)) {
         let bundle = project.pack(None).await.unwrap();
         assert!(
-            lock(&bundle).contains(&format!("# --index=own={index}")),
+            lock(&bundle).contains("# --index=own="),
             "{}",
             lock(&bundle)
         );

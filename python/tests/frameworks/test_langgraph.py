@@ -246,7 +246,12 @@ def test_prune_keeps_what_a_delta_channel_needs(saver: SnakepitSaver) -> None:
     from langgraph.channels.delta import DeltaChannel
 
     channel = Annotated[list[int], DeltaChannel(concatenate, snapshot_frequency=3)]
-    graph = StateGraph(TypedDict("Numbers", {"numbers": channel})).add_node("idle", lambda _: {}).add_edge(START, "idle").compile(saver)
+    graph = (
+        StateGraph(TypedDict("Numbers", {"numbers": channel}))
+        .add_node("idle", lambda _: {})
+        .add_edge(START, "idle")
+        .compile(saver)
+    )
     for number in range(5):
         graph.invoke({"numbers": [number]}, THREAD)
     saver.prune(["chat"])

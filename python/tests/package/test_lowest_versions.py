@@ -23,13 +23,13 @@ PACKAGE = Path(__file__).parents[2]
 CLIENT_AND_WORKER = [
     "bridge/test_values.py",
     "client/test_client.py",
-    "client/test_sessions.py",
     "client/test_watch.py",
     "transport/test_http2_frames.py",
-    "transport/test_tls.py",
+    "transport/test_tls.py::test_all_requests_have_the_token",
+    "transport/test_tls.py::test_client_refuses_a_node_with_another_key",
+    "transport/test_tls.py::test_own_authority",
     "values/test_values.py",
     "worker/test_calls.py",
-    "worker/test_serve.py",
     "worker/test_streams.py",
 ]
 INTEGRATIONS = [

@@ -27,6 +27,7 @@ _LIMITS: Final = {
 _TOO_LARGE: Final = r"larger than max \((\d+) vs\. (\d+)\)|too large: found (\d+) bytes, the limit is: (\d+)"
 _OTHER_CERTIFICATE: Final = (
     "CERTIFICATE_VERIFY_FAILED|certificate signature failure|Hostname Verification Check failed"
+    "|is not in peer certificate"
 )
 
 

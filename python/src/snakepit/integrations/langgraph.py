@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from snakepit._client._aio_client import AsyncClient
 from snakepit._client._client import Client

@@ -68,6 +68,9 @@ pub fn hex(bytes: &[u8]) -> String {
     text
 }
 
+/// The id of a rollout begins with this if it is a rollback, which need not wait for the jobs of earlier releases.
+pub const ROLLBACK_PREFIX: &str = "rollback-";
+
 /// The id of the release with this digest, which is also the `code` of its workers.
 pub fn release_id(digest: &[u8]) -> String {
     hex(&digest[..digest.len().min(snakepit_machine::RELEASE_ID_BYTES)])

@@ -1,7 +1,8 @@
 //! Cron jobs while the cluster is down for long, and while the clocks of their zones change.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::try_join_all;
 use serde_json::json;
 use snakepit_client::{JobId, JobRequest};
 use snakepit_cluster_tests::command::printed;
@@ -95,6 +96,19 @@ async fn the_doctor_names_a_cron_job_whose_run_has_failed() {
         ..JobRequest::default()
     };
     client.submit_job(job).await.unwrap();
+    // These fill more than one page before it.
+    for group in 0..11 {
+        let timers = (0..100).map(|number| {
+            client.submit_job(JobRequest {
+                tool: "hold".into(),
+                name: format!("{group}-{number}"),
+                parameters: [("ms".into(), json!(0))].into(),
+                delay: Duration::from_secs(9 * 86_400),
+                ..JobRequest::default()
+            })
+        });
+        try_join_all(timers).await.unwrap();
+    }
     cluster.node(1).kill();
     cluster.node(1).faults().clock_ahead_s(2 * 86_400);
     cluster.restart(&[1]).await;

@@ -34,6 +34,8 @@ pub struct ListedCall {
     pub tool: String,
     /// Empty if it has no session.
     pub session: String,
+    /// The id of the job whose ended attempt it is; otherwise empty.
+    pub job: String,
     /// Its caller; empty if that is not known.
     pub principal: String,
     /// One of [`Self::outcomes`].
@@ -118,6 +120,7 @@ impl ListedCall {
             id: call.call_id,
             tool: call.tool,
             session: call.session_id,
+            job: String::new(),
             principal: call.principal,
             outcome: if has_worker { "running" } else { "queued" }.to_owned(),
             error_type: String::new(),
@@ -132,7 +135,8 @@ impl ListedCall {
 
     /// The calls that an event ends, the last one first.
     fn of_event(event: Event) -> Vec<Self> {
-        let stopped_attempt = |id: String, tool, outcome| Self {
+        let stopped_attempt = |id: String, name: String, tool, outcome| Self {
+            job: format!("{name}@{}", event.session_id),
             node: snakepit_machine::attempt_node(&id).unwrap_or(0),
             id,
             tool,
@@ -149,6 +153,7 @@ impl ListedCall {
                         id: call.call_id,
                         tool: call.tool,
                         session: call.session_id,
+                        job: String::new(),
                         principal: call.principal,
                         outcome: call.outcome,
                         error_type: call.error_type,
@@ -166,6 +171,7 @@ impl ListedCall {
                 id: call.call_id,
                 tool: call.tool,
                 session: call.of_session,
+                job: String::new(),
                 principal: event.principal.name,
                 outcome: call.outcome,
                 error_type: call.error_type,
@@ -181,10 +187,20 @@ impl ListedCall {
             Payload::JobPostponed(end)
                 if end.call_position == 0 && end.why != Postponement::Returned.name() =>
             {
-                vec![stopped_attempt(end.call_id, end.tool, end.call_outcome)]
+                vec![stopped_attempt(
+                    end.call_id,
+                    end.name,
+                    end.tool,
+                    end.call_outcome,
+                )]
             }
             Payload::JobEnded(end) if end.call_position == 0 && !end.call_id.is_empty() => {
-                vec![stopped_attempt(end.call_id, end.tool, end.call_outcome)]
+                vec![stopped_attempt(
+                    end.call_id,
+                    end.name,
+                    end.tool,
+                    end.call_outcome,
+                )]
             }
             _ => Vec::new(),
         }
@@ -246,17 +262,11 @@ impl Client {
             ..EventQuery::default()
         };
         let (events, next) = self.newest_events(search).await?;
-        let mut page = EndedCalls::default();
-        for stored in events {
+        let decoded = events.iter().map(|stored| {
             let event = snakepit_proto::events::decode(&stored.event);
-            let event = event.map_err(|error| ClientError::Data(error.to_string().into()))?;
-            page.add(event, query, limit, from);
-            if page.next.is_some() {
-                return Ok(page);
-            }
-        }
-        page.next = next.map(|to| CallCursor { to, skip: 0 });
-        Ok(page)
+            event.map_err(|error| ClientError::Data(error.to_string().into()))
+        });
+        EndedCalls::of(decoded, next, query, limit, from)
     }
 
     /// Like [`Self::find_ended_calls`] from the end of the log, with as many searches as it takes. Also returns whether
@@ -282,6 +292,44 @@ impl Client {
 }
 
 impl EndedCalls {
+    /// The calls of these events, which come newest first. `next` is the position of the following one.
+    fn of(
+        events: impl Iterator<Item = Result<Event>>,
+        next: Option<u64>,
+        query: &CallQuery,
+        limit: usize,
+        from: CallCursor,
+    ) -> Result<Self> {
+        // The `CallEnded` of an attempt doesn't name its job, but the next event does. A page must not end between them.
+        let (mut page, mut attempt) = (Self::default(), None::<(u64, String)>);
+        for event in events {
+            let (event, listed) = (event?, page.calls.len());
+            let name = match &event.payload {
+                Payload::JobPostponed(end) if end.call_position > 0 => Some(&end.name),
+                Payload::JobEnded(end) if end.call_position > 0 => Some(&end.name),
+                _ => None,
+            };
+            let named = name.map(|name| (event.position, format!("{name}@{}", event.session_id)));
+            page.add(event, query, limit, from);
+            if let Some((position, job)) = std::mem::replace(&mut attempt, named) {
+                match (page.calls.get_mut(listed), &mut page.next) {
+                    (Some(call), _) => call.job = job,
+                    (None, Some(next)) => next.to = position,
+                    (None, None) => {}
+                }
+            }
+            if page.next.is_some() {
+                return Ok(page);
+            }
+        }
+        let repeated = attempt.map(|(to, _)| to).filter(|to| *to != from.to);
+        page.next = next.map(|to| CallCursor {
+            to: repeated.unwrap_or(to),
+            skip: 0,
+        });
+        Ok(page)
+    }
+
     /// Add the calls of the next earlier event. This sets `next` if one of them does not fit.
     fn add(&mut self, event: Event, query: &CallQuery, limit: usize, from: CallCursor) {
         let to = event.position;
@@ -341,6 +389,34 @@ mod tests {
             next = page.next;
         }
         assert_eq!(pages, ["65", "32", "10"]);
+    }
+
+    #[test]
+    fn an_attempt_names_its_job_wherever_a_page_ends() {
+        let at = |position: u64| Event {
+            position,
+            ..event(match position % 2 {
+                1 => Payload::CallEnded(stored::CallEnded::default()),
+                _ => Payload::JobEnded(stored::JobEnded {
+                    name: position.to_string(),
+                    call_position: position - 1,
+                    ..Default::default()
+                }),
+            })
+        };
+        for (events_max, limit) in [(9, 9), (9, 1), (3, 9), (2, 1)] {
+            let (mut jobs, mut cursor) = (Vec::new(), Some(CallCursor::default()));
+            while let Some(from) = cursor {
+                let to = if from.to == 0 { 6 } else { from.to };
+                let events = (1..=to).rev().take(events_max).map(at).map(Ok);
+                let next = to.checked_sub(events_max as u64).filter(|to| *to > 0);
+                let page = EndedCalls::of(events, next, &CallQuery::default(), limit, from);
+                let page = page.unwrap();
+                jobs.extend(page.calls.into_iter().map(|call| call.job));
+                cursor = page.next;
+            }
+            assert_eq!(jobs, ["6@s", "4@s", "2@s"], "{events_max} {limit}");
+        }
     }
 
     #[test]

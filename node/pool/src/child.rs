@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::problem::Problem;
@@ -43,11 +43,41 @@ pub(crate) struct Child {
 }
 
 /// Each replaced worker that still finishes its calls holds a permit.
-pub(crate) struct ReplacedPermits(pub(crate) Arc<Semaphore>);
+pub(crate) struct ReplacedPermits {
+    pub(crate) semaphore: Arc<Semaphore>,
+    /// Number of permits above the usual limit, at most as many again.
+    extra: Mutex<usize>,
+}
 
 impl Default for ReplacedPermits {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(REPLACED_MAX)))
+        Self {
+            semaphore: Arc::new(Semaphore::new(REPLACED_MAX)),
+            extra: Mutex::new(0),
+        }
+    }
+}
+
+impl ReplacedPermits {
+    pub(crate) fn has_room(&self, may_exceed: bool) -> bool {
+        self.semaphore.available_permits() > 0 || (may_exceed && *self.extra.lock() < REPLACED_MAX)
+    }
+
+    /// Exceed the limit if the next replacement would have to wait otherwise.
+    pub(crate) fn make_room(&self) {
+        let mut extra = self.extra.lock();
+        if self.semaphore.available_permits() == 0 && *extra < REPLACED_MAX {
+            *extra += 1;
+            self.semaphore.add_permits(1);
+        }
+    }
+
+    pub(crate) fn release(&self, permit: OwnedSemaphorePermit) {
+        let mut extra = self.extra.lock();
+        if *extra > 0 {
+            *extra -= 1;
+            permit.forget();
+        }
     }
 }
 

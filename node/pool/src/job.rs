@@ -66,6 +66,7 @@ pub struct JobAttempt {
     progress: Mutex<Option<Box<worker::Progress>>>,
     items: OnceLock<Box<dyn ItemSink>>,
     timeout_report: SetOnce<Box<worker::Result>>,
+    last_output: OnceLock<[String; 2]>,
 }
 
 impl JobAttempt {
@@ -83,6 +84,7 @@ impl JobAttempt {
             progress: Mutex::default(),
             items: OnceLock::new(),
             timeout_report: SetOnce::new(),
+            last_output: OnceLock::new(),
         }
     }
 
@@ -101,6 +103,26 @@ impl JobAttempt {
     pub(crate) fn set_timeout_report(&self, encoded: &[u8]) {
         if let Ok(report) = worker::Result::decode(encoded) {
             let _ = self.timeout_report.set(Box::new(report));
+        }
+    }
+
+    /// What its tool has last printed to standard output and standard error, if it has printed and its worker has died.
+    pub fn last_output(&self) -> Option<&[String; 2]> {
+        self.last_output.get()
+    }
+
+    /// Keep the lines of the attempt's call in the log of its dead worker. `worker/_output.py` writes their prefixes.
+    pub(crate) fn keep_output(&self, call_id: &str, log: &str) {
+        let prefix_end = format!(" [{call_id}]: ");
+        let output = ["INFO tool.", "WARNING tool."].map(|level| {
+            let lines = log.split_inclusive('\n').filter_map(|line| {
+                let (prefix, text) = line.split_once(&prefix_end)?;
+                prefix.contains(level).then_some(text)
+            });
+            lines.collect::<String>()
+        });
+        if output.iter().any(|text| !text.is_empty()) {
+            let _ = self.last_output.set(output);
         }
     }
 

@@ -67,7 +67,7 @@ impl Shared {
             settings: settings.clone(),
             process,
             gate,
-            tools: hello.tools.into_iter().map(|spec| spec.name).collect(),
+            tools: hello.tools,
         })
     }
 }
@@ -91,12 +91,11 @@ impl Pools {
     }
 
     /// Whether all workers of a pool can be replaced now. Each place keeps only a few replaced workers that still finish
-    /// their calls.
-    pub fn can_replace(&self, pool: &str) -> bool {
+    /// their calls, and a few more for rollbacks.
+    pub fn can_replace(&self, pool: &str, is_rollback: bool) -> bool {
         self.find(pool).is_none_or(|pool| {
             let children = pool.children.lock();
-            let mut permits = children.iter().map(|it| it.replaced.0.available_permits());
-            permits.all(|permits| permits > 0)
+            children.iter().all(|it| it.replaced.has_room(is_rollback))
         })
     }
 

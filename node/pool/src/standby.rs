@@ -3,9 +3,9 @@
 //! A standby worker belongs to no pool. It loads its adapter and sends its hello, and the node delays the answer. When the
 //! settings take effect, the pool replaces its workers as usual, but takes standby workers instead of starting processes.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::Hello;
 
@@ -47,7 +47,7 @@ pub(crate) struct StandbyWorker {
     pub(crate) settings: Arc<PoolSettings>,
     pub(crate) process: Process,
     pub(crate) gate: Gate,
-    pub(crate) tools: BTreeSet<String>,
+    pub(crate) tools: Vec<ToolSpec>,
 }
 
 /// Delays the answer to a worker's hello until it is dropped.
@@ -91,6 +91,15 @@ impl Standby {
     /// Whether the workers have a tool.
     pub fn offers(&self, tool: &str) -> bool {
         let mut tools = self.0.iter().map(|worker| &worker.tools);
-        tools.all(|tools| tools.contains(tool) || tools.contains(ANY_TOOL))
+        tools.all(|tools| {
+            tools
+                .iter()
+                .any(|it| it.name == tool || it.name == ANY_TOOL)
+        })
+    }
+
+    /// The tools of the first worker.
+    pub fn tools(&self) -> &[ToolSpec] {
+        self.0.first().map_or(&[], |worker| &worker.tools)
     }
 }

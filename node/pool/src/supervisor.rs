@@ -150,8 +150,11 @@ impl Pool {
         let mut successor = None;
         let kill_reason = loop {
             if is_retired && successor.is_none() {
-                let (pool, child, replaced) =
-                    (self.clone(), child.clone(), child.replaced.0.clone());
+                let (pool, child, replaced) = (
+                    self.clone(),
+                    child.clone(),
+                    child.replaced.semaphore.clone(),
+                );
                 let requests = worker.renewals.clone();
                 successor = Some(Box::pin(async move {
                     let permit = replaced.acquire_owned().await.ok()?;
@@ -198,7 +201,7 @@ impl Pool {
                         let (pool, child) = (self.clone(), child.clone());
                         self.spawn_task(async move {
                             pool.drain_and_end(&child, worker, ExitReason::Recycled).await;
-                            drop(permit);
+                            child.replaced.release(permit);
                         });
                         return WorkerExit::Replaced(next);
                     }
@@ -297,6 +300,11 @@ impl Pool {
             None if drained => (ExitReason::Drained, None),
             None => (ExitReason::Crashed, Some(Problem::crash(status, output))),
         };
+        if let Some(problem) = problem.as_ref().filter(|_| had_jobs)
+            && let Some(worker) = self.state().worker_mut(key)
+        {
+            worker.keep_output_of_jobs(&problem.log);
+        }
         let problem = problem.map(Arc::new);
         child.status().problem.clone_from(&problem);
         let exit = match problem {

@@ -91,6 +91,21 @@ def test_a_large_request_is_rejected_first(capped, name, session):
     assert "retry-after" not in reply.headers
 
 
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda name: {"changes": [{"name": name, "set": 1}]},
+        lambda name: {"seen": {name: None}},
+        lambda name: {"jobs": [{"name": "x", "tool": "echo", "when_ended": [name]}]},
+    ],
+    ids=["change", "seen", "dependency"],
+)
+def test_a_large_name_is_rejected_first(capped, make):
+    with costs_little(capped):
+        reply = Api.of(capped).at(session="s").send("POST commit", make("x" * SIZE))
+    assert (reply.status, reply.body["reason"]) == (413, "too_large")
+
+
 def test_a_large_request_over_grpc_is_rejected_first(capped):
     with capped.connect() as client:
         session = client.session("s")

@@ -92,6 +92,12 @@ def fields(schema, path, schemas):
             yield from fields(part, inner, schemas)
 
 
+def test_integers_have_standard_formats(api):
+    description = api("GET openapi.json")
+    assert description["components"]["schemas"]["NewJob"]["properties"]["delay_ms"]["format"] == "int64"
+    assert "'format': 'uint" not in str(description)
+
+
 def test_recorded_names_stay(api):
     description, today = api("GET openapi.json"), set()
     for line, operation in operations(description).items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 import pytest
@@ -54,9 +55,20 @@ def test_the_caller_of_a_durable_tool_still_gets_a_timeout(client: Client, sessi
     assert "still running at its deadline" not in str(raised.value)
 
 
-def test_a_crash_has_its_stack(nodes: Nodes, session: Session) -> None:
+def test_a_crash_has_its_stack_and_output(nodes: Nodes, session: Session) -> None:
     job = session.submit("crash")
     assert state_at_end(job) == "failed"
     shown = nodes.command("job", "show", job.id)
     assert all(part in shown for part in ("SIGSEGV", "in string_at", "in crash", "job retry"))
     wait_for_log(nodes, "ERROR", job.id, "SIGSEGV", "in crash")
+    shown = json.loads(nodes.command("job", "show", job.id, "-o", "json"))
+    assert (shown["outcome"], shown["stdout"]) == ("lost", "last words\n")
+    with pytest.raises(errors.Lost):
+        job.result(WAIT_S)
+
+
+def test_calls_name_their_jobs(nodes: Nodes, session: Session) -> None:
+    jobs = [session.submit("fail", key="customer"), session.submit("crash")]
+    assert [state_at_end(job) for job in jobs] == ["failed"] * 2
+    calls = json.loads(nodes.command("calls", "--session", session.id, "-o", "json"))
+    assert [call["job"] for call in reversed(calls)] == [job.id for job in jobs]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -15,6 +16,7 @@ from tests.jobs.nodes import Nodes, running
 from tests.jobs.outside import Outside
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
+from tests.transport.relay import Relay
 
 pytestmark = needs_nodes
 
@@ -49,6 +51,27 @@ def test_a_durable_call_outlives_its_node_and_a_plain_one_is_not_repeated(
     assert error.maybe_done
     assert sorted(outside.texts()) == ["job", "plain"]
     assert (session["turns"], len(list(session.jobs()))) == (["job"], 1)
+
+
+def test_a_first_durable_call_finds_its_job_through_a_load_balancer(
+    nodes: Nodes, session: Session, outside: Outside
+) -> None:
+    nodes.run_jobs_only_on(2)
+    with (
+        contextlib.closing(Relay(nodes.cluster.endpoints[0])) as balancer,
+        connect([balancer.address], timeout_s=WAIT_S) as client,
+        ThreadPoolExecutor(1) as threads,
+    ):
+        call = threads.submit(client.call, "turn", session.id, text="job", outside=outside.path)
+        try:
+            wait_until(outside.visits)
+            balancer.point_at(nodes.cluster.endpoints[2])
+            nodes.cluster.kill(1)
+        finally:
+            outside.open()
+        call.result(WAIT_S)
+    nodes.start(1)
+    assert (outside.texts(), len(list(session.jobs()))) == (["job"], 1)
 
 
 @pytest.mark.parametrize("tool", ["turn", "note"])

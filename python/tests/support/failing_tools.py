@@ -109,6 +109,7 @@ def yield_forever() -> Iterator[int]:
 @tool
 def crash() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    print("last words")
     ctypes.string_at(0)
 
 

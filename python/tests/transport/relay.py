@@ -19,8 +19,7 @@ class Relay:
     """
 
     def __init__(self, target: str, *, bytes_per_s: float = math.inf, bytes_max: float = math.inf) -> None:
-        host, _, port = target.rpartition(":")
-        self._target = host, int(port)
+        self.point_at(target)
         self._bytes_per_s, self._bytes_max = bytes_per_s, bytes_max
         self._listener = socket.create_server(("127.0.0.1", 0))
         # With a small buffer, the kernel drops packets, and TCP waits ever longer to send them again.
@@ -30,6 +29,11 @@ class Relay:
         self.stuck: list[socket.socket] = []
         self._acceptor = threading.Thread(target=self._accept, daemon=True)
         self._acceptor.start()
+
+    def point_at(self, target: str) -> None:
+        """Forward new connections to this address."""
+        host, _, port = target.rpartition(":")
+        self._target = host, int(port)
 
     def close(self) -> None:
         _shut(self._listener)

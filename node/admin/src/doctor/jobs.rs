@@ -10,8 +10,7 @@ use tokio::time::sleep;
 
 /// Maximum number of stuck tools, and of failed cron jobs, that are named.
 const TOOLS_MAX: usize = 10;
-/// Maximum number of waiting jobs among which cron jobs are searched.
-const WAITING_MAX: u32 = 1_000;
+const JOBS_PER_PAGE: u32 = 1_000;
 /// Time between two looks at the jobs. One look could come between two quick jobs, or just after a submit.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -45,26 +44,34 @@ async fn failing_cron_jobs(checks: &mut Checks, client: &Client) {
         states: vec!["waiting".into()],
         ..JobQuery::default()
     };
-    // The search for stuck jobs reports errors.
-    let Ok(page) = client.find_jobs(&query, WAITING_MAX, "").await else {
-        return;
-    };
     let has_failed =
-        |job: &&Job| !job.cron.is_empty() && !["", "ok"].contains(&job.outcome.as_str());
-    for job in page.jobs.iter().filter(has_failed).take(TOOLS_MAX) {
+        |job: &Job| !job.cron.is_empty() && !["", "ok"].contains(&job.outcome.as_str());
+    let (mut failed, mut token) = (Vec::new(), String::new());
+    while failed.len() < TOOLS_MAX {
+        match client.find_jobs(&query, JOBS_PER_PAGE, &token).await {
+            Ok(page) => {
+                failed.extend(page.jobs.into_iter().filter(has_failed));
+                token = page.next;
+            }
+            // The search for stuck jobs reports this error.
+            Err(_) if token.is_empty() => {}
+            Err(error) => {
+                let found = format!("not all cron jobs were checked: {}", error.reason());
+                checks.warn("jobs", found, "run the check again");
+                break;
+            }
+        }
+        if token.is_empty() {
+            break;
+        }
+    }
+    for job in failed.iter().take(TOOLS_MAX) {
         let found = format!(
             "the last run of cron job {} has failed ({})",
             job.id(),
             job.outcome
         );
         checks.warn("jobs", found, "`snakepit job show` shows a job's errors");
-    }
-    if !page.next.is_empty() {
-        let found = format!(
-            "only {} waiting jobs were checked for failed cron runs",
-            page.jobs.len()
-        );
-        checks.ok("cron jobs", found);
     }
 }
 

@@ -3,6 +3,7 @@
 use futures_util::TryStreamExt as _;
 use snakepit_client::{Client, EventQuery};
 use snakepit_evidence::{Error, Result, failed};
+use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Event, Payload, Principal, RELEASE_ID_BYTES, RolloutOutcome};
 use snakepit_proto::cluster::{PoolReleases, Release};
 use snakepit_proto::{events, hex};
@@ -20,6 +21,10 @@ pub struct Record {
     pub state: String,
     /// Why it has failed.
     pub reason: String,
+    /// What a node has reported about the failure; see [`History::add_cause`].
+    pub cause: String,
+    /// The last output of the installation or the worker that has failed.
+    pub output: String,
     /// Who began it.
     pub deployer: Principal,
     /// When it began, milliseconds since 1970.
@@ -144,6 +149,19 @@ impl<'a> History<'a> {
         Ok(found)
     }
 
+    /// Ask the nodes why a rollout has failed. The log doesn't say, because the cause may quote secrets.
+    pub async fn add_cause(&self, record: &mut Record) -> Result {
+        if record.state == "failed" {
+            let asked = self.client.releases(&record.pool, &record.release.rollout);
+            let mut nodes = asked.await.map_err(explain)?.nodes.into_iter();
+            if let Some(node) = nodes.find(|node| node.state == "failed") {
+                record.cause = format!("node {}: {}", node.node_id, without_hint(&node.problem));
+                record.output = node.problem_log;
+            }
+        }
+        Ok(())
+    }
+
     /// The bundle of a release, from the rollouts that [`Self::find`] has returned. It is checked against its digest.
     pub async fn bundle(&self, records: &[Record]) -> Result<Vec<u8>> {
         let record = records.iter().find(|record| record.last_part > 0);
@@ -187,6 +205,8 @@ impl<'a> History<'a> {
             },
             state: "candidate".into(),
             reason: String::new(),
+            cause: String::new(),
+            output: String::new(),
             deployer: event.principal,
             time_ms: event.time_ms,
             last_part: 0,

@@ -29,6 +29,7 @@ pub struct Rollout<'a> {
     /// The last line about each node.
     shown: BTreeMap<u64, String>,
     orphaned_tools: BTreeSet<String>,
+    unfit_jobs: BTreeSet<String>,
 }
 
 /// A successful rollout.
@@ -58,6 +59,7 @@ impl<'a> Rollout<'a> {
             notes,
             shown: BTreeMap::new(),
             orphaned_tools: BTreeSet::new(),
+            unfit_jobs: BTreeSet::new(),
         }
     }
 
@@ -194,7 +196,7 @@ impl<'a> Rollout<'a> {
                 "waiting" | "failed" => continue,
                 "starting" => format!("starting workers, {} of {} ready", node.ready, node.desired),
                 "blocked" => {
-                    "waiting for the workers of earlier releases to finish their calls".into()
+                    "waiting for the workers of earlier releases to finish their calls; see `snakepit job ls --state running`".into()
                 }
                 "not_placed" => "skipped, because it lacks the pool's labels".into(),
                 state => state.to_owned(),
@@ -208,6 +210,11 @@ impl<'a> Rollout<'a> {
                         self.notes,
                         "warning: this release removes the tool {tool}, whose unfinished jobs will wait"
                     );
+                }
+            }
+            for unfit in &node.unfit_jobs {
+                if self.unfit_jobs.insert(unfit.clone()) {
+                    tell!(self.notes, "warning: in this release, {unfit}");
                 }
             }
         }

@@ -44,12 +44,13 @@ const COLUMNS: &[Column<ListedCall>] = &[
     ("pool", "pool", |c| Cell::text(&c.pool)),
     ("worker", "worker", |c| Cell::text(&c.worker)),
     ("code", "code", |c| Cell::text(&c.code)),
+    ("job", "job", |c| Cell::text(&c.job)),
     ("call", "call", |c| Cell::text(&c.id)),
 ];
 
 /// Titles of the columns that are shown without `--wide`.
-const LISTED: [&str; 8] = [
-    "tool", "outcome", "error", "duration", "ended", "session", "who", "code",
+const LISTED: [&str; 9] = [
+    "tool", "outcome", "error", "duration", "ended", "session", "who", "code", "job",
 ];
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {

@@ -1,15 +1,15 @@
 //! `snakepit release`: lists, shows, unpacks and restores deployed releases.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::{Value as Json, json};
 use snakepit_admin::releases::{History, Record, Rollout};
 use snakepit_client::Client;
 use snakepit_evidence::failed;
 use snakepit_evidence::format::human_bytes;
-use snakepit_local::project::Project;
+use snakepit_local::project::{MANIFEST, Project};
 use snakepit_proto::cluster::PoolReleases;
-use snakepit_proto::{hex, release_id};
+use snakepit_proto::{ROLLBACK_PREFIX, hex, release_id};
 
 use crate::input::signals::interrupted;
 use crate::output::{Cell, Column, Tone, print_note, rollout};
@@ -23,7 +23,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "NAME")]
         pool: Option<String>,
     },
-    /// Show a release: who deployed it, its Git commit and its settings
+    /// Show a release: who deployed it, its Git commit, its settings and why it has failed
     Show {
         /// Id of the release
         id: String,
@@ -81,6 +81,12 @@ const COLUMNS: &[Column<Record>] = &[
         Cell::value(&serde_json::from_str::<Json>(&it.release.definition_json).unwrap_or_default())
     }),
 ];
+const FAILURE: &[Column<Record>] = &[
+    ("cause", "cause", |it| Cell::toned(&it.cause, Tone::Long)),
+    ("output", "output", |it| {
+        Cell::toned(it.output.trim_end(), Tone::Long)
+    }),
+];
 const LISTED: &[&str] = &["release", "pool", "state", "time", "by", "commit", "reason"];
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
@@ -95,12 +101,29 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             context.table_of(LISTED, COLUMNS, &records)
         }
         Verb::Show { id } => {
-            let records = History::open(&client, "").await?.find(&id).await?;
+            let mut history = History::open(&client, "").await?;
+            let mut records = history.find(&id).await?;
+            // The latest rollout may have failed although an earlier one has not, for example for a missing secret.
+            history.add_cause(&mut records[0]).await?;
             let deployed = records.iter().find(|record| record.was_deployed());
-            context.record(COLUMNS, deployed.unwrap_or(&records[0]))
+            let mut shown = deployed.unwrap_or(&records[0]).clone();
+            shown.cause.clone_from(&records[0].cause);
+            shown.output.clone_from(&records[0].output);
+            context.record(&[COLUMNS, FAILURE].concat(), &shown)
         }
         Verb::Rollback { id, pool } => {
-            let history = History::open(&client, pool.as_deref().unwrap_or_default()).await?;
+            let project = match (&id, &pool) {
+                (None, None) => current_project()?,
+                _ => None,
+            };
+            let pool = pool.or_else(|| project.clone()).unwrap_or_default();
+            let history = History::open(&client, &pool).await?;
+            if project.is_some() && history.pools.is_empty() {
+                return Err(
+                    failed!("{pool}, the project in this directory, is not deployed")
+                        .hint("name another pool with --pool; see `snakepit release ls`"),
+                );
+            }
             roll_back(context, &client, history, id).await
         }
         Verb::Get { id, to } => {
@@ -158,7 +181,8 @@ async fn roll_back(
         "rolling {pool} back to release {}",
         release_id(&release.digest)
     );
-    let earlier = Rollout::new(client, pool, release, bundle, print_note);
+    let mut earlier = Rollout::new(client, pool, release, bundle, print_note);
+    earlier.release.rollout.insert_str(0, ROLLBACK_PREFIX);
     rollout::follow(context, client, earlier, interrupted()).await
 }
 
@@ -182,13 +206,23 @@ async fn cancel(
     )
 }
 
-/// The pool of the project in the current directory, or else the only one.
-fn only_pool(mut pools: Vec<PoolReleases>) -> Result<PoolReleases> {
-    if let Ok(project) = Project::read(Path::new("."))
-        && let Some(index) = pools.iter().position(|it| it.pool == project.name)
-    {
-        return Ok(pools.swap_remove(index));
+/// The name of the project that contains the current directory. A project that cannot be read is an error.
+fn current_project() -> Result<Option<String>> {
+    let current = std::env::current_dir().unwrap_or_default();
+    for dir in current.ancestors() {
+        let manifest = std::fs::read_to_string(dir.join(MANIFEST)).unwrap_or_default();
+        match Project::read(dir) {
+            Ok(project) => return Ok(Some(project.name)),
+            Err(error) if manifest.contains("tool.snakepit") => {
+                return Err(error.further_hint("or name the pool with --pool"));
+            }
+            Err(_) => {}
+        }
     }
+    Ok(None)
+}
+
+fn only_pool(mut pools: Vec<PoolReleases>) -> Result<PoolReleases> {
     if pools.len() > 1 {
         let names: Vec<_> = pools.iter().map(|it| it.pool.as_str()).collect();
         return Err(Error::usage("several pools are deployed")

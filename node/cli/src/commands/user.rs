@@ -50,13 +50,13 @@ pub(crate) enum Verb {
 /// What a user may do.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rights {
-    /// Role to grant: client (use sessions and tools), auditor (read the event log), worker (provide tools) or admin
-    /// (everything); may be repeated [default for a new user: client]
+    /// Role to grant: client (use sessions and tools), auditor (read the event log), worker (provide tools), deployer
+    /// (audit, and run any code on the nodes) or admin (everything); may be repeated [default for a new user: client]
     // Without a value from clap, `set` knows whether the option was given.
     #[arg(
         long = "role",
         value_name = "ROLE",
-        value_parser = ["client", "auditor", "worker", "admin"]
+        value_parser = ["client", "auditor", "worker", "deployer", "admin"]
     )]
     roles: Vec<String>,
     /// Restrict the user to session ids that match this pattern (wildcards: * and ?); may be repeated, and * allows all

@@ -18,6 +18,8 @@ use crate::json::text::Text;
 
 /// Maximum number of fields and items in a body, apart from those within values. Each needs up to 300 bytes of memory.
 const PARTS_MAX: usize = 100_000;
+/// Maximum size of a string outside of values and metadata, in bytes. No valid name comes close, even with escapes.
+const NAME_BYTES_MAX: usize = 4 << 10;
 /// The fields whose values stay text, and those whose items do.
 const VALUE_FIELDS: [&str; 5] = ["value", "set", "add", "constraints", "access"];
 const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
@@ -124,6 +126,14 @@ impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
         if count_parts(text, 4) > PARTS_MAX {
             let rejection = Rejection::invalid(format!(
                 "the body has more than {PARTS_MAX} fields and items; hint: send several requests"
+            ));
+            return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
+        }
+        if let Some(name) = long_name(text, 4) {
+            let start: String = name.as_str().chars().take(20).collect();
+            let rejection = Rejection::invalid(format!(
+                "the name {start}…\" has {} bytes, which is too long; hint: shorten it",
+                name.as_str().len() - 2
             ));
             return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
         }
@@ -236,6 +246,20 @@ fn count_parts(text: Text<'_>, levels: usize) -> usize {
     parts
         .map(|(part, levels)| 1 + count_parts(part, levels.min(below)))
         .sum()
+}
+
+/// A key, or a string outside of values and metadata, that is too long for any field. Later checks would copy it often.
+fn long_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
+    if text.kind() == JsonType::String {
+        return (text.as_str().len() > NAME_BYTES_MAX).then_some(text);
+    }
+    let below = levels.checked_sub(1)?;
+    let is_data = |name: &str| {
+        name == "metadata" || VALUE_FIELDS.contains(&name) || VALUES_FIELDS.contains(&name)
+    };
+    let fields = text.members().filter(|(key, _)| !is_data(&key.name()));
+    let mut parts = fields.flat_map(<[_; 2]>::from).chain(text.items());
+    parts.find_map(|part| long_name(part, below))
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) 
     let problem = json!({problem::MEDIA_TYPE: {"schema": outputs.subschema_for::<Problem>()}});
     let mut schemas = inputs.take_definitions(true);
     schemas.extend(outputs.take_definitions(true));
+    schemas.values_mut().for_each(use_standard_formats);
+    use_standard_formats(&mut paths);
     let mut components = json!({
         "responses": {"Problem": {"description": "The request failed.", "content": problem}},
         "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
@@ -42,6 +44,23 @@ pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) 
         "paths": paths,
         "components": components,
     })
+}
+
+/// OpenAPI has only signed integer formats. Generators take any other one for 32 bits.
+fn use_standard_formats(part: &mut Value) {
+    match part {
+        Value::Array(items) => items.iter_mut().for_each(use_standard_formats),
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                match (name.as_str(), value.as_str()) {
+                    ("format", Some("uint" | "uint64")) => *value = "int64".into(),
+                    ("format", Some("uint32")) => *value = "int32".into(),
+                    _ => use_standard_formats(value),
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 fn operation(route: &Route, inputs: &mut SchemaGenerator, outputs: &mut SchemaGenerator) -> Value {

@@ -43,10 +43,12 @@ pub(crate) const INVITATION: &str = "join";
 
 /// The roles of users, and what each one allows.
 #[rustfmt::skip]
-const ROLES: [(&str, &[Permission]); 5] = [
+const ROLES: [(&str, &[Permission]); 6] = [
     ("client", &[Read, Write, Call, List]),
     ("auditor", &[Read, List, Observe, Audit]),
     ("worker", &[Offer]),
+    // Releases and their history are in the event log.
+    ("deployer", &[Read, List, Observe, Audit, Run]),
     ("admin", &[Read, Write, Call, Offer, List, Observe, Audit, Run, Operate, Erase, Grant, Join]),
     (INVITATION, &[Join]),
 ];
@@ -232,6 +234,7 @@ mod tests {
         assert!(allowed("auditor", Audit) && !allowed("auditor", Write));
         assert!(allowed("worker", Offer) && !allowed("worker", Read));
         assert!(allowed("worker", Nothing), "health checks are open to all");
+        assert!(allowed("deployer", Run) && !allowed("deployer", Grant));
         assert!(!allowed("unknown", Read));
         // A commit of jobs needs `Call` and can change variables. A list of all jobs needs `Read`, and shows sessions.
         assert!(roles_with(Call).all(|role| allowed(role, Write)));

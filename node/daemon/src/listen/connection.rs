@@ -3,9 +3,16 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
+use axum::Router;
+use axum::http::{Method, header};
+use axum::middleware::map_response;
+use axum::response::Response;
+use rustix::net::sockopt::set_tcp_user_timeout;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::either::Either;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
@@ -22,7 +29,13 @@ pub(crate) struct Connection {
     pub(super) is_http2: bool,
     /// Ends when the connection must make room for another one.
     replaced: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Set by a [`ToolStream`], until the next write has removed the socket's limit for stalls.
+    has_tool_stream: Arc<AtomicBool>,
 }
+
+/// Marks the response with the events of a tool call. It waits for a reader that pauses, because it cannot be repeated.
+#[derive(Clone, Copy)]
+pub(super) struct ToolStream;
 
 impl Connection {
     /// `keeps_place`: the caller needs no token, so the connection need not make room for another one.
@@ -38,7 +51,36 @@ impl Connection {
             remote: Remote { caller, place },
             replaced,
             is_http2: false,
+            has_tool_stream: Arc::default(),
         }
+    }
+
+    /// The router for this connection, which marks each [`ToolStream`].
+    pub(super) fn marking_streams(&self, router: Router) -> Router {
+        let has_tool_stream = self.has_tool_stream.clone();
+        router.layer(map_response(
+            move |method: Method, mut response: Response| {
+                let media_type = response.headers().get(header::CONTENT_TYPE);
+                if method == Method::POST
+                    && media_type.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"))
+                {
+                    has_tool_stream.store(true, Ordering::Relaxed);
+                    response.extensions_mut().insert(ToolStream);
+                }
+                std::future::ready(response)
+            },
+        ))
+    }
+
+    /// With its default timeouts, TCP waits for a peer that has no room but answers probes, and still gives up a dead one.
+    fn before_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self.has_tool_stream.swap(false, Ordering::Relaxed) {
+            let _ = match &self.stream {
+                Either::Left(socket) => set_tcp_user_timeout(socket, 0),
+                Either::Right(stream) => set_tcp_user_timeout(stream.get_ref().0, 0),
+            };
+        }
+        self.check_place(context)
     }
 
     /// Fails if the connection must make room for another one. Otherwise, the task is woken when it must.
@@ -67,7 +109,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_place(context)?;
+        self.before_write(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -76,7 +118,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check_place(context)?;
+        self.before_write(context)?;
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 
@@ -98,5 +140,43 @@ impl Connected for Connection {
 
     fn connect_info(&self) -> Remote {
         self.remote.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::Request;
+    use rustix::net::sockopt::tcp_user_timeout;
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::{TcpListener, TcpStream};
+    use tower::ServiceExt as _;
+
+    use super::super::limit::Limit;
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_stream_of_a_tool_waits_for_a_stalled_reader() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (method, media_type, waits) in [
+            ("POST", "text/event-stream; charset=utf-8", true),
+            ("POST", "application/json", false),
+            ("GET", "text/event-stream", false),
+        ] {
+            let address = listener.local_addr().unwrap();
+            let socket = TcpStream::connect(address).await.unwrap();
+            set_tcp_user_timeout(&socket, 30_000).unwrap();
+            let same_socket = rustix::io::dup(&socket).unwrap();
+            let (stream, place) = (Either::Left(socket), Limit::new(1).enter());
+            let mut connection = Connection::new(stream, Caller::Anybody, place, false);
+            let router =
+                Router::new().fallback(move || async move { [(header::CONTENT_TYPE, media_type)] });
+            let request = Request::builder().method(method).body(Body::empty());
+            let response = connection.marking_streams(router).oneshot(request.unwrap());
+            let is_marked = (response.await.unwrap().extensions().get::<ToolStream>()).is_some();
+            connection.write_all(b"x").await.unwrap();
+            let has_no_limit = tcp_user_timeout(&same_socket).unwrap() == 0;
+            assert_eq!([is_marked, has_no_limit], [waits; 2], "{media_type}");
+        }
     }
 }

@@ -48,7 +48,8 @@ pub(crate) async fn serve_http(
             });
             continue;
         }
-        let router = router.clone().layer(Extension(connection.connect_info()));
+        let router = connection.marking_streams(router.clone());
+        let router = router.layer(Extension(connection.connect_info()));
         let service = TowerToHyperService::new(router);
         let connection = http.serve_connection(TokioIo::new(connection), service);
         tokio::spawn(graceful.watch(connection));

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected as _;
 use tower::ServiceExt as _;
 
-use super::connection::Connection;
+use super::connection::{Connection, ToolStream};
 use super::limit::Limit;
 use super::{Caller, IDLE_MAX, Remote, STALL_MAX};
 
@@ -49,9 +49,10 @@ impl Http2 {
     /// Serve a connection until it ends, or until it has no requests after `stop` or for [`IDLE_MAX`].
     pub(super) async fn serve(self, connection: Connection) {
         let (remote, count) = (connection.connect_info(), watch::Sender::new(0));
+        let router = connection.marking_streams(self.router.clone());
         let service = service_fn(|request: Request<Incoming>| {
             let running = self.admit(&request, &remote, &count);
-            respond(self.router.clone(), request, running)
+            respond(router.clone(), request, running)
         });
         // At a lower limit, Java fails requests instead of opening another connection.
         let streams_max = u32::try_from(self.connections_max).unwrap_or(u32::MAX);
@@ -143,7 +144,13 @@ async fn respond(
     let replaced = running.remote.place.closed().clone();
     let response = replaced.run_until_cancelled(router.oneshot(request)).await;
     let Ok(response) = response.ok_or(Reason::CANCEL)?;
-    Ok(response.map(|body| in_pieces(body, running, STALL_MAX)))
+    let is_tool_stream = response.extensions().get::<ToolStream>().is_some();
+    let stall_max = if is_tool_stream {
+        Duration::MAX
+    } else {
+        STALL_MAX
+    };
+    Ok(response.map(|body| in_pieces(body, running, stall_max)))
 }
 
 /// A body that keeps its request's place while it is sent, and breaks if the client stops reading it. TCP would not notice

@@ -29,7 +29,7 @@ pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};
 /// An HTTP connection without requests is closed after this time. Load balancers usually keep theirs for 60 s, and a request
 /// fails if the node closes first.
 const IDLE_MAX: Duration = Duration::from_secs(75);
-/// An HTTP response is abandoned if its client takes none of it for this time.
+/// An HTTP response is abandoned if its client takes none of it for this time, unless it is the stream of a tool.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
 snakepit_machine::text_enum! {

@@ -11,11 +11,11 @@ use snakepit_release::{Cache, Digest, Installed, Runtime};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Preparation, point_at};
+use super::{Preparation, open_jobs, point_at};
 use crate::config::Settings;
 use crate::failure::invalid_data;
 use crate::locks::Locked as _;
-use crate::replica::Replica;
+use crate::replica::{Jobs, Replica};
 
 /// The cache's folder in the data directory.
 const CACHE_FOLDER: &str = "releases";
@@ -29,13 +29,14 @@ pub(super) enum Stage {
     Starting {
         ready: u32,
     },
-    /// A candidate has standby workers, until its pool takes them.
-    Installed(Installed, Option<Standby>),
+    /// A candidate has standby workers, until its pool takes them, and warnings about the jobs that they would reject.
+    Installed(Installed, Option<Standby>, Vec<String>),
     Failed(StartFailure),
 }
 
 pub(super) struct Installer {
     replica: Arc<Replica>,
+    jobs: Arc<Jobs>,
     pools: Pools,
     cache: Cache,
     changed: Arc<Notify>,
@@ -59,12 +60,18 @@ pub(crate) fn interpreter(node: &Settings, pool: &PoolSettings) -> String {
 }
 
 impl Installer {
-    pub(super) fn new(replica: &Arc<Replica>, pools: &Pools, changed: &Arc<Notify>) -> Self {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        jobs: Arc<Jobs>,
+        pools: &Pools,
+        changed: &Arc<Notify>,
+    ) -> Self {
         let settings = &replica.settings;
         let dir = settings.node.data_dir.join(CACHE_FOLDER);
         let dir = std::path::absolute(&dir).unwrap_or(dir);
         Self {
             replica: replica.clone(),
+            jobs,
             pools: pools.clone(),
             cache: Cache::new(dir, settings.limits.disk_reserve_bytes),
             changed: changed.clone(),
@@ -91,8 +98,11 @@ impl Installer {
                             *ready += 1;
                         }
                     };
+                    let pool = settings.name.clone();
                     let standby = this.pools.start_standby(settings, count).await?;
-                    Ok(Stage::Installed(installed, Some(standby)))
+                    let node = (&*this.replica, &*this.jobs, &this.pools);
+                    let unfit = open_jobs::unfit(node, &pool, standby.tools()).await;
+                    Ok(Stage::Installed(installed, Some(standby), unfit))
                 };
                 let result = result.await.unwrap_or_else(Stage::Failed);
                 this.finish(&release, &stage, result);
@@ -113,7 +123,13 @@ impl Installer {
                 this.confirm(&settings.name, &release).await;
                 loop {
                     match this.install(&release, &settings).await {
-                        Ok(it) => return this.finish(&release, &stage, Stage::Installed(it, None)),
+                        Ok(it) => {
+                            return this.finish(
+                                &release,
+                                &stage,
+                                Stage::Installed(it, None, Vec::new()),
+                            );
+                        }
                         Err(failure) => this.finish(&release, &stage, Stage::Failed(failure)),
                     }
                     tokio::time::sleep(INSTALL_RETRY).await;

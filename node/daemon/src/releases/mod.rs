@@ -5,6 +5,7 @@
 //! (`rollouts`). So a rollout needs neither its client nor a particular leader.
 
 mod installer;
+mod open_jobs;
 mod rollouts;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use snakepit_machine::{JobRows as _, PoolReleases, Release, ReleasesRow, ToolJobsRow};
 use snakepit_pool::{PoolSettings, Pools, StartFailure, Supply};
 use snakepit_proto::cluster::RolloutProgress;
-use snakepit_proto::release_id;
+use snakepit_proto::{ROLLBACK_PREFIX, release_id};
 use snakepit_release::{Digest, Installed};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
@@ -23,10 +24,12 @@ pub(crate) use self::installer::interpreter;
 use self::installer::{Installer, Stage};
 pub(crate) use self::rollouts::Rollouts;
 use crate::locks::Locked as _;
-use crate::replica::Replica;
+use crate::replica::{Jobs, Replica};
 
 /// The environment variable with the id of a worker's release.
 const RELEASE_VARIABLE: &str = "SNAKEPIT_RELEASE";
+/// Number of earlier failed rollouts of a pool whose causes a node remembers.
+const FAILURES_KEPT: usize = 16;
 
 /// This node's work on one rollout. Dropping it ends the installation and the standby workers.
 struct Preparation {
@@ -44,6 +47,8 @@ struct Preparations {
     current: Option<Preparation>,
     /// That of the last candidate. If it has failed, it stays, so that the deployer can ask why.
     candidate: Option<Preparation>,
+    /// Earlier candidates that have failed, the newest one first.
+    failed: Vec<Preparation>,
     /// The last rollout of which this node runs no workers.
     not_placed: String,
 }
@@ -63,10 +68,10 @@ pub(crate) struct NodeReleases {
 }
 
 impl NodeReleases {
-    pub(crate) fn new(replica: Arc<Replica>, pools: Pools) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>, jobs: Arc<Jobs>, pools: Pools) -> Self {
         let changed = Arc::new(Notify::new());
         Self {
-            installer: Arc::new(Installer::new(&replica, &pools, &changed)),
+            installer: Arc::new(Installer::new(&replica, jobs, &pools, &changed)),
             replica,
             pools,
             preparations: Mutex::default(),
@@ -127,7 +132,7 @@ impl NodeReleases {
         let current = current.or_else(|| local.current.take().filter(is_for));
         let current = current.unwrap_or_else(|| self.installer.catch_up(release, settings));
         match &mut *local.current.insert(current).stage.locked() {
-            Stage::Installed(installed, standby) => {
+            Stage::Installed(installed, standby, _) => {
                 point_at(settings, release, installed);
                 standby.take().map(Supply::Standby)
             }
@@ -147,15 +152,18 @@ impl NodeReleases {
         releases: &PoolReleases,
         place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
     ) {
+        let has_failed = |it: &Preparation| matches!(*it.stage.locked(), Stage::Failed(_));
         let Some(release) = releases.candidate.as_ref().filter(|it| it.is_complete()) else {
-            let has_failed = |it: &Preparation| matches!(*it.stage.locked(), Stage::Failed(_));
             local.candidate.take_if(|it| !has_failed(it));
             return;
         };
         if (local.candidate.as_ref()).is_some_and(|it| it.rollout == release.rollout) {
             return;
         }
-        local.candidate = None;
+        if let Some(failed) = local.candidate.take().filter(has_failed) {
+            local.failed.insert(0, failed);
+            local.failed.truncate(FAILURES_KEPT);
+        }
         let failed = |reason| Preparation {
             rollout: release.rollout.clone(),
             desired: 0,
@@ -213,14 +221,22 @@ impl NodeReleases {
         let all = self.preparations.locked();
         let local = all.get(pool);
         let both = local.iter().flat_map(|it| [&it.current, &it.candidate]);
-        let state = match both.flatten().find(|it| it.rollout == rollout) {
+        let failed = local.iter().flat_map(|it| &it.failed);
+        let state = match both
+            .flatten()
+            .chain(failed)
+            .find(|it| it.rollout == rollout)
+        {
             _ if self.is_stopping.load(Ordering::Relaxed) => "stopping",
             Some(preparation) => {
                 progress.desired = preparation.desired;
                 let is_current = local.and_then(|it| it.current.as_ref());
                 let is_current = is_current.is_some_and(|it| it.rollout == rollout);
                 let mut stage = preparation.stage.locked();
-                let state = self.describe(pool, &mut stage, is_current, &mut progress);
+                let state = self.describe(pool, rollout, &mut stage, is_current, &mut progress);
+                if let Stage::Installed(_, _, unfit) = &*stage {
+                    progress.unfit_jobs.clone_from(unfit);
+                }
                 let mut orphaned_tools = preparation.orphaned_tools.locked();
                 match is_current {
                     true => progress.orphaned_tools.clone_from(&orphaned_tools),
@@ -239,11 +255,12 @@ impl NodeReleases {
     fn describe(
         &self,
         pool: &str,
+        rollout: &str,
         stage: &mut Stage,
         is_current: bool,
         progress: &mut RolloutProgress,
     ) -> &'static str {
-        if let Stage::Installed(_, Some(standby)) = stage
+        if let Stage::Installed(_, Some(standby), _) = stage
             && let Some(failure) = standby.failure()
         {
             *stage = Stage::Failed(failure);
@@ -270,12 +287,15 @@ impl NodeReleases {
                     false => "ready",
                 }
             }
-            Stage::Installed(_, standby) => {
+            Stage::Installed(_, standby, _) => {
                 progress.ready = progress.desired;
                 let mut tools = self.tools_with_jobs(pool);
                 tools.retain(|tool| standby.as_ref().is_some_and(|it| !it.offers(tool)));
                 progress.orphaned_tools = tools.into_iter().collect();
-                match self.pools.can_replace(pool) {
+                match self
+                    .pools
+                    .can_replace(pool, rollout.starts_with(ROLLBACK_PREFIX))
+                {
                     true => "ready",
                     false => "blocked",
                 }

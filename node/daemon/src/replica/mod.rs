@@ -85,8 +85,8 @@ pub(crate) use self::integrity::IntegrityChecker;
 pub use self::integrity::{Integrity, Standing};
 use self::jobs::effects::JobEffect;
 pub(crate) use self::jobs::{
-    FollowedJob, Jobs, MarkedSubmit, Serial, check_arguments_size, cron, explained_job, job_after,
-    job_state, lasting_hash, response_of, submit_of,
+    FollowedJob, Jobs, MarkedSubmit, Serial, arguments, check_arguments_size, cron, explained_job,
+    job_after, job_state, lasting_hash, response_of, submit_of,
 };
 pub(crate) use self::monitor::Monitor;
 pub use self::options::VerifiedUser;

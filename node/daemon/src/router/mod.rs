@@ -97,7 +97,11 @@ impl Router {
         let rollouts = Arc::new(Rollouts {
             replica: replica.clone(),
             peers: peers.clone(),
-            local: Arc::new(NodeReleases::new(replica.clone(), pools.clone())),
+            local: Arc::new(NodeReleases::new(
+                replica.clone(),
+                jobs.clone(),
+                pools.clone(),
+            )),
         });
         let cluster_pools = Arc::new(ClusterPools {
             replica: replica.clone(),

@@ -127,7 +127,7 @@ mod tests {
                 "",
                 "node-key is not allowed as a user name",
             ),
-            ("ann", "root", "", "use client, auditor, worker, admin"),
+            ("ann", "root", "", "auditor, worker, deployer, admin"),
             ("ann", "admin client", "a", "cannot have session patterns"),
             ("ann", "auditor", "a", "cannot have session patterns"),
         ] {

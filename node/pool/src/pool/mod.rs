@@ -114,7 +114,8 @@ impl Pool {
         if previous.start_batch != settings.start_batch {
             self.throttle.set_batch(settings.start_batch);
         }
-        let needs_new_workers = settings.needs_new_workers(&previous) || standby.is_some();
+        let is_release = standby.is_some();
+        let needs_new_workers = settings.needs_new_workers(&previous) || is_release;
         let mut waiting = self.standby.lock();
         waiting.retain(|it| !needs_new_workers && it.place < settings.size);
         waiting.extend(standby.into_iter().flatten());
@@ -128,6 +129,10 @@ impl Pool {
             self.generation.fetch_add(1, Ordering::Relaxed);
             self.prepare_renewal();
             for child in self.children.lock().iter() {
+                // The leader has already decided that this rollout need not wait.
+                if is_release {
+                    child.replaced.make_room();
+                }
                 child.renewals.send_replace(RetireReason::Settings);
             }
         }

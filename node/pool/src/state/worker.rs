@@ -374,6 +374,15 @@ impl Worker {
         names.join(", ")
     }
 
+    /// Give each job its part of the last output of the worker, which has died.
+    pub(crate) fn keep_output_of_jobs(&self, log: &str) {
+        for call in self.running.values().map(|held| &held.ticket.call) {
+            if let Some(job) = &call.job {
+                job.keep_output(&call.call_id, log);
+            }
+        }
+    }
+
     pub(super) fn remove(&mut self, key: CallKey) -> Option<HeldCall> {
         let held = self.running.remove(&key)?;
         self.all.remove(&held);

@@ -160,9 +160,8 @@ class AsyncClient:
         self._endpoints.avoid_last_node()
         lookup = AsyncSender(self._endpoints, min(tools.LOOKUP_TIMEOUT_S, deadline - time.monotonic()))
         try:
-            if tool not in self._durable_tools and (
-                self._endpoints.count == 1 or not await lookup.run(tools.is_durable(tool))
-            ):
+            # Even a single address may lead to other nodes, through a load balancer.
+            if tool not in self._durable_tools and not await lookup.run(tools.is_durable(tool)):
                 return None
             method, left_s = tools.resuming(call.method), deadline - time.monotonic()
             return await self._endpoints.unary(method, call.request, timeout_s=left_s, request_id=request_id)

@@ -18,6 +18,7 @@ from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import JobUpdate
+from snakepit._transport import _status
 from snakepit._transport._endpoints import Endpoints, Stream
 from snakepit.errors import Invalid, SnakepitError, Unavailable
 
@@ -190,7 +191,11 @@ class ToolStream(Generic[T_co]):
             self._has_key = self._has_key_of_serial_tool(error)
         if self._stream is not None:
             self._stream.close()
-        self._stream, self._request_id = None, ""
+        self._stream = None
+        if self.call_id or self.job_id or not _status.was_not_accepted(error):
+            self._request_id = ""
+        # After a failure, the client may know more nodes.
+        self._state.nodes = self._endpoints.count
         try:
             # With a key, sending the call again finds the same job.
             return (self._job if self.job_id or self._has_key else self._state).delay_after(error)

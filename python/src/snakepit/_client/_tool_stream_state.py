@@ -25,11 +25,11 @@ class ToolStreamState:
         "_clock",
         "_deadline",
         "_first_error",
-        "_nodes",
         "_patience",
         "_resume_deadline",
         "call",
         "call_id",
+        "nodes",
         "number",
     )
 
@@ -47,7 +47,7 @@ class ToolStreamState:
         self.number = -1
         self._clock = clock
         self._deadline = clock() + budget_s
-        self._nodes = nodes
+        self.nodes = nodes
         self._patience = Patience(budget_s, clock)
         self._first_error: SnakepitError | None = None
         self._resume_deadline = 0.0
@@ -73,6 +73,10 @@ class ToolStreamState:
                 raise tools.explain_missing_session(error, "stream_with") from error.__cause__
             if not self.call_id and (pause_s := self._pause_for_worker(error)) is not None:
                 return pause_s
+            if not self.call_id and _status.was_not_accepted(error) and self._attempt + 1 < self.nodes:
+                # The transport has moved on to the next node.
+                self._attempt += 1
+                return 0.0
             if not self.call_id or not _status.is_resumable(error):
                 raise error
             self._first_error = error
@@ -88,7 +92,7 @@ class ToolStreamState:
             self._resume_deadline = min(self._deadline, now + pause_s + RESUME_TIMEOUT_S)
             return pause_s
         self._attempt += 1
-        delay_s = _attempts.backoff_s(self._attempt, self._nodes)
+        delay_s = _attempts.backoff_s(self._attempt, self.nodes)
         if not _status.is_resumable(error) or _status.is_definitive(error):
             # Even if this request did nothing, the tool has yielded values.
             error.maybe_done = True

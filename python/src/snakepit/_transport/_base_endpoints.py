@@ -188,7 +188,7 @@ class BaseStream:
     def _failure(self, error: grpc.RpcError) -> SnakepitError:
         if self._histories is not None:
             self._histories.read_error(error)
-        if _status.status_code(error) in _status.RESUMABLE_CODES:
+        if _status.blames_node(error):
             self._on_break()
         return _status.from_rpc_error(error)
 

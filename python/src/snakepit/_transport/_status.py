@@ -118,6 +118,17 @@ def is_resumable(error: errors.SnakepitError) -> bool:
     return status_code(error.__cause__) in RESUMABLE_CODES
 
 
+def blames_node(error: grpc.RpcError) -> bool:
+    """Whether the next request should go to another node. The failure of a tool is no reason for that."""
+    is_of_node = read_trailers(error).get(ERROR_KIND, "") in ("", "unavailable", "circuit_open")
+    return is_of_node and status_code(error) in RESUMABLE_CODES
+
+
+def was_not_accepted(error: errors.SnakepitError) -> bool:
+    """Whether a request had no effect because its node is unavailable, so that another node can take it."""
+    return not error.maybe_done and is_resumable(error) and not is_definitive(error)
+
+
 def too_old(feature: str) -> errors.Refused:
     """The error for a node from a release that lacks a feature."""
     return errors.Refused(f"this cluster cannot run {feature} yet", hint="upgrade all nodes of the cluster")

@@ -4,18 +4,21 @@
 //! |---|---|
 //! | `rights` | whose a job is, and who sees its values |
 //! | `submit` | checks new jobs, and proposes them |
+//! | `arguments` | compares the arguments of a job with the parameters of its tool |
 //! | `keys` | the idempotency keys of the jobs that a job submits |
 //! | `cron` | the times of cron jobs |
 //! | `cancel` | ends open jobs |
 //! | `read` | reads a job from its row and its events |
 //! | `past` | rebuilds the row that a job had after one of its events |
 //! | `expired` | reads the jobs of expired sessions from the event log |
+//! | `needed` | reads the deleted jobs on which open jobs depend from the event log |
 //! | `ends` | tells waiting requests when a job has ended |
 //! | `follow` | the state of a job, for the reader of its items |
 //! | `retry` | submits an ended job again |
 //! | `steps` | stores and reads the results of steps |
 //! | `wait` | waits for the end of a job, and makes the response of a call from it |
 
+pub(crate) mod arguments;
 mod cancel;
 pub(crate) mod cron;
 pub(super) mod effects;
@@ -23,6 +26,7 @@ mod ends;
 mod expired;
 mod follow;
 mod keys;
+mod needed;
 mod past;
 mod read;
 mod retry;

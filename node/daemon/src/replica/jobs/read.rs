@@ -15,6 +15,7 @@ use snakepit_storage::StateStore;
 use snakepit_storage::state_store::is_unavailable;
 
 use super::Jobs;
+use super::needed::needed_job;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::RequestContext;
 use crate::replica::history::{cached_event_at, event_at};
@@ -190,7 +191,10 @@ impl Jobs {
         let read = self.replica.read_blocking(move |state| {
             Ok(state.with_view(|rows| {
                 let session = check_has_session(rows, &id, &name, now_ms)?;
-                let row = rows.job(&id, &name)?;
+                let row = match rows.job(&id, &name)? {
+                    None => needed_job(state, rows, &id, &name)?.map(Arc::new),
+                    stored => stored,
+                };
                 let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
                 Ok::<_, Failure>((session, explained_job(state, rows, &row)?, row))
             }))
@@ -259,6 +263,8 @@ impl Jobs {
             Err(failure) => return Err(failure),
         };
         let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
+        // The output of a lost attempt is a detail. Clients that wait for a result must not take it for one.
+        let ending = ending.filter(|ending| request.with_history || ending.call_outcome != "lost");
         let result_at = ending.map_or(0, |ending| ending.call_position);
         let (with_submit, with_history) = (request.with_submit, request.with_history);
         if !with_submit && !with_history {
@@ -305,6 +311,15 @@ impl Jobs {
         self.replica
             .read_blocking(move |state| Ok(read(state)))
             .await?
+    }
+
+    /// The arguments of a stored job.
+    pub(crate) async fn arguments_of(&self, row: &JobRow) -> Result<Submit, Failure> {
+        let position = row.submitted;
+        let read = move |state: &StateStore| submitted_at(state, position);
+        let submitted = self.replica.read_blocking(read).await?;
+        let request = self.job_request(&row.session_id, &row.name, &submitted);
+        Ok(super::submit_of(request.await?, &*row.name))
     }
 
     /// The call that runs a job. After an erasure, this fails with a rejection.

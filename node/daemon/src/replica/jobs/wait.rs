@@ -166,8 +166,8 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
             ErrorKind::Cancelled,
             ended("has no result"),
         ),
-        // After a timeout, the response only says where the tool was.
-        Some(mut response) if job.outcome != "deadline" => {
+        // After a timeout or a crash, the response only says where the tool was.
+        Some(mut response) if !["deadline", "lost"].contains(&job.outcome.as_str()) => {
             response.metadata.insert("job_id".into(), id);
             return Ok(response);
         }

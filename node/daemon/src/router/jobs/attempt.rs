@@ -107,12 +107,18 @@ impl JobAttempts {
                 let reason = error.to_string();
                 Ok(End::of_error(call, error, reason))
             }
-            Err(failure) if failure.maybe_done() => Err(match &call.job {
-                Some(job) if job.is_loss_excused() => {
-                    Stop::Interrupted(without_hint(&failure.to_string()).into())
+            Err(failure) if failure.maybe_done() => {
+                match (call.job.as_ref(), loss(&failure, attempt)) {
+                    (Some(job), _) if job.is_loss_excused() => {
+                        Err(Stop::Interrupted(without_hint(&failure.to_string()).into()))
+                    }
+                    // Only an end can store the output.
+                    (Some(job), Stop::Lost(reason)) if job.last_output().is_some() => {
+                        Ok(End::of_error(call, failure, reason))
+                    }
+                    (_, stop) => Err(stop),
                 }
-                _ => loss(&failure, attempt),
-            }),
+            }
             Err(Failure::Call(CallError::QueueTimeout { pool, .. })) => Err(Stop::Returned(
                 format!("the tool has not begun, because the workers of pool {pool} were busy"),
             )),

@@ -14,7 +14,7 @@ use snakepit_machine::{
     Payload, Postponement, Rejection, RejectionKind,
 };
 use snakepit_pool::{CallError, Provider, ToolCall};
-use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use snakepit_proto::session::CommitRequest;
 use snakepit_raft::{Attempt, Ending, Stop};
 use snakepit_storage::StateStore;
@@ -90,7 +90,7 @@ impl End {
         self
     }
 
-    pub(super) fn of_error(call: ToolCall, error: CallError, reason: String) -> Self {
+    pub(super) fn of_error(call: ToolCall, error: impl Into<Failure>, reason: String) -> Self {
         Self {
             result: Err(error.into()),
             reason,
@@ -270,6 +270,10 @@ impl JobAttempts {
         let mut ending = ending_with_result(&end.result);
         if let Some(report) = self.timeout_report(end).await {
             ending.result = report;
+        } else if ending.outcome == LoggedOutcome::Lost.as_str()
+            && let Some(report) = self.crash_report(end)
+        {
+            (ending.result, ending.error_type) = (report, String::new());
         }
         let mut ended = EndCall {
             session_id: row.session_id.clone(),
@@ -327,11 +331,31 @@ impl JobAttempts {
             return None;
         }
         let report = end.call.job.as_ref()?.timeout_report().await?;
+        self.report(end, report.error?, [report.stdout, report.stderr])
+    }
+
+    /// The last output of a tool whose worker has died, as an encoded response.
+    fn crash_report(&self, end: &End) -> Option<Vec<u8>> {
+        let output = end.call.job.as_ref()?.last_output()?.clone();
+        let error = ToolError {
+            r#type: "Lost".into(),
+            message: "the worker died, so the tool may have done a part of its work".into(),
+            ..ToolError::default()
+        };
+        self.report(end, error, output)
+    }
+
+    fn report(
+        &self,
+        end: &End,
+        error: ToolError,
+        [stdout, stderr]: [String; 2],
+    ) -> Option<Vec<u8>> {
         let response = ExecuteToolResponse {
             call_id: end.call.call_id.clone(),
-            error: Some(report.error?),
-            stdout: report.stdout,
-            stderr: report.stderr,
+            error: Some(error),
+            stdout,
+            stderr,
             ..ExecuteToolResponse::default()
         };
         let fits = response.encoded_len() as u64 <= self.replica.settings.limits.value_bytes_max;
@@ -451,7 +475,6 @@ fn backoff_ms(first_ms: u64, failures: u32) -> u64 {
 mod tests {
     use prost_types::Any;
     use snakepit_machine::Reason;
-    use snakepit_proto::bridge::ToolError;
 
     use super::*;
 

@@ -3,7 +3,6 @@
 //! | Module | |
 //! |---|---|
 //! | `tools` | what the tools mean for a submit, and why a job does not start |
-//! | `arguments` | compares the arguments of a submit with the parameters of its tool |
 //! | `durable` | turns the call of a durable tool into a job |
 //! | `guesses` | releases jobs that were serial only because their tool was not known |
 //! | `start` | which jobs this node takes, and the rules of their attempts |
@@ -13,7 +12,6 @@
 //! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
 //! | `meters` | the metrics of jobs |
 
-mod arguments;
 mod attempt;
 mod durable;
 mod end;

@@ -11,9 +11,9 @@ use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
 
 use super::JobWorkers;
-use super::arguments::{self, Parameters};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
+use crate::replica::arguments::{self, Parameters};
 use crate::replica::cron;
 
 /// The time limit of an attempt, unless its submit or its tool has one.

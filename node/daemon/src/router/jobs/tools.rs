@@ -12,11 +12,11 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::session::Submit;
 use snakepit_proto::worker::Progress;
 
-use super::arguments::{self, Parameters};
 use super::start::rate_of;
 use crate::failure::Failure;
 use crate::peers::Peers;
 use crate::replica::Replica;
+use crate::replica::arguments::{self, Parameters};
 use crate::replica::{MarkedSubmit, Serial};
 use crate::router::catalog::Catalog;
 use crate::router::cluster_pools::ClusterPools;

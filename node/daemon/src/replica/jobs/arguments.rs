@@ -33,7 +33,7 @@ const TOOL_OPTIONS: &[&str] = &["serial", "running_max", "rate"];
 
 /// The parameters of a tool that takes no other arguments.
 #[derive(Debug)]
-pub(super) struct Parameters {
+pub(crate) struct Parameters {
     names: BTreeSet<String>,
     required: Vec<String>,
     needs_session: bool,
@@ -41,7 +41,7 @@ pub(super) struct Parameters {
 
 impl Parameters {
     /// `None` if the tool may take other arguments, or does not say.
-    pub(super) fn of(spec: &ToolSpec) -> Option<Self> {
+    pub(crate) fn of(spec: &ToolSpec) -> Option<Self> {
         let schema: Json = serde_json::from_str(&spec.input_schema_json).ok()?;
         if !spec.exact_arguments
             || schema["additionalProperties"] != false
@@ -58,8 +58,15 @@ impl Parameters {
         })
     }
 
+    /// Whether all arguments that fit `earlier` also fit these parameters.
+    pub(crate) fn include(&self, earlier: &Self) -> bool {
+        self.names.is_superset(&earlier.names)
+            && self.required.iter().all(|it| earlier.required.contains(it))
+            && (earlier.needs_session || !self.needs_session)
+    }
+
     /// What is wrong with the arguments, and a hint. It quotes no values.
-    fn problem(&self, submit: &Submit, has_session: bool) -> Option<(String, String)> {
+    pub(crate) fn problem(&self, submit: &Submit, has_session: bool) -> Option<(String, String)> {
         if self.needs_session && !has_session {
             let hint = "use session.submit or --session, or let the tool take Session | None";
             return Some(("needs a session".to_owned(), hint.to_owned()));
@@ -103,7 +110,7 @@ impl Parameters {
 }
 
 /// Fails if no version of the tool takes the arguments. Without versions, nothing is known, and all arguments pass.
-pub(super) fn check(
+pub(crate) fn check(
     submit: &Submit,
     has_session: bool,
     versions: &[Parameters],
@@ -122,7 +129,7 @@ pub(super) fn check(
 }
 
 /// Names for a message.
-pub(super) fn listed(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+pub(crate) fn listed(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let names = names.into_iter().take(NAMES_MAX + 1).enumerate();
     let names = names.map(|(index, name)| match index {
         NAMES_MAX => "…".to_owned(),

@@ -209,7 +209,7 @@ impl<'a> Rollout<'a> {
                 "waiting" | "failed" => continue,
                 "starting" => format!("starting workers, {} of {} ready", node.ready, node.desired),
                 "blocked" => {
-                    "waiting for the workers of earlier releases to finish their calls".into()
+                    "waiting for the workers of earlier releases to finish their calls; see `snakepit job ls --state running`".into()
                 }
                 "not_placed" => "skipped, because it lacks the pool's labels".into(),
                 state => state.to_owned(),

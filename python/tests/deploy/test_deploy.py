@@ -197,6 +197,8 @@ def test_a_dry_run_predicts_the_deploy(deployer: Deployer) -> None:
         assert f"warning: {result['warnings'][0]}" in notes
         deployer.ask("deploy", project, "--set", "size=2")
         assert len(deployer.ask("worker", "ls", "--pool", "app")) >= 2
+        twin = V1 | {"pyproject.toml": str(V1["pyproject.toml"]).replace('"app"', '"twin"')}
+        assert "--strict: the pool app also has the tool" in fails(deployer.begin(twin, "--strict"))
 
     # The node has stopped.
     assert "`sise`" in fails(deployer.start("deploy", project, "--dry-run", "--set", "sise=2"))

@@ -11,7 +11,7 @@ use snakepit_release::{Cache, Digest, Installed, Runtime};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Preparation, open_jobs, point_at};
+use super::{Preparation, STRICT_ROLLOUT, open_jobs, point_at};
 use crate::config::Settings;
 use crate::failure::invalid_data;
 use crate::locks::Locked as _;
@@ -29,7 +29,7 @@ pub(super) enum Stage {
     Starting {
         ready: u32,
     },
-    /// A candidate has standby workers, until its pool takes them, and warnings about the jobs that they would reject.
+    /// A candidate has standby workers, until its pool takes them, and warnings for the deployer.
     Installed(Installed, Option<Standby>, Vec<String>),
     Failed(StartFailure),
 }
@@ -98,16 +98,36 @@ impl Installer {
                             *ready += 1;
                         }
                     };
-                    let pool = settings.name.clone();
+                    let (pool, about_env) = (settings.name.clone(), settings.env_file_warning());
                     let standby = this.pools.start_standby(settings, count).await?;
                     let node = (&*this.replica, &*this.jobs, &this.pools);
-                    let unfit = open_jobs::unfit(node, &pool, standby.tools()).await;
-                    Ok(Stage::Installed(installed, Some(standby), unfit))
+                    let mut warnings = open_jobs::unfit(node, &pool, standby.tools()).await;
+                    warnings.extend(about_env);
+                    // Otherwise the deployer reports these after the switch, for the whole cluster.
+                    if release.rollout.ends_with(STRICT_ROLLOUT) {
+                        warnings.extend(this.overlaps(&pool, &standby));
+                    }
+                    Ok(Stage::Installed(installed, Some(standby), warnings))
                 };
                 let result = result.await.unwrap_or_else(Stage::Failed);
                 this.finish(&release, &stage, result);
             },
         )
+    }
+
+    /// A warning for each other pool that has one of a candidate's tools.
+    fn overlaps(&self, pool: &str, standby: &Standby) -> Vec<String> {
+        let others = self
+            .pools
+            .tool_names()
+            .into_iter()
+            .filter(|(name, _)| name != pool);
+        let overlaps = others.filter_map(|(other, tools)| {
+            let (tools, mut own) = (tools?, standby.tools().iter());
+            let tool = &own.find(|it| tools.contains(&it.name))?.name;
+            Some(format!("the pool {other} also has the tool {tool}"))
+        });
+        overlaps.collect()
     }
 
     /// Install the current release on a node that has missed its rollout, or has restarted. This is tried until it works.

@@ -43,7 +43,7 @@ pub(super) async fn unfit(
             {
                 let (tool, id) = (job.tool.as_str(), job.id());
                 found.push(format!(
-                    "the tool {tool} {problem}, so unfinished jobs such as {id} will fail"
+                    "in this release, the tool {tool} {problem}, so unfinished jobs such as {id} will fail"
                 ));
                 narrowed.remove(tool);
             }

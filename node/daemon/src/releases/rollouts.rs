@@ -35,9 +35,10 @@ pub const STRICT_ROLLOUT: &str = "-strict";
 /// What a node has found that the deployer should know.
 pub fn rollout_warnings(node: &RolloutProgress) -> impl Iterator<Item = String> {
     let tools = node.orphaned_tools.iter();
-    tools.map(|tool| {
+    let removed = tools.map(|tool| {
         format!("this release removes the tool {tool}, whose unfinished jobs will wait")
-    })
+    });
+    removed.chain(node.unfit_jobs.iter().cloned())
 }
 
 /// Follows the rollouts of the cluster.

@@ -165,7 +165,9 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         assert warnings == ["the release's settings replace those that `pool set` has changed"]
         assert "--strict: this release removes the tool atomic" in fails(deployer.begin(renamed, "--strict"))
         assert succeeds(deployer.begin(V1, "--strict"))["warnings"] == []
-        assert {release for release, state in deployer.states() if state in ("current", "previous")} == {first}
+        assert {release for release, state in deployer.states() if state in ("current", "previous")} == {
+            first
+        }
         assert "removes the tool atomic" in succeeds(deployer.begin(renamed))["warnings"][0]
 
         for setting, cause in [

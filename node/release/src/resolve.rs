@@ -80,7 +80,8 @@ pub(crate) async fn lock(
     // A release that was unpacked here has brought its own lock.
     let unpacked = fs::read_to_string(dir.join(LOCK)).unwrap_or_default();
     if unpacked.starts_with(&start) && !project.is_dynamic() {
-        return review::check_conflicts(&unpacked, input, &target).map(|()| (unpacked, warnings));
+        return review::check_conflicts(&unpacked, input, &target.requirements)
+            .map(|()| (unpacked, warnings));
     }
     let previous = &target.previous_lock;
     let seed = if unpacked.is_empty() {
@@ -118,7 +119,7 @@ pub(crate) async fn lock(
         },
     };
     credentials::check("the locked dependencies", &lock)?;
-    review::check_conflicts(&lock, input, &target)?;
+    review::check_conflicts(&lock, input, &target.requirements)?;
     if input == MANIFEST || input == REQUIREMENTS || input.is_empty() {
         warnings.extend(project.not_locked(&lock, input, &target));
     }
@@ -326,7 +327,7 @@ impl<'a> Project<'a> {
     ) -> Result<String> {
         let (mut pins, mut index_lines) = (self.pins(pinned_in), String::new());
         if input == REQUIREMENTS {
-            review::check_conflicts(&lock::pins(&self.lists[input]), input, target)?;
+            review::check_conflicts(&lock::pins(&self.lists[input]), input, &target.requirements)?;
         } else if pinned_in == REQUIREMENTS && !pins.is_empty() {
             let is_index = |line: &&str| {
                 INDEX_OPTIONS

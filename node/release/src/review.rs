@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use snakepit_evidence::format::first_names;
 use snakepit_evidence::{Result, failed};
 
-use crate::Target;
 use crate::exports::POETRY_LOCK;
 use crate::lock::{Package, packages, split_conditions};
 use crate::versions::satisfies;
@@ -14,9 +13,9 @@ use crate::workspace::UV_LOCK;
 const NAMES_SHOWN: usize = 10;
 
 /// Fail with all pins that the workers' runtime cannot use. They come from the file `input`.
-pub(crate) fn check_conflicts(lock: &str, input: &str, target: &Target) -> Result {
+pub(crate) fn check_conflicts(lock: &str, input: &str, requirements: &[String]) -> Result {
     // A package can have several versions, for different platforms.
-    let pins = packages(lock).filter_map(|it| Some((it.pin()?, it.conflict(&target.requirements))));
+    let pins = packages(lock).filter_map(|it| Some((it.pin()?, it.conflict(requirements))));
     let pins: Vec<_> = pins.collect();
     let is_usable = |name| {
         pins.iter()

@@ -35,14 +35,15 @@ impl Project {
     fn parse(text: &str) -> Result<Self> {
         let manifest: Json = toml::from_str(without_byte_order_mark(text))
             .map_err(|error| Error::failed(error.to_string().trim_end()))?;
-        let table =
-            match manifest["tool"]["poetry"].is_object() && manifest["project"]["name"].is_null() {
-                true => (&manifest["tool"]["poetry"], "tool.poetry"),
-                false => (&manifest["project"], "project"),
-            };
-        let name = table.0["name"].as_str().ok_or_else(|| {
-            failed!("the project has no name")
-                .hint(format!("set `name` in the table [{}]", table.1))
+        let poetry = &manifest["tool"]["poetry"];
+        let name = manifest["project"]["name"]
+            .as_str()
+            .or(poetry["name"].as_str());
+        let name = name.ok_or_else(|| {
+            failed!("the project has no name").hint(match poetry.is_object() {
+                true => "set `name` in the table [tool.poetry]",
+                false => "set `name` and `version` in the table [project]",
+            })
         })?;
         let settings = manifest["tool"]["snakepit"].as_object();
         let settings = settings.filter(|settings| settings.contains_key("adapter"));

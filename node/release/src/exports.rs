@@ -17,6 +17,13 @@ pub(crate) const POETRY_LOCK: &str = "poetry.lock";
 
 /// Paths in the result are relative to the lock file.
 pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result<String> {
+    let required = manifest["project"]["requires-python"]
+        .as_str()
+        .unwrap_or("3");
+    let configured = manifest["tool"]["snakepit"]["python"].as_str();
+    let python = configured
+        .filter(|it| Path::new(it).is_file())
+        .unwrap_or(required);
     let export = async |hidden: &[&str]| {
         let mut uv = programs::uv(dir).await?;
         // Offline, an outdated lock fails without asking an index for anything.
@@ -25,8 +32,7 @@ pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result
         uv.args(OWN_NAMES.map(|name| format!("--prune={name}")));
         uv.args(extras.iter().map(|name| format!("--extra={name}")));
         // This overrides `.python-version`.
-        let python = manifest["project"]["requires-python"].as_str();
-        uv.args(["--python", python.unwrap_or("3")]);
+        uv.args(["--python", python]);
         for name in hidden {
             uv.env_remove(name);
         }
@@ -38,6 +44,10 @@ pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result
         exported => exported,
     };
     exported.map_err(|error| {
+        if error.message.contains("interpreter found") || error.message.contains("inspect Python") {
+            return failed!("uv needs Python {required} on this machine to check {UV_LOCK}")
+                .hint("run `uv sync` first, which creates a .venv with it");
+        }
         let is_outdated = ["--locked", "network", "No solution"];
         match is_outdated.iter().any(|it| error.message.contains(it)) {
             true => failed!("{UV_LOCK} is out of date").hint("run `uv lock`"),

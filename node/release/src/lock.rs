@@ -129,7 +129,7 @@ pub(crate) fn check_python(required: &str, version: &str) -> Result {
     }
     Err(
         failed!("the project requires Python {required}, but the node has Python {version}").hint(
-            "change requires-python, or install that version and Snakepit on the nodes and set `python` in [tool.snakepit]",
+            "change requires-python, or install that version and Snakepit on the nodes and name it in their SNAKEPIT_PYTHON; or set `python` in [tool.snakepit], and override that with `snakepit dev --python`",
         ),
     )
 }

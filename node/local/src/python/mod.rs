@@ -2,6 +2,7 @@
 
 mod checks;
 
+use std::fs;
 use std::path::Path;
 
 use snakepit_evidence::{Error, Result, failed};
@@ -29,11 +30,18 @@ fn own_environment() -> Option<String> {
     is_environment.then_some(python)
 }
 
-/// The virtual environment of the project in this folder, if it has one.
+/// The virtual environment of the project in this folder, or else that of its uv workspace if that has Snakepit.
 pub fn environment_in(dir: &Path) -> Option<String> {
-    let venv = dir.join(".venv");
-    let path = venv.to_str().filter(|_| venv.join("pyvenv.cfg").exists());
-    path.map(str::to_owned)
+    let own = Some(dir.join(".venv")).filter(|venv| venv.join("pyvenv.cfg").exists());
+    let shared = || {
+        let is_workspace = |root: &&Path| {
+            let manifest = fs::read_to_string(root.join("pyproject.toml"));
+            manifest.is_ok_and(|text| text.contains("tool.uv.workspace"))
+        };
+        let venv = dir.ancestors().skip(1).find(is_workspace)?.join(".venv");
+        venv.join("bin/snakepit-worker").exists().then_some(venv)
+    };
+    own.or_else(shared)?.to_str().map(str::to_owned)
 }
 
 /// Why the interpreter cannot run the workers of any adapter; `None` if it can.
@@ -65,6 +73,17 @@ pub fn folder_of(adapter: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_uses_the_environment_of_its_workspace() {
+        let root = tempfile::tempdir().unwrap();
+        let (member, venv) = (root.path().join("apps/a"), root.path().join(".venv"));
+        fs::write(root.path().join("pyproject.toml"), "[tool.uv.workspace]").unwrap();
+        fs::create_dir_all(venv.join("bin")).unwrap();
+        assert_eq!(environment_in(&member), None);
+        fs::write(venv.join("bin/snakepit-worker"), "").unwrap();
+        assert_eq!(environment_in(&member).as_deref(), venv.to_str());
+    }
 
     #[tokio::test]
     async fn a_missing_python_is_refused_with_a_hint() {

@@ -140,6 +140,17 @@ async fn uv_lock_decides_unless_it_is_outdated() {
 }
 
 #[tokio::test]
+async fn a_missing_interpreter_for_uv_lock_is_explained() {
+    let Some(_) = mirror() else { return };
+    let project = Project::new();
+    uv_lock(&project);
+    let manifest = "project = {name = 'p', version = '1', requires-python = '>=3.29'}";
+    project.write("pyproject.toml", manifest);
+    let packed = snakepit_release::pack(&project.dir, SETTINGS, &Target::default()).await;
+    assert_fails(packed, "run `uv sync` first");
+}
+
+#[tokio::test]
 async fn the_runtime_limits_the_versions_of_its_dependencies() {
     let Some(mirror) = mirror() else { return };
     let (project, mut runtime) = (Project::new(), runtime().await);

@@ -61,7 +61,7 @@ def suggest_hint(error: BaseException) -> str:
         if type(error).__name__ == "PackageNotFoundError":
             return "add the dependency to pyproject.toml, or a static `version` if it is the project itself"
         return (
-            "add the dependency to pyproject.toml, "
+            "add the dependency to the file that lists your others, pyproject.toml or requirements.txt, "
             "or check `snakepit deploy --dry-run` for a file that was left out"
         )
     if isinstance(error, ModuleNotFoundError):

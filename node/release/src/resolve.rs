@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_evidence::format::without_byte_order_mark;
+use snakepit_evidence::format::{first_names, without_byte_order_mark};
 use snakepit_evidence::{Error, Result, failed};
 
 use crate::archive::{Files, LOCK, MANIFEST};
@@ -122,6 +122,7 @@ pub(crate) async fn lock(
     review::check_conflicts(&lock, input, &target.requirements)?;
     if input == MANIFEST || input == REQUIREMENTS || input.is_empty() {
         warnings.extend(project.not_locked(&lock, input, &target));
+        warnings.extend(project.not_installed(&lock, input));
     }
     warnings.extend(review::unverified(&lock));
     Ok((lock, warnings))
@@ -407,6 +408,35 @@ impl<'a> Project<'a> {
             )),
             None => unpinned.map(|warning| format!("{warning}; hint: {remedy}")),
         }
+    }
+
+    /// The warning about requirements files whose packages the user probably expects on the nodes.
+    fn not_installed(&self, lock: &str, input: &str) -> Option<String> {
+        if input.is_empty() {
+            let is_list =
+                |name: &&String| name.starts_with("requirements") && name.ends_with(".txt");
+            let name = self.source.keys().find(is_list)?;
+            return Some(format!(
+                "no dependencies are installed, although there is {name}; hint: name the right file in {REQUIREMENTS}, with a line such as `-r {name}`"
+            ));
+        }
+        // A compiled file often has the development tools too.
+        let text = self
+            .lists
+            .get(REQUIREMENTS)
+            .filter(|it| !it.contains("# via"))?;
+        let name = |line: &str| normal_name(split_name(line.trim()).0);
+        let locked: BTreeSet<_> = lock
+            .lines()
+            .map(name)
+            .chain(OWN_NAMES.map(String::from))
+            .collect();
+        let names = text.lines().filter(|it| !it.contains(['/', ';'])).map(name);
+        let missing =
+            names.filter(|it| it.starts_with(char::is_alphanumeric) && !locked.contains(it));
+        let missing: Vec<_> = missing.filter(|_| input == MANIFEST).collect();
+        let names = first_names(&missing, review::NAMES_SHOWN);
+        (!missing.is_empty()).then(|| format!("not installed, because {REQUIREMENTS} only pins what {MANIFEST} needs: {names}; hint: add them to `dependencies`"))
     }
 
     /// Turn a requirements file into the lines of a lock, which name nothing that belongs to this machine.

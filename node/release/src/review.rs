@@ -10,7 +10,7 @@ use crate::lock::{Package, packages, split_conditions};
 use crate::versions::satisfies;
 use crate::workspace::UV_LOCK;
 
-const NAMES_SHOWN: usize = 10;
+pub(crate) const NAMES_SHOWN: usize = 10;
 
 /// Fail with all pins that the workers' runtime cannot use. They come from the file `input`.
 pub(crate) fn check_conflicts(lock: &str, input: &str, requirements: &[String]) -> Result {

@@ -108,6 +108,21 @@ async fn a_compiled_requirements_file_pins_the_declared_dependencies() {
 }
 
 #[tokio::test]
+async fn requirements_that_are_not_installed_are_named() {
+    let Some(mirror) = mirror() else { return };
+    let project = Project::new();
+    wheel(&mirror, "a 1");
+    project.write("requirements/prod.txt", "a");
+    assert_warns(
+        &project.pack(None).await.unwrap(),
+        "`-r requirements/prod.txt`",
+    );
+    project.manifest("dependencies = ['a']");
+    project.write("requirements.txt", "# Mine\nA==1\nb==1\nsnakepit");
+    assert_warns(&project.pack(None).await.unwrap(), "needs: b;");
+}
+
+#[tokio::test]
 async fn extras_and_pylock_toml_select_the_packages() {
     let Some(mirror) = mirror() else { return };
     let (project, runtime) = (Project::new(), runtime().await);

@@ -62,7 +62,8 @@ def suggest_hint(error: BaseException) -> str:
             return "add the dependency to pyproject.toml, or a static `version` if it is the project itself"
         return (
             "add the dependency to the file that lists your others, pyproject.toml or requirements.txt, "
-            "or check `snakepit deploy --dry-run` for a file that was left out"
+            "or check `snakepit deploy --dry-run` for a file that was left out; "
+            "if it is your own package in a folder such as lib, set env.PYTHONPATH = 'lib' in [tool.snakepit]"
         )
     if isinstance(error, ModuleNotFoundError):
         return f"install the package that has it with `{pip} …`, or correct the import"

@@ -11,11 +11,11 @@ use snakepit_release::{Cache, Digest, Installed, Runtime};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Preparation, point_at};
+use super::{Preparation, STRICT_ROLLOUT, open_jobs, point_at};
 use crate::config::Settings;
 use crate::failure::invalid_data;
 use crate::locks::Locked as _;
-use crate::replica::Replica;
+use crate::replica::{Jobs, Replica};
 
 /// The cache's folder in the data directory.
 const CACHE_FOLDER: &str = "releases";
@@ -29,13 +29,14 @@ pub(super) enum Stage {
     Starting {
         ready: u32,
     },
-    /// A candidate has standby workers, until its pool takes them.
-    Installed(Installed, Option<Standby>),
+    /// A candidate has standby workers, until its pool takes them, and warnings for the deployer.
+    Installed(Installed, Option<Standby>, Vec<String>),
     Failed(StartFailure),
 }
 
 pub(super) struct Installer {
     replica: Arc<Replica>,
+    jobs: Arc<Jobs>,
     pools: Pools,
     cache: Cache,
     changed: Arc<Notify>,
@@ -59,12 +60,18 @@ pub(crate) fn interpreter(node: &Settings, pool: &PoolSettings) -> String {
 }
 
 impl Installer {
-    pub(super) fn new(replica: &Arc<Replica>, pools: &Pools, changed: &Arc<Notify>) -> Self {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        jobs: Arc<Jobs>,
+        pools: &Pools,
+        changed: &Arc<Notify>,
+    ) -> Self {
         let settings = &replica.settings;
         let dir = settings.node.data_dir.join(CACHE_FOLDER);
         let dir = std::path::absolute(&dir).unwrap_or(dir);
         Self {
             replica: replica.clone(),
+            jobs,
             pools: pools.clone(),
             cache: Cache::new(dir, settings.limits.disk_reserve_bytes),
             changed: changed.clone(),
@@ -91,13 +98,36 @@ impl Installer {
                             *ready += 1;
                         }
                     };
+                    let (pool, about_env) = (settings.name.clone(), settings.env_file_warning());
                     let standby = this.pools.start_standby(settings, count).await?;
-                    Ok(Stage::Installed(installed, Some(standby)))
+                    let node = (&*this.replica, &*this.jobs, &this.pools);
+                    let mut warnings = open_jobs::unfit(node, &pool, standby.tools()).await;
+                    warnings.extend(about_env);
+                    // Otherwise the deployer reports these after the switch, for the whole cluster.
+                    if release.rollout.ends_with(STRICT_ROLLOUT) {
+                        warnings.extend(this.overlaps(&pool, &standby));
+                    }
+                    Ok(Stage::Installed(installed, Some(standby), warnings))
                 };
                 let result = result.await.unwrap_or_else(Stage::Failed);
                 this.finish(&release, &stage, result);
             },
         )
+    }
+
+    /// A warning for each other pool that has one of a candidate's tools.
+    fn overlaps(&self, pool: &str, standby: &Standby) -> Vec<String> {
+        let others = self
+            .pools
+            .tool_names()
+            .into_iter()
+            .filter(|(name, _)| name != pool);
+        let overlaps = others.filter_map(|(other, tools)| {
+            let (tools, mut own) = (tools?, standby.tools().iter());
+            let tool = &own.find(|it| tools.contains(&it.name))?.name;
+            Some(format!("the pool {other} also has the tool {tool}"))
+        });
+        overlaps.collect()
     }
 
     /// Install the current release on a node that has missed its rollout, or has restarted. This is tried until it works.
@@ -113,7 +143,13 @@ impl Installer {
                 this.confirm(&settings.name, &release).await;
                 loop {
                     match this.install(&release, &settings).await {
-                        Ok(it) => return this.finish(&release, &stage, Stage::Installed(it, None)),
+                        Ok(it) => {
+                            return this.finish(
+                                &release,
+                                &stage,
+                                Stage::Installed(it, None, Vec::new()),
+                            );
+                        }
                         Err(failure) => this.finish(&release, &stage, Stage::Failed(failure)),
                     }
                     tokio::time::sleep(INSTALL_RETRY).await;

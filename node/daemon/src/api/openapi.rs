@@ -54,7 +54,7 @@ fn use_standard_formats(part: &mut Value) {
             for (name, value) in fields {
                 match (name.as_str(), value.as_str()) {
                     ("format", Some("uint" | "uint64")) => *value = "int64".into(),
-                    ("format", Some("uint32")) => *value = "int32".into(),
+                    ("format", Some("uint8" | "uint16" | "uint32")) => *value = "int32".into(),
                     _ => use_standard_formats(value),
                 }
             }

@@ -4,6 +4,8 @@ Run it after a change of a schema: ``python python/generate_protos.py``. The bui
 is flat: `snakepit/worker/v1/worker.proto` becomes `snakepit._proto.worker_v1_pb2`, because a generated
 package named `snakepit.worker` would collide with the runtime of that name. The descriptors keep the
 schema's own names.
+
+It also writes the event messages as a plain table for `snakepit.verify`, which runs without protobuf.
 """
 
 from __future__ import annotations
@@ -15,9 +17,13 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
+from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorSet
+
 HERE = Path(__file__).resolve().parent
 SCHEMAS = HERE.parent / "proto"
 OUTPUT = HERE / "src" / "snakepit" / "_proto"
+EVENTS = "snakepit/events/v1/events.proto"
+EVENT_TABLE = HERE / "src" / "snakepit" / "verify" / "_messages.py"
 
 # Schema → stem of the generated modules.
 MODULES = {
@@ -25,7 +31,7 @@ MODULES = {
     "snakepit/worker/v1/worker.proto": "worker_v1",
     "snakepit/cluster/v1/cluster.proto": "cluster_v1",
     "snakepit/session/v1/session.proto": "session_v1",
-    "snakepit/events/v1/events.proto": "events_v1",
+    EVENTS: "events_v1",
 }
 
 # What the generators emit to refuse every runtime that is older than they are.
@@ -36,13 +42,21 @@ _VERSION_CHECK = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 
+_TABLE_HEADER = f"""\
+# Generated from proto/{EVENTS} by generate_protos.py. Do not edit.
+from typing import Final
 
-def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT) -> list[Path]:
-    """Write all modules and stubs to `output`; returns the files. Raises RuntimeError where protoc fails."""
+# Field number: name, type, and the name of its oneof.
+MESSAGES: Final[dict[str, dict[int, tuple[str, ...]]]] = """
+
+
+def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT, table: Path = EVENT_TABLE) -> list[Path]:
+    """Write all modules, stubs and the table; returns the files. Raises RuntimeError where protoc fails."""
     from grpc_tools import protoc
 
     well_known = Path(protoc.__file__).parent / "_proto"
     with tempfile.TemporaryDirectory() as scratch:
+        descriptors = Path(scratch) / "descriptors"
         arguments = [
             "protoc",
             f"--proto_path={schemas}",
@@ -53,11 +67,13 @@ def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT) -> list[Path]:
             f"--grpc_python_out={scratch}",
             f"--mypy_out=quiet:{scratch}",
             f"--mypy_grpc_out=quiet:{scratch}",
+            f"--descriptor_set_out={descriptors}",
             *MODULES,
         ]
         if protoc.main(arguments) != 0:
             raise RuntimeError(f"protoc refused the schemas in {schemas}; its complaint is above")
-        written = []
+        table.write_text(_event_table(FileDescriptorSet.FromString(descriptors.read_bytes())))
+        written = [table]
         for schema, stem in MODULES.items():
             source = Path(scratch) / schema.removesuffix(".proto")
             for suffix in ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py", "_pb2_grpc.pyi"):
@@ -69,6 +85,35 @@ def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT) -> list[Path]:
                 target.write_text(_without_version_check(text) if suffix.endswith(".py") else text)
                 written.append(target)
     return written
+
+
+def _event_table(descriptors: FileDescriptorSet) -> str:
+    """The source of a module that lists the fields of every event message."""
+    [events] = (file for file in descriptors.file if file.name == EVENTS)
+    lines = ["{"]
+    for message in events.message_type:
+        lines.append(f"    {message.name!r}: {{")
+        for field in sorted(message.field, key=lambda field: field.number):
+            row = [field.name, _field_type(message, field)]
+            # protoc gives each optional field a oneof of its own.
+            if field.HasField("oneof_index") and not field.proto3_optional:
+                row.append(message.oneof_decl[field.oneof_index].name)
+            lines.append(f"        {field.number}: {tuple(row)!r},")
+        lines.append("    },")
+    return _TABLE_HEADER + "\n".join([*lines, "}\n"])
+
+
+def _field_type(message: DescriptorProto, field: FieldDescriptorProto) -> str:
+    """A type such as `uint64`, `optional bool`, `repeated Token`, or `map Value` for a map's values."""
+    scalar = FieldDescriptorProto.Type.Name(field.type).removeprefix("TYPE_").lower()
+    name = field.type_name.rpartition(".")[2] or scalar
+    for nested in message.nested_type:
+        if nested.name == name and nested.options.map_entry:
+            _, value = nested.field
+            return f"map {_field_type(nested, value)}"
+    if field.proto3_optional:
+        return f"optional {name}"
+    return f"repeated {name}" if field.label == FieldDescriptorProto.LABEL_REPEATED else name
 
 
 def _plugin(name: str) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
@@ -33,9 +32,10 @@ class ProtoHook(BuildHookInterface[Any]):
         sys.path.insert(0, self.root)
         import generate_protos
 
+        generated = (generate_protos.OUTPUT / "snakepit_bridge_pb2.py", generate_protos.EVENT_TABLE)
         if generate_protos.SCHEMAS.is_dir():
             generate_protos.generate()
-        elif not (Path(generate_protos.OUTPUT) / "snakepit_bridge_pb2.py").exists():
+        elif not all(path.exists() for path in generated):
             raise RuntimeError(
                 "neither the schemas nor the generated modules are here; build from the repository"
             )

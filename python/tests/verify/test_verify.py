@@ -17,8 +17,9 @@ from snakepit._proto import events_v1_pb2 as pb
 from snakepit.verify import _arguments, _export, _key, _manifest, _note, _wire
 from snakepit.verify._documents import document
 from snakepit.verify._fault import Fault, Unusable
+from snakepit.verify._messages import MESSAGES
 from snakepit.verify._reals import Real
-from snakepit.verify._schema import EVENT, MESSAGES
+from snakepit.verify._schema import EVENT
 from snakepit.verify._tree import Tree
 from tests.verify.exports import (
     ORIGIN,

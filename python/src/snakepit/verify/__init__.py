@@ -2,5 +2,5 @@
 
 Run it with ``python -m snakepit.verify EXPORT --checkpoint FILE --key KEY``. It shares no code with the nodes
 or the rest of this package, and needs only Python, plus `cryptography` to check signatures. You can also copy
-this directory and run it standalone: ``python path/to/snakepit/verify EXPORT …``.
+this directory from an installed package and run it standalone: ``python path/to/snakepit/verify EXPORT …``.
 """

@@ -11,8 +11,9 @@ from struct import unpack
 from typing import Any, Final, cast
 
 from ._documents import document
+from ._messages import MESSAGES
 from ._reals import Real, reals
-from ._schema import MESSAGES, NAMES
+from ._schema import NAMES
 from ._wire import Damaged, Fields
 
 Render = Callable[[Any], object]

@@ -25,14 +25,6 @@ __all__ = [
     "validate_constraints",
 ]
 
-_SPECIAL: Final = {
-    "nan": math.nan,
-    "inf": math.inf,
-    "infinity": math.inf,
-    "-inf": -math.inf,
-    "-infinity": -math.inf,
-}
-
 
 class VariableType(Enum):
     """A type of variables. The value is its name in messages."""
@@ -115,9 +107,8 @@ class FloatValidator(_Number):
         """Convert the value to this type. Raises ValueError."""
         value = _scalar(value)
         if isinstance(value, str):
-            text = value.strip().lower()
             try:
-                return _SPECIAL[text] if text in _SPECIAL else float(text)
+                return float(value.strip())
             except ValueError:
                 raise ValueError(f"must be a number, got {value!r}") from None
         if isinstance(value, (bool, int, float)):

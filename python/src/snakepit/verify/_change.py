@@ -7,6 +7,7 @@ import time
 from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
+from math import prod
 from struct import unpack
 from typing import Any, Final, cast
 
@@ -111,9 +112,7 @@ def _array(array: Fields) -> object:
     if dtype not in DTYPES:
         raise Damaged("Array.dtype is unknown")
     letter, size = DTYPES[dtype]
-    count = 1
-    for length in shape:
-        count *= length
+    count = prod(shape)
     if len(shape) > DIMENSIONS_MAX or count * size != len(data):
         raise Damaged("Array.data does not fit its shape")
     numbers = unpack(f"<{count}{letter}", data)

@@ -9,7 +9,7 @@ from typing import Final
 from ._documents import Json, NotJson, format_json, has_surrogate, parse
 from ._fault import Fault, Newer
 from ._forms import FORMATS, FORMS, is_newer
-from ._note import SIZE_MAX
+from ._note import ORIGIN, SIZE_MAX
 from ._text import from_hash
 
 FIELDS: Final = (
@@ -27,7 +27,6 @@ FIELDS: Final = (
     "sha256",
 )
 
-_ORIGIN: Final = re.compile(r"snakepit/\S+")
 _NUMBER: Final = re.compile(rb"0|[1-9][0-9]{0,19}")
 
 
@@ -82,7 +81,7 @@ def _validate(fields: dict[str, Json]) -> Manifest:
     form, origin, checkpoint = fields["form"], fields["origin"], fields.get("checkpoint")
     if not isinstance(form, str) or form not in FORMS:
         raise Fault(f"the manifest's form is {format_json(form)}, not one of {', '.join(FORMS)}")
-    if not isinstance(origin, str) or not _ORIGIN.fullmatch(origin):
+    if not isinstance(origin, str) or not ORIGIN.fullmatch(origin):
         raise Fault(f"the manifest's origin is {format_json(origin)}, which is not a log of Snakepit")
     if "checkpoint" in fields and not isinstance(checkpoint, str):
         raise Fault("the manifest's checkpoint is not a string")

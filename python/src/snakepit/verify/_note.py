@@ -11,8 +11,8 @@ from ._text import from_base64
 
 DASH: Final = "— "
 SIZE_MAX: Final = (1 << 64) - 1
+ORIGIN: Final = re.compile(r"snakepit/\S+")
 
-_ORIGIN: Final = re.compile(r"snakepit/\S+")
 _SIZE: Final = re.compile(r"0|[1-9][0-9]{0,19}", re.ASCII)
 _CONTROL: Final = re.compile(r"[\x00-\x09\x0b-\x1f\x7f]")
 
@@ -50,7 +50,7 @@ def read(note: str, label: str) -> Checkpoint:
     if len(lines) != 3:
         raise Fault(f"{label} has {len(lines)} lines of text, not 3", _HINT)
     origin, size, root_text = lines
-    if not _ORIGIN.fullmatch(origin):
+    if not ORIGIN.fullmatch(origin):
         raise Fault(f"{label} does not belong to a log of Snakepit", _HINT)
     if not _SIZE.fullmatch(size) or int(size) > SIZE_MAX:
         raise Fault(f"{label} has no size in decimal", _HINT)

@@ -238,12 +238,14 @@ def forge_event(draw: random.Random, case: Case) -> Mutated:
 
 def mutate_manifest(draw: random.Random, case: Case) -> Mutated:
     manifest = case.exported.manifest
+    # Format 3 only adds events and fields, so this export is also a valid one of that format.
+    equivalent = (manifest, manifest | {"format": "snakepit-export/3"})
     if draw.random() < 0.3:
         text = json.dumps(manifest, ensure_ascii=False).encode()
         while True:
             changed = flip(draw, text)
             try:
-                if json.loads(changed) == manifest:
+                if json.loads(changed) in equivalent:
                     continue
             except ValueError:
                 pass
@@ -254,6 +256,8 @@ def mutate_manifest(draw: random.Random, case: Case) -> Mutated:
         return case.exported.data, duplicated.encode(), case.checkpoint
     while True:
         changed_manifest = mutate_one(draw, manifest)
+        if changed_manifest == equivalent[1]:
+            continue
         # If the auditor has a checkpoint, the one in the manifest may be missing.
         if case.checkpoint is None or "checkpoint" in changed_manifest:
             return case.exported.data, format_json(changed_manifest).encode(), case.checkpoint

@@ -371,7 +371,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// If no node returns the list of members, or if a running member is out of reach.
+    /// If no node returns the list of members.
     pub(crate) async fn call_members<T>(
         &self,
         request: impl AsyncFn(Client) -> Result<T>,
@@ -385,11 +385,6 @@ impl Client {
             ));
         }
         let members = self.locate(members).await;
-        for (_, reached) in &members {
-            if let Err(error @ ClientError::Other(_)) = reached {
-                return Err(error.clone());
-            }
-        }
         let calls = members.into_iter().map(async |(member, reached)| {
             let call = async { request(reached?.client.with_timeout(timeout)).await };
             let result = call.await;

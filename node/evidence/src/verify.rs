@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
-use snakepit_client::{Client, ClientError, EventQuery, Moment};
+use snakepit_client::{Client, ClientError, EventQuery, Moment, is_member};
 use snakepit_proto::hex;
 use snakepit_storage::base::{Base, Claims};
 use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
@@ -108,22 +108,23 @@ pub async fn running_nodes(
         Err(error) if !are_named => return Err(error.into()),
         Err(_) => Vec::new(),
     };
-    let count = members.len();
-    let members = client.locate(members).await;
-    let has_hidden = members.iter().any(|(_, reached)| match reached {
-        Ok(reached) => reached.client.is_relayed(),
-        Err(error) => matches!(error, ClientError::Other(_)),
+    let uses_all = !are_named && !members.is_empty();
+    let mut members = client.locate(members).await;
+    members.retain(|(_, reached)| match reached {
+        Ok(reached) => uses_all || reached.client.is_relayed(),
+        Err(error) => uses_all || matches!(error, ClientError::Other(_)),
     });
     let mut clients: Vec<(String, Result<Client>)> = Vec::new();
-    if count > 0 && (has_hidden || !are_named) {
-        for (member, reached) in members {
-            let reached = reached.map_err(|error| Error::unavailable(error.message()));
-            clients.push((member.client_address, reached.map(|node| node.client)));
+    for endpoint in client.endpoints().iter().filter(|_| !uses_all) {
+        // A proxy may send each request to another node, so its members are read by their ids.
+        let is_proxy = |status| members.iter().any(|(member, _)| is_member(&status, member));
+        if members.is_empty() || !client.status_at(endpoint).await.is_ok_and(is_proxy) {
+            clients.push((endpoint.to_string(), Ok(client.at(endpoint)?)));
         }
-    } else {
-        for endpoint in client.endpoints() {
-            clients.push((endpoint.to_string(), Ok(client.at(&endpoint)?)));
-        }
+    }
+    for (member, reached) in members {
+        let reached = reached.map_err(|error| Error::unavailable(error.message()));
+        clients.push((member.client_address, reached.map(|node| node.client)));
     }
     // A node may lack the last events of the checkpoint for a moment.
     let at_least_index = match has_checkpoint {

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use snakepit_client::{Access, Client, ClientOptions};
 use snakepit_proto::transport::{NodeKeys, causes, never_begun};
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
@@ -23,6 +24,9 @@ use crate::replica::{Replica, VerifiedUser};
 
 /// The package of the services that are wrapped in a [`Relay`].
 const PACKAGE: &str = "/snakepit.cluster.v1.";
+
+/// Maximum number of relayed requests that wait for a response. Each has a connection of its own.
+const WAITING_MAX: usize = 64;
 
 /// The member that a request is for.
 #[derive(Clone)]
@@ -52,7 +56,17 @@ pub(super) fn take_target<B>(request: &mut Request<B>) {
 
 /// A service that passes on the requests for other members.
 #[derive(Clone)]
-pub(crate) struct Relay<S>(pub(crate) Arc<Replica>, pub(crate) S);
+pub(crate) struct Relay<S>(Arc<Replica>, S, Arc<Semaphore>);
+
+impl<S> Relay<S> {
+    pub(crate) fn new(replica: &Arc<Replica>, service: S) -> Self {
+        Self(
+            replica.clone(),
+            service,
+            Arc::new(Semaphore::new(WAITING_MAX)),
+        )
+    }
+}
 
 impl<S: NamedService> NamedService for Relay<S> {
     const NAME: &'static str = S::NAME;
@@ -77,7 +91,11 @@ where
             return Box::pin(self.1.call(request));
         };
         let response = relay(self.0.clone(), target, request);
-        Box::pin(async { Ok(response.await.unwrap_or_else(Status::into_http)) })
+        let permit = self.2.clone().acquire_owned();
+        Box::pin(async {
+            let _permit = permit.await;
+            Ok(response.await.unwrap_or_else(Status::into_http))
+        })
     }
 }
 

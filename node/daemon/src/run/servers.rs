@@ -96,12 +96,12 @@ pub(crate) async fn serve_clients(
     let mut routes = Routes::builder();
     routes
         .add_service(sized_service!(BridgeServiceServer, node))
-        .add_service(Relay(
-            node.replica.clone(),
+        .add_service(Relay::new(
+            &node.replica,
             ClusterServer::new(Grpc(node.clone())),
         ))
-        .add_service(Relay(
-            node.replica.clone(),
+        .add_service(Relay::new(
+            &node.replica,
             AuditServer::new(Grpc(node.clone())),
         ))
         .add_service(sized_service!(SessionsServer, node))

@@ -2,6 +2,11 @@
 //!
 //! `SNAKEPIT_SEED` sets the first seed, and `SNAKEPIT_ROUNDS` the number of seeds.
 
+#![allow(
+    clippy::print_stdout,
+    reason = "a failed test shows its seed and its steps"
+)]
+
 mod bucket;
 mod cluster;
 mod world;

@@ -78,7 +78,7 @@ pub(crate) async fn uv(dir: &Path) -> Result<Command> {
     Ok(uv)
 }
 
-/// Run a command, and return what it prints. The error has the end of its error output.
+/// Run a command, and return what it prints. The error has the first line and the end of its error output.
 pub(crate) async fn run(mut command: Command) -> Result<String> {
     outcome(command.output().await)
 }
@@ -110,13 +110,22 @@ fn outcome(output: std::io::Result<std::process::Output>) -> Result<String> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let text = credentials::without_users(&String::from_utf8_lossy(&output.stderr));
-    let text = last_chars(text.trim(), ERROR_CHARS_MAX);
+    // The first line names the package, and the last ones have the cause.
+    let (first, rest) = text.trim().split_once('\n').unwrap_or((text.trim(), ""));
+    let text = format!(
+        "{}\n{}",
+        last_chars(first, ERROR_CHARS_MAX),
+        last_chars(rest, ERROR_CHARS_MAX)
+    );
+    let text = text.trim_end();
     let error = match text.strip_prefix("error: ").unwrap_or(text) {
         "" => Error::failed(output.status),
         text => Error::failed(text),
     };
     Err(if text.contains("Failed to fetch") {
         error.hint("check that this machine can reach the package index, or name a mirror in UV_DEFAULT_INDEX")
+    } else if text.contains("Failed to build") {
+        error.hint("lock a version that has a wheel for the nodes' Python, or install what its build needs")
     } else if text.contains("unexpected argument") {
         error.hint("upgrade uv to 0.13 or later")
     } else {

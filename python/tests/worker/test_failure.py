@@ -126,6 +126,7 @@ def test_hints_in_a_release_name_the_project(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setenv("SNAKEPIT_RELEASE", "0123456789ab")
     assert "deploy --dry-run" in _failure.suggest_hint(ModuleNotFoundError("x"))
     assert "static `version`" in _failure.suggest_hint(PackageNotFoundError("x"))
+    assert "newer typing-extensions" in _failure.suggest_hint(ImportError("x", name="typing_extensions"))
 
 
 def test_missing_module_has_a_hint(node: FakeNode, tmp_path: Path) -> None:

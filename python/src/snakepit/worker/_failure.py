@@ -57,6 +57,8 @@ def suggest_hint(error: BaseException) -> str:
     pip = f"{sys.executable} -m pip install"
     if type(error).__module__.startswith("google.protobuf"):
         return f"{pip} '{_protobuf()}'"
+    if isinstance(error, ImportError) and error.name == "typing_extensions" and os.environ.get(RELEASE):
+        return "the node's grpcio needs a newer typing-extensions; upgrade that in the project's lock"
     if isinstance(error, ModuleNotFoundError) and os.environ.get(RELEASE):
         if type(error).__name__ == "PackageNotFoundError":
             return "add the dependency to pyproject.toml, or a static `version` if it is the project itself"

@@ -41,7 +41,7 @@ pub(crate) fn check_file(path: &Path) -> Result {
 }
 
 pub(crate) fn check(name: &str, text: &str) -> Result {
-    match text.lines().position(|line| urls(line).any(is_secret)) {
+    match text.lines().position(|line| urls(line).any(|url| is_secret(url) && !is_loopback(url.1))) {
         None => Ok(()),
         Some(index) => Err(failed!(
             "{name}, line {}: a URL contains credentials, which the log would keep forever",
@@ -49,6 +49,29 @@ pub(crate) fn check(name: &str, text: &str) -> Result {
         )
         .hint("remove them, and put them in ~/.netrc or UV_INDEX_<NAME>_PASSWORD, here and on the nodes")),
     }
+}
+
+/// Check a pool's settings. In these, a password for `localhost` is that of a production node.
+pub(crate) fn check_settings(json: &str) -> Result {
+    match urls(json).any(is_secret) {
+        true => Err(failed!(
+            "a URL in the settings contains credentials, which the log would keep forever"
+        )
+        .hint("put it into a file on each node, and name that file in the setting env_file")),
+        false => Ok(()),
+    }
+}
+
+/// Test settings often have a URL such as that of a local database.
+fn is_loopback(rest: &str) -> bool {
+    let host = rest
+        .split(['/', '?'])
+        .next()
+        .and_then(|it| it.rsplit('@').next());
+    let mut ports = LOOPBACK_HOSTS
+        .iter()
+        .filter_map(|it| host?.strip_prefix(it));
+    ports.any(|port| port.is_empty() || port.starts_with(':'))
 }
 
 /// The text without the user names and passwords of its URLs.
@@ -72,17 +95,6 @@ fn user(rest: &str) -> Option<&str> {
 }
 
 fn is_secret((before, rest): (&str, &str)) -> bool {
-    // Test settings often have a URL such as that of a local database.
-    let host = rest
-        .split(['/', '?'])
-        .next()
-        .and_then(|it| it.rsplit('@').next());
-    let mut ports = LOOPBACK_HOSTS
-        .iter()
-        .filter_map(|it| host?.strip_prefix(it));
-    if ports.any(|port| port.is_empty() || port.starts_with(':')) {
-        return false;
-    }
     // Requirements files can refer to environment variables.
     let is_literal = |value: &str| !value.is_empty() && !value.starts_with("${");
     let in_user = user(rest).is_some_and(|user| match user.split_once(':') {

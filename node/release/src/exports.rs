@@ -84,8 +84,13 @@ pub(crate) async fn poetry(dir: &Path, extras: &[String]) -> Result<String> {
     })
 }
 
-/// A `pylock.toml` (PEP 751) lists exactly what to install.
-pub(crate) fn pylock(lock: &Json, manifest: &Json, extras: &[String]) -> Result<String> {
+/// A `pylock.toml` (PEP 751) lists exactly what to install. `listed` is the requirements file that it must cover.
+pub(crate) fn pylock(
+    lock: &Json,
+    manifest: &Json,
+    listed: &str,
+    extras: &[String],
+) -> Result<String> {
     let invalid = |problem: &str| failed!("{PYLOCK} {problem}").hint("export it again");
     if !strings(&lock["lock-version"]).any(|version| satisfies(version, "==1.*")) {
         return Err(invalid("is not a lock file of version 1"));
@@ -94,7 +99,15 @@ pub(crate) fn pylock(lock: &Json, manifest: &Json, extras: &[String]) -> Result<
     let optional = extras
         .iter()
         .map(|name| &project["optional-dependencies"][name]);
-    for wanted in optional.chain([&project["dependencies"]]).flat_map(strings) {
+    let lines = listed
+        .lines()
+        .filter_map(|it| Some(it.split('#').next()?.trim()));
+    let lines = lines.filter(|it| it.starts_with(char::is_alphanumeric) && !it.contains('/'));
+    for wanted in optional
+        .chain([&project["dependencies"]])
+        .flat_map(strings)
+        .chain(lines)
+    {
         let (name, rest) = split_name(wanted);
         let (name, specifiers) = (normal_name(name), rest.rsplit(']').next().unwrap_or(rest));
         let fits = |it: &Json| {

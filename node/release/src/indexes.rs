@@ -9,6 +9,7 @@ use snakepit_evidence::format::without_byte_order_mark;
 
 use crate::archive::MANIFEST;
 use crate::credentials::without_users;
+use crate::git;
 use crate::lock::{strings, table_at};
 use crate::workspace::inside;
 
@@ -55,8 +56,9 @@ impl<'a> Indexes<'a> {
 
     pub fn add(&mut self, base: &Path, url: &str, is_flat: bool, name: Option<&str>) {
         let key = location(self.dir, base, &expand(url).unwrap_or_else(|| url.into()));
-        // Nodes may use a mirror for it.
-        if key == PYPI {
+        // Nodes may use a mirror for PyPI.
+        // The lock must not have the values of variables, and nodes only expand those of an index.
+        if key == PYPI || (is_flat && url.contains("${") && key.contains("://")) {
             return;
         }
         let has_variables = !is_flat && url.contains("${") && key.contains("://");
@@ -76,7 +78,13 @@ impl<'a> Indexes<'a> {
 
     /// Add those in uv's settings in a folder.
     pub fn add_from_uv(&mut self, folder: &Path) {
-        let [manifest, uv_toml] = [MANIFEST, "uv.toml"].map(|name| table_at(&folder.join(name)));
+        let [manifest, mut uv_toml] =
+            [MANIFEST, "uv.toml"].map(|name| table_at(&folder.join(name)));
+        // An ignored file may have a personal mirror or token.
+        let ignored = || git::files(folder, "--others --ignored --exclude-standard uv.toml");
+        if uv_toml.is_object() && ignored().is_some_and(|it| !it.is_empty()) {
+            uv_toml = Json::Null;
+        }
         let settings = [&manifest["tool"]["uv"], &uv_toml];
         for table in settings.into_iter().flat_map(|it| [&it["pip"], it]) {
             for key in ["index-url", "extra-index-url", "find-links"] {

@@ -102,6 +102,7 @@ pub fn list(dir: &Path) -> Result<Listing> {
 /// Lock the dependencies of the project in `dir`, and pack it. The same input always gives the same bytes.
 pub async fn pack(dir: &Path, settings_json: &str, target: &Target) -> Result<Bundle> {
     let dir = &dir.canonicalize().map_err(Error::file("read", dir))?;
+    credentials::check_settings(settings_json)?;
     let (mut listing, selection) = (list(dir)?, Selection::read(dir)?);
     let mut source = source::read(&listing, |name| dir.join(name))?;
     let (lock, mut warnings) = resolve::lock(dir, &source, &selection.extras, target).await?;

@@ -15,6 +15,7 @@ use crate::indexes::{self, INDEX_OPTIONS, Indexes, LINK_OPTIONS, LOGIN, options}
 use crate::lock::{
     self, OWN_NAMES, Package, entries, normal_name, packages, split_conditions, split_name, strings,
 };
+use crate::selection::Selection;
 use crate::workspace::{self, SIBLINGS, UV_LOCK, inside};
 use crate::{credentials, fingerprint, programs, review};
 
@@ -101,7 +102,7 @@ pub(crate) async fn lock(
             Err(error)
                 if [PYLOCK, POETRY_LOCK].contains(&input)
                     && let Some(list) = project.list()
-                    && !project.is_poetry_1() =>
+                    && (!project.is_poetry_1() || list == REQUIREMENTS || project.is_dynamic()) =>
             {
                 let hint = error.hint.unwrap_or_default();
                 warnings.push(format!(
@@ -123,6 +124,13 @@ pub(crate) async fn lock(
     if input == MANIFEST || input == REQUIREMENTS || input.is_empty() {
         warnings.extend(project.not_locked(&lock, input, &target));
         warnings.extend(project.not_installed(&lock, input));
+        warnings.extend(review::moving(
+            &lock,
+            project
+                .lists
+                .values()
+                .chain([&project.manifest.to_string()]),
+        ));
     }
     warnings.extend(review::unverified(&lock));
     Ok((lock, warnings))
@@ -138,7 +146,7 @@ impl<'a> Project<'a> {
             };
             // Without its zeros, UTF-16 from PowerShell reads as ASCII.
             let text = String::from_utf8_lossy(&bytes).replace(['\0', '\u{fffd}'], "");
-            if source.contains_key(&name) {
+            if source.contains_key(&name) && !Selection::read(dir)?.names(&name) {
                 credentials::check(&name, &text)?;
             }
             let folder = Path::new(&name).parent().unwrap_or(dir);
@@ -170,7 +178,10 @@ impl<'a> Project<'a> {
     /// The file that decides the dependencies. Empty if there is none.
     fn input(&self) -> Result<&'static str> {
         let has = |name: &&str| self.locks.contains_key(*name);
-        let other = [POETRY_LOCK, PYLOCK].into_iter().find(has);
+        // Poetry locks nothing of a requirements file.
+        let has_poetry = self.is_poetry_1() || self.list() != Some(REQUIREMENTS);
+        let others = [POETRY_LOCK, PYLOCK].into_iter();
+        let other = others.skip(usize::from(!has_poetry)).find(has);
         match other {
             None if self.is_poetry_1() && self.list().is_none_or(|it| it == MANIFEST && !self.is_dynamic()) => {
                 Err(failed!("the dependencies in [tool.poetry] are not locked").hint("run `poetry lock`"))
@@ -228,16 +239,12 @@ impl<'a> Project<'a> {
         table.and_then(Result::ok).unwrap_or_default()
     }
 
-    /// The Python to lock for. On a version that Poetry hasn't locked for, its markers would skip every package.
+    /// The Python to lock for.
     fn python(&self, input: &str, given: &str) -> Result<String> {
-        let poetry = self.table(input)["metadata"]["python-versions"].clone();
-        // Poetry also allows `3.11` and `>=3.9 <3.12`.
-        let poetry = strings(&poetry).map(|range| match range.starts_with(char::is_numeric) {
-            true => format!("~{range}"),
-            false => range.replace(" <", ",<"),
-        });
-        let standard = strings(&self.manifest["project"]["requires-python"]).map(str::to_owned);
-        let limits: Vec<_> = standard.chain(poetry).collect();
+        let required = self.manifest["project"]["requires-python"]
+            .as_str()
+            .unwrap_or_default();
+        let limits = [required, &self.poetry_python(input)];
         let check = |version: &str| {
             limits
                 .iter()
@@ -251,7 +258,20 @@ impl<'a> Project<'a> {
         } else {
             given
         };
-        check(version).map(|()| version.to_owned())
+        lock::check_python(required, version).map(|()| version.to_owned())
+    }
+
+    /// The Python versions that Poetry has locked for. On others, its markers would skip every package.
+    fn poetry_python(&self, input: &str) -> String {
+        let lock = self.table(input);
+        let range = lock["metadata"]["python-versions"]
+            .as_str()
+            .unwrap_or_default();
+        // Poetry also allows `3.11` and `>=3.9 <3.12`.
+        match range.starts_with(char::is_numeric) {
+            true => format!("~{range}"),
+            false => range.replace(" <", ",<"),
+        }
     }
 
     /// Fingerprints of what the lock depends on, except for the indexes: of the packed files, and of everything else.
@@ -294,8 +314,19 @@ impl<'a> Project<'a> {
     async fn export(&self, input: &str, target: &Target, seed: &str) -> Result<String> {
         match input {
             UV_LOCK => exports::uv(self.dir, &self.manifest, self.extras).await,
-            POETRY_LOCK => exports::poetry(self.dir, self.extras).await,
-            PYLOCK => exports::pylock(&self.table(PYLOCK), &self.manifest, self.extras),
+            POETRY_LOCK => {
+                lock::check_python(&self.poetry_python(input), &target.python_version)?;
+                exports::poetry(self.dir, self.extras).await
+            }
+            PYLOCK => {
+                let listed = self.list().and_then(|name| self.lists.get(name));
+                exports::pylock(
+                    &self.table(PYLOCK),
+                    &self.manifest,
+                    listed.map_or("", String::as_str),
+                    self.extras,
+                )
+            }
             "" => Ok(String::new()),
             _ => self.compile(input, REQUIREMENTS, target, seed).await,
         }
@@ -355,7 +386,9 @@ impl<'a> Project<'a> {
         uv.args(["--emit-index-annotation", "--no-annotate", "--no-header"]);
         uv.args(["--strip-extras", "--python-version", &target.python_version]);
         uv.args(self.extras.iter().map(|name| format!("--extra={name}")));
-        uv.args(self.foreign_indexes().options());
+        if pinned_in != REQUIREMENTS {
+            uv.args(self.foreign_indexes().options());
+        }
         let scratch = tempfile::tempdir().map_err(Error::file("create", &std::env::temp_dir()))?;
         // uv prefers the versions that it finds in the output file.
         for (option, name, lines) in [
@@ -524,9 +557,11 @@ impl<'a> Project<'a> {
         folders
             .chain([self.dir])
             .for_each(|folder| indexes.add_from_uv(folder));
-        self.lists
-            .values()
-            .for_each(|text| indexes.add_from_requirements(text));
+        let packed = self
+            .lists
+            .iter()
+            .filter(|(name, _)| self.source.contains_key(*name));
+        packed.for_each(|(_, text)| indexes.add_from_requirements(text));
         indexes
     }
 

@@ -71,6 +71,23 @@ pub(crate) fn unpinned(lock: &str, pins: &str, file: &str, python: &str) -> Opti
     ))
 }
 
+/// The warning about Git dependencies whose commits none of these texts has.
+pub(crate) fn moving<'a>(
+    lock: &str,
+    texts: impl Iterator<Item = &'a String> + Clone,
+) -> Option<String> {
+    let loose = packages(lock).filter_map(|package| {
+        let (name, url) = split_conditions(package.requirement)
+            .0
+            .split_once(" @ git+")?;
+        let commit = url.split('#').next()?.rsplit('@').next()?;
+        let is_pinned = texts.clone().any(|text| text.contains(commit));
+        (!is_pinned).then(|| format!("{name} at {commit}"))
+    });
+    let names = loose.collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| format!("resolved Git commits that the project doesn't pin: {names}; hint: name the commit, or run `uv lock`"))
+}
+
 /// The warning about packages that nothing ties to the files that were locked.
 pub(crate) fn unverified(lock: &str) -> Option<String> {
     let loose =

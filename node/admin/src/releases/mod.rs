@@ -88,10 +88,10 @@ pub struct Packed {
     pub bundle: Bundle,
 }
 
-/// Whether the cluster answers, and lets this user see releases.
+/// Whether a cluster that knows releases answers, even if it rejects this user.
 pub async fn is_reachable(client: &Client) -> bool {
     let probe = tokio::time::timeout(PROBE_TIMEOUT, client.releases("", ""));
-    probe.await.is_ok_and(|releases| releases.is_ok())
+    matches!(probe.await, Ok(Ok(_) | Err(ClientError::Denied(_))))
 }
 
 /// Lock the dependencies of the project in `dir` for the nodes, and pack it. Without a client, this machine stands in

@@ -51,9 +51,11 @@ impl Warnings {
             (Some(pool), Some(current)) if pool.definition_json != current.definition_json => {
                 self.add("the release's settings replace those that `pool set` has changed");
             }
-            (Some(_), None) => self.add(&format!(
-                "this cluster rejects the release, because its pool {pool} was not deployed"
-            )),
+            (Some(_), None) => {
+                return Err(failed!("pool {pool} exists, and was not deployed").hint(format!(
+                    "rename the project, or remove the pool with `snakepit pool rm {pool}`; if `snakepit dev` runs it, deploy to another cluster"
+                )));
+            }
             _ => {}
         }
         Ok(())

@@ -73,10 +73,10 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         human_bytes(release.size),
     );
     let Some(client) = client.as_ref().filter(|_| !args.dry_run) else {
+        context.table(FILES, files)?;
         warnings
             .add_for_pool(client.as_ref(), &pool, &release.definition_json)
             .await?;
-        context.table(FILES, files)?;
         note!("packed release {id} of {pool}: {count}, {size}");
         return warnings.check();
     };

@@ -123,6 +123,25 @@ async fn requirements_that_are_not_installed_are_named() {
 }
 
 #[tokio::test]
+async fn a_leftover_lock_does_not_hide_the_requirements() {
+    let Some(mirror) = mirror() else { return };
+    let project = Project::new();
+    wheel(&mirror, "a 1");
+    project.write("requirements.txt", "a==1");
+    for name in ["poetry.lock", "pylock.toml"] {
+        project.write(name, "lock-version = '1.0'");
+        assert_eq!(pins(&project.pack(None).await.unwrap()), "a==1");
+    }
+}
+
+#[tokio::test]
+async fn settings_may_not_have_a_password() {
+    let settings = r#"{"env": {"URL": "postgresql://app:s3cret@localhost/a"}}"#;
+    let packed = snakepit_release::pack(&Project::new().dir, settings, &target(None)).await;
+    assert_fails(packed, "a URL in the settings");
+}
+
+#[tokio::test]
 async fn extras_and_pylock_toml_select_the_packages() {
     let Some(mirror) = mirror() else { return };
     let (project, runtime) = (Project::new(), runtime().await);

@@ -153,7 +153,7 @@ impl Run<'_> {
         }
         let hash = self.original.hash_at(lost)?.try_into().unwrap_or_default();
         // Readers then know that a manifest is missing, and don't look for a base that begins the backup.
-        self.copy_after_loss((lost, hash), to, &format!("the manifest of event {lost}"))
+        self.copy_after_loss((lost, hash), to, &format!("manifest-of-event-{lost}"))
     }
 
     /// Write the first file after lost events, the last of which has this position and chain hash. It names `previous` as

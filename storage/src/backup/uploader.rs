@@ -23,6 +23,10 @@ use crate::base::Base;
 use crate::file_store::Store;
 use crate::identity::now_ms;
 
+/// Uploads are numbered from here, so that the files of a nightly backup don't become the latest ones if they are copied
+/// into the archive.
+const FIRST_SEQUENCE: u64 = 1 << 32;
+
 /// The node that uploads.
 pub trait Leader: Original {
     /// The position of the last acknowledged event. Fails unless a quorum confirms afterwards that this node still leads.
@@ -139,7 +143,7 @@ impl Uploader {
         (round.position, round.keys_copied_ms) = (Some(held), run.folder.keys_copied_ms());
         let origin = BackupRun {
             time: leader.time(began_ms),
-            sequence: run.folder.next_sequence(),
+            sequence: run.folder.next_sequence().max(FIRST_SEQUENCE),
             reread: segment.as_ref().map_or(0, |segment| segment.reread),
             ..run.origin.clone()
         };

@@ -393,6 +393,29 @@ fn a_reader_survives_a_merge_before_any_request() {
 }
 
 #[test]
+fn files_from_a_nightly_backup_do_not_become_the_latest() {
+    let (memory, second) = (with_tails(), Memory::default());
+    for size in 1..8 {
+        let node = Node::with(size);
+        let mut run = Run {
+            original: &node,
+            folder: &mut Folder::read(&second.store()).unwrap(),
+            origin: node.origin.clone(),
+            bytes: 0,
+        };
+        let request = BackupRequest {
+            size,
+            time: node.time(0),
+            ..BackupRequest::default()
+        };
+        run.back_up(&request, |_| {}).unwrap();
+    }
+    let files = second.files.lock().unwrap().clone();
+    memory.files.lock().unwrap().extend(files);
+    assert_eq!(restorable(&memory), 8);
+}
+
+#[test]
 fn lost_files_are_uploaded_again() {
     for index in 0..7 {
         let memory = with_tails();

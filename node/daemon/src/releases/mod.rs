@@ -236,7 +236,7 @@ impl NodeReleases {
                 let mut stage = preparation.stage.locked();
                 let state = self.describe(pool, rollout, &mut stage, is_current, &mut progress);
                 if let Stage::Installed(_, _, unfit) = &*stage {
-                    progress.unfit_jobs.clone_from(unfit);
+                    progress.warnings.clone_from(unfit);
                 }
                 let mut orphaned_tools = preparation.orphaned_tools.locked();
                 match is_current {

@@ -38,7 +38,7 @@ pub fn rollout_warnings(node: &RolloutProgress) -> impl Iterator<Item = String> 
     let removed = tools.map(|tool| {
         format!("this release removes the tool {tool}, whose unfinished jobs will wait")
     });
-    removed.chain(node.unfit_jobs.iter().cloned())
+    removed.chain(node.warnings.iter().cloned())
 }
 
 /// Follows the rollouts of the cluster.

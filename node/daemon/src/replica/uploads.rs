@@ -32,8 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The limit of the backoff after rounds that have. Each may cost the transfer of a whole segment.
 const BACKOFF_MAX: Duration = Duration::from_secs(900);
-/// Without new events, the leader only lists the files this often, to notice if some are gone.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Without new events, the leader only lists the files after this many intervals, to notice if some are gone.
+const IDLE_CHECK_INTERVALS: u32 = 10;
 /// Time in which a quorum must confirm that this node leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time for which a stopping node waits for its last upload.
@@ -158,8 +158,11 @@ impl Uploads {
     /// Upload the events that no other leader will. This needs no quorum, because all nodes may be stopping.
     async fn upload_rest(&self, session: &mut UploadSession) {
         let leader = self.replica.group.status().leader;
-        if session.is_down || leader.is_some_and(|leader| leader != self.replica.id()) {
+        if leader.is_some_and(|leader| leader != self.replica.id()) {
             return;
+        }
+        if session.is_down {
+            return tracing::warn!("the last events are not uploaded, because the archive is down");
         }
         session.uploader.wind_down();
         loop {
@@ -216,8 +219,9 @@ impl Uploads {
                 settled = None;
             }
             let (position, now) = (self.replica.state.head().position, Instant::now());
-            let is_idle = settled
-                .is_some_and(|(last, began)| last == position && now < began + IDLE_CHECK_INTERVAL);
+            let is_idle = settled.is_some_and(|(last, began)| {
+                last == position && now < began + interval * IDLE_CHECK_INTERVALS
+            });
             if now < next || is_idle {
                 let poll = now + POLL_INTERVAL;
                 self.wait_until(if is_idle { poll } else { next.min(poll) })

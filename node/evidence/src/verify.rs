@@ -108,7 +108,8 @@ pub async fn running_nodes(
         Err(error) if !are_named => return Err(error.into()),
         Err(_) => Vec::new(),
     };
-    let uses_all = !are_named && !members.is_empty();
+    let count = members.len();
+    let uses_all = !are_named && count > 0;
     let mut members = client.locate(members).await;
     members.retain(|(_, reached)| match reached {
         Ok(reached) => uses_all || reached.client.is_relayed(),

@@ -26,7 +26,7 @@ use super::tasks::{self, Task};
 use super::{Answer, Endpoint, arguments, sessions, tools};
 use crate::gate::Admission;
 use crate::replica::VerifiedUser;
-use crate::services::bridge::{execute_streaming_tool, execute_tool};
+use crate::services::bridge::tools::{execute_streaming_tool, execute_tool};
 use crate::services::serve::Method;
 use crate::web_client::{WebClient, bridge_method};
 
@@ -179,10 +179,7 @@ impl Call {
     /// Some clients wait only as long as progress comes. So it counts the seconds.
     async fn execute(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
         let (user, began_at) = (self.user.as_ref(), Instant::now());
-        let mut response = pin!(
-            self.client
-                .call(user, EXECUTE, request, execute_tool::handle)
-        );
+        let mut response = pin!(self.client.call(user, EXECUTE, request, execute_tool));
         loop {
             if let Ok(response) = timeout(JSON_WAIT_MAX, &mut response).await {
                 return response.map(Content::of_response);
@@ -194,7 +191,7 @@ impl Call {
 
     async fn stream(&self, mut request: ExecuteToolRequest) -> Result<Content, Status> {
         request.with_result = true;
-        let (user, handle) = (self.user.as_ref(), execute_streaming_tool::handle);
+        let (user, handle) = (self.user.as_ref(), execute_streaming_tool);
         let mut stream = self.client.call(user, STREAM, request, handle).await?;
         let (mut chunks, mut pauses) = (Chunks::default(), 0.0);
         loop {

@@ -15,7 +15,7 @@ use super::content::Content;
 use super::{ANNOTATIONS, random_id};
 use crate::replica::{VerifiedUser, is_sealed};
 use crate::services::Node;
-use crate::services::bridge::{cleanup_session, initialize_session};
+use crate::services::bridge::sessions::{cleanup_session, initialize_session};
 use crate::services::serve::Method;
 use crate::web_client::{WebClient, bridge_method};
 
@@ -100,7 +100,7 @@ pub(super) async fn create(
         ..InitializeSessionRequest::default()
     };
     client
-        .request(user, (CREATE, true), request, initialize_session::handle)
+        .request(user, (CREATE, true), request, initialize_session)
         .await?;
     Ok(Content::of_json(
         &json!({"session_id": session_id}).to_string(),
@@ -127,7 +127,7 @@ pub(super) async fn end(
         session_id: call.session_id.clone(),
         force: false,
     };
-    let response = client.request(user, (END, true), request, cleanup_session::handle);
+    let response = client.request(user, (END, true), request, cleanup_session);
     let ended = response.await?.resources_cleaned > 0;
     Ok(Content::of_json(&json!({"ended": ended}).to_string()))
 }

@@ -86,7 +86,7 @@ impl<'a> Task<'a> {
             submits: vec![submit_of(call, name.clone())],
             ..CommitRequest::default()
         };
-        let response = client.request(user, (COMMIT, true), request, jobs::commit::handle);
+        let response = client.request(user, (COMMIT, true), request, jobs::control::commit_jobs);
         let response = response.await;
         let response = response.map_err(|status| with_job_hint(&client.node, status))?;
         Ok(Self {
@@ -142,7 +142,7 @@ impl<'a> Task<'a> {
             ..GetJobRequest::default()
         };
         self.client
-            .request(self.user, (GET, true), request, jobs::get::handle)
+            .request(self.user, (GET, true), request, jobs::progress::get_job)
             .await
     }
 
@@ -235,7 +235,7 @@ impl<'a> Task<'a> {
             names: vec![self.name.clone()],
             position: 0,
         };
-        let cancel = jobs::cancel::handle;
+        let cancel = jobs::control::cancel_jobs;
         let response = self
             .client
             .request(self.user, (CANCEL, true), request, cancel);

@@ -8,7 +8,7 @@ use prost::Message as _;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer::*;
 
-use super::bridge::execute_streaming_tool::without_result;
+use super::bridge::tools::without_result;
 use super::serve::service;
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;

@@ -20,16 +20,15 @@ use crate::telemetry::RequestSpan;
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::keys;
 
-/// Implements a gRPC service. Each row has the method's name in metrics and spans, the method, and the messages of its
-/// request and its response. The function `handle` in the module with the method's name handles the request, unless the
-/// row names another function.
+/// Implements a gRPC service. Each row has the method's name in metrics and spans, the method, the messages of its
+/// request and its response, and the function that handles the request.
 ///
 /// `always` marks methods that the node also serves while it is overloaded, out of service, or without a cluster. Their
 /// requests do not count as being served.
 macro_rules! service {
     (
         impl $module:ident::$service:ident { $($streams:tt)* }
-        $($($mark:ident)? $name:literal $method:ident($request:ty) -> $response:ty $(= $handle:path)?;)+
+        $($($mark:ident)? $name:literal $method:ident($request:ty) -> $response:ty = $handle:path;)+
     ) => {
         #[tonic::async_trait]
         impl $module::$service for $crate::services::Grpc {
@@ -45,16 +44,13 @@ macro_rules! service {
                         name: $name,
                         always: service!(@mark $($mark)?),
                     };
-                    let handle = service!(@handle $method $($handle)?);
-                    self.0.serve(method, request, handle).await
+                    self.0.serve(method, request, $handle).await
                 }
             )+
         }
     };
     (@mark) => { false };
     (@mark always) => { true };
-    (@handle $method:ident) => { $method::handle };
-    (@handle $method:ident $handle:path) => { $handle };
 }
 
 pub(super) use service;

@@ -15,7 +15,7 @@ use crate::api::caller::Caller;
 use crate::api::input::Object;
 use crate::api::problem::Problem;
 use crate::api::value::{Value, some};
-use crate::services::bridge::execute_tool;
+use crate::services::bridge::tools::execute_tool;
 use crate::services::cluster::list_calls;
 
 #[derive(Deserialize, JsonSchema)]
@@ -114,12 +114,9 @@ pub(super) async fn call(
     arguments: Object,
 ) -> Result<Json<CallResult>> {
     let request = query.request(&mut caller, arguments).await?;
-    let response = caller.client.call(
-        caller.user.as_ref(),
-        caller.method,
-        request,
-        execute_tool::handle,
-    );
+    let response = caller
+        .client
+        .call(caller.user.as_ref(), caller.method, request, execute_tool);
     Ok(Json(response.await?.try_into()?))
 }
 

@@ -21,7 +21,7 @@ use crate::api::input::Body;
 use crate::api::output::Tagged;
 use crate::api::problem::Problem;
 use crate::api::value::Value;
-use crate::services::bridge::delete_variable;
+use crate::services::bridge::writes::delete_variable;
 use crate::services::{jobs, sessions};
 
 /// Exactly one of `set`, `add` and `delete`, or a list operation.
@@ -157,7 +157,7 @@ async fn send(
         (Some(choice), _) => {
             let handle = |scope, mut request: CommitRequest, seen| {
                 request.seen.push(seen);
-                sessions::commit::handle(scope, request)
+                sessions::variables::commit(scope, request)
             };
             choice
                 .write(caller, session, request, handle)
@@ -166,13 +166,13 @@ async fn send(
         }
         (None, true) => {
             caller
-                .write(session, request, sessions::commit::handle)
+                .write(session, request, sessions::variables::commit)
                 .await?
                 .changed
         }
         (None, false) => {
             caller
-                .write(session, request, jobs::commit::handle)
+                .write(session, request, jobs::control::commit_jobs)
                 .await?
                 .changed
         }
@@ -260,7 +260,7 @@ pub(super) async fn delete(caller: Caller, query: VariableQuery, (): ()) -> Resu
         variable_identifier: query.name,
     };
     caller
-        .write(&query.session, request, delete_variable::handle)
+        .write(&query.session, request, delete_variable)
         .await
         .map(drop)
 }

@@ -62,7 +62,7 @@ impl JobId {
             with_submit,
             ..Default::default()
         };
-        caller.read(request, jobs::get::handle).await
+        caller.read(request, jobs::progress::get_job).await
     }
 }
 
@@ -296,7 +296,7 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job>
         page_token: query.page,
         with_submit: query.arguments,
     };
-    let found = caller.read(request, jobs::list::handle).await?;
+    let found = caller.read(request, jobs::list::list_jobs).await?;
     page(
         found.jobs.iter().map(Job::without_values).map(Ok),
         found.next_page_token,
@@ -320,7 +320,7 @@ pub(super) async fn cancel(
         position: 0,
     };
     let response = caller
-        .write(&id.session, request, jobs::cancel::handle)
+        .write(&id.session, request, jobs::control::cancel_jobs)
         .await?;
     Ok(Json(JobCancelled {
         cancelled: !response.cancelled.is_empty(),
@@ -343,7 +343,7 @@ pub(super) async fn stop(
         name: id.name,
         position: 0,
     };
-    let response = caller.write(&id.session, request, jobs::cancel::stop);
+    let response = caller.write(&id.session, request, jobs::control::stop_job);
     let stopped = response.await?.stopped;
     Ok(Json(JobStopped { stopped }))
 }
@@ -359,7 +359,7 @@ pub(super) async fn retry(
         position: 0,
     };
     caller
-        .write(&id.session, request, jobs::retry::handle)
+        .write(&id.session, request, jobs::control::retry_job)
         .await?;
     Ok(accepted(format!("{}@{}", id.name, id.session)))
 }

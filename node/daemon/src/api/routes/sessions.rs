@@ -22,7 +22,9 @@ use crate::api::output::{Limit, Paged, page};
 use crate::api::problem::Problem;
 use crate::api::value::{Time, some};
 use crate::failure::Failure;
-use crate::services::bridge::{cleanup_session, get_session, heartbeat, initialize_session};
+use crate::services::bridge::sessions::{
+    cleanup_session, get_session, heartbeat, initialize_session,
+};
 use crate::services::cluster::list_sessions;
 
 #[derive(Deserialize, JsonSchema)]
@@ -62,9 +64,7 @@ pub(super) async fn get(caller: Caller, query: SessionQuery, (): ()) -> Result<J
     let request = GetSessionRequest {
         session_id: query.session,
     };
-    Ok(Json(
-        caller.read(request, get_session::handle).await?.into(),
-    ))
+    Ok(Json(caller.read(request, get_session).await?.into()))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -128,7 +128,7 @@ pub(super) async fn create(
     };
     let must_be_new = only_creates(&caller)?;
     let created = caller
-        .write(&id, request, initialize_session::handle)
+        .write(&id, request, initialize_session)
         .await?
         .created;
     if must_be_new && !created {
@@ -158,7 +158,7 @@ pub(super) async fn change(
         ttl_seconds: change.ttl_s.get().into(),
         client_time: None,
     };
-    let response = caller.write(&session, request, heartbeat::handle).await?;
+    let response = caller.write(&session, request, heartbeat).await?;
     match response.session_valid {
         true => Ok(()),
         false => Err(Failure::from(Rejection::no_session(&session)).into()),
@@ -189,7 +189,7 @@ pub(super) async fn delete(
         force: query.force,
     };
     let response = caller
-        .write(&query.session, request, cleanup_session::handle)
+        .write(&query.session, request, cleanup_session)
         .await?;
     Ok(Json(SessionDeleted {
         existed: response.resources_cleaned > 0,

@@ -19,7 +19,7 @@ use crate::api::sse::{Event, Events, parse_id};
 use crate::api::value::{Value, some};
 use crate::failure::Failure;
 use crate::json::results::chunk_text;
-use crate::services::bridge::execute_streaming_tool;
+use crate::services::bridge::tools::execute_streaming_tool;
 use crate::services::jobs;
 
 pub(super) async fn tool(
@@ -34,7 +34,7 @@ pub(super) async fn tool(
             name: name.to_owned(),
             offset: offset.to_owned(),
         };
-        let updates = caller.read(request, jobs::stream::handle).await;
+        let updates = caller.read(request, jobs::progress::stream_job).await;
         let updates = updates.map_err(|problem| problem.maybe_done_if(true))?;
         let prefix = format!("{name}@");
         let events = updates.flat_map(move |update| job_events(update, &prefix));
@@ -59,7 +59,7 @@ pub(super) async fn tool(
         caller.user.as_ref(),
         caller.method,
         request,
-        execute_streaming_tool::handle,
+        execute_streaming_tool,
     );
     let chunks = chunks
         .await
@@ -119,7 +119,7 @@ pub(super) async fn job(caller: Caller, query: StreamQuery, (): ()) -> Result<Ev
         // The stream of a serial tool puts the job's name before it.
         offset: last.rsplit('@').next().unwrap_or_default().to_owned(),
     };
-    let updates = caller.read(request, jobs::stream::handle).await?;
+    let updates = caller.read(request, jobs::progress::stream_job).await?;
     let events = updates.flat_map(|update| job_events(update, ""));
     Ok(Events::of_read(events.boxed(), query.event_source))
 }

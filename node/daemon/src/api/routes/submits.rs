@@ -121,7 +121,7 @@ pub(super) async fn submit(
         ..Default::default()
     };
     let response = caller
-        .write(&session, request, jobs::commit::handle)
+        .write(&session, request, jobs::control::commit_jobs)
         .await?;
     Ok(accepted(format!("{name}@{}", response.session_id)))
 }

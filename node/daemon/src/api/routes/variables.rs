@@ -18,8 +18,9 @@ use crate::api::input::Body;
 use crate::api::output::{Limit, Paged, Tagged, page};
 use crate::api::value::{Time, Value, some};
 use crate::failure::Failure;
-use crate::services::bridge::{get_variable, list_variables, register_variable};
-use crate::services::sessions::read_list;
+use crate::services::bridge::reads::{get_variable, list_variables};
+use crate::services::bridge::writes::{create_variable, register_variable};
+use crate::services::sessions::read_list::read_list;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -132,7 +133,7 @@ pub(super) async fn get(
         bypass_cache: false,
         allow_unsent: true,
     };
-    let response = caller.read(request, get_variable::handle).await?;
+    let response = caller.read(request, get_variable).await?;
     let variable = Variable::new(response.variable.unwrap_or_default(), caller.tags)?;
     let is_known = caller.header(IF_NONE_MATCH)?.is_some_and(|tags| {
         is_among(&variable.etag, tags)
@@ -176,7 +177,7 @@ pub(super) async fn list(mut caller: Caller, query: ListQuery, (): ()) -> Paged<
         page_token: query.page,
         without_values: query.without_values,
     };
-    let found = caller.read(request, list_variables::handle).await?;
+    let found = caller.read(request, list_variables).await?;
     page(
         found
             .variables
@@ -226,16 +227,8 @@ pub(super) async fn register(
     };
     let session = &query.session;
     let response = match only_creates(&caller)? {
-        true => {
-            caller
-                .write(session, request, register_variable::create)
-                .await?
-        }
-        false => {
-            caller
-                .write(session, request, register_variable::handle)
-                .await?
-        }
+        true => caller.write(session, request, create_variable).await?,
+        false => caller.write(session, request, register_variable).await?,
     };
     let mut written = Written::new(&response.variable_id, response.version, tags);
     written.etag.take_if(|_| response.variable_id.is_empty());
@@ -286,7 +279,7 @@ pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Va
         _ => request.page_token.clone_from(&query.page),
     }
     let from = request.from;
-    let mut part = caller.read(request, read_list::handle).await?;
+    let mut part = caller.read(request, read_list).await?;
     let tag = caller.tags.etag(&part.variable_id, part.version);
     if first_tag.is_some_and(|first| !is_among(&tag, first)) {
         let message = "the list has changed since the first page; hint: start over, or use newest_first=true, which \

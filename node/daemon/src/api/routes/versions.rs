@@ -22,7 +22,7 @@ use crate::api::output::{Limit, Paged, Tagged, page};
 use crate::api::sse::{Event, Events, parse_id};
 use crate::api::value::{Time, Value, some};
 use crate::services;
-use crate::services::bridge::{get_variable_history, rollback_variable};
+use crate::services::bridge::versions::{get_variable_history, rollback_variable};
 
 /// Who made a change.
 #[derive(Serialize, JsonSchema)]
@@ -119,7 +119,7 @@ pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Page
         limit: query.limit.0.into(),
         before_version: query.page.unwrap_or(0),
     };
-    let found = caller.read(request, get_variable_history::handle).await?;
+    let found = caller.read(request, get_variable_history).await?;
     let versions = found.entries.into_iter().map(|mut entry| {
         let list_change = ListStep::take(entry.list_step, &mut entry.value)?;
         let value = entry
@@ -164,7 +164,7 @@ pub(super) async fn roll_back(
         expected_version: seen.version,
         ..request
     };
-    let (session, handle) = (&query.session, rollback_variable::handle);
+    let (session, handle) = (&query.session, rollback_variable);
     let response = match condition {
         Condition::None => caller.write(session, request, handle).await?,
         Condition::Exact(seen) => {

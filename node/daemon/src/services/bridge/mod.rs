@@ -1,31 +1,13 @@
-//! The bridge protocol. Each call has its own file. Its function `handle` knows no gRPC, so that other protocols can
-//! call it.
+//! The bridge protocol, with one file per subject. Each handler is named after its call and knows no gRPC, so that
+//! other protocols can call it.
 
-pub(crate) mod add_dependency;
-pub(crate) mod cleanup_session;
-pub(crate) mod delete_variable;
-pub(crate) mod execute_elixir_tool;
-pub(crate) mod execute_streaming_tool;
-pub(crate) mod execute_tool;
-pub(crate) mod get_exposed_elixir_tools;
-pub(crate) mod get_session;
-pub(crate) mod get_variable;
-pub(crate) mod get_variable_history;
-pub(crate) mod get_variables;
-pub(crate) mod heartbeat;
-pub(crate) mod initialize_session;
-pub(crate) mod list_variables;
-pub(crate) mod ping;
-pub(crate) mod register_tools;
-pub(crate) mod register_variable;
-pub(crate) mod rollback_variable;
-pub(crate) mod set_variable;
-pub(crate) mod set_variables;
-pub(crate) mod start_optimization;
-pub(crate) mod stop_optimization;
-pub(crate) mod stream_telemetry;
-mod telemetry_filter;
-pub(crate) mod watch_variables;
+mod optimization;
+pub(crate) mod reads;
+pub(crate) mod sessions;
+mod telemetry;
+pub(crate) mod tools;
+pub(crate) mod versions;
+pub(crate) mod writes;
 
 use snakepit_proto::bridge::*;
 
@@ -38,31 +20,38 @@ service! {
         type WatchVariablesStream = ResponseStream<VariableUpdate>;
         type StreamTelemetryStream = ResponseStream<TelemetryEvent>;
     }
-    "Ping" ping(PingRequest) -> PingResponse;
-    "InitializeSession" initialize_session(InitializeSessionRequest) -> InitializeSessionResponse;
-    "CleanupSession" cleanup_session(CleanupSessionRequest) -> CleanupSessionResponse;
-    "GetSession" get_session(GetSessionRequest) -> GetSessionResponse;
-    "Heartbeat" heartbeat(HeartbeatRequest) -> HeartbeatResponse;
-    "GetVariable" get_variable(GetVariableRequest) -> GetVariableResponse;
-    "SetVariable" set_variable(SetVariableRequest) -> SetVariableResponse;
-    "GetVariables" get_variables(BatchGetVariablesRequest) -> BatchGetVariablesResponse;
-    "SetVariables" set_variables(BatchSetVariablesRequest) -> BatchSetVariablesResponse;
-    "RegisterVariable" register_variable(RegisterVariableRequest) -> RegisterVariableResponse;
-    "ListVariables" list_variables(ListVariablesRequest) -> ListVariablesResponse;
-    "DeleteVariable" delete_variable(DeleteVariableRequest) -> DeleteVariableResponse;
-    "RegisterTools" register_tools(RegisterToolsRequest) -> RegisterToolsResponse;
+    "Ping" ping(PingRequest) -> PingResponse = sessions::ping;
+    "InitializeSession" initialize_session(InitializeSessionRequest)
+        -> InitializeSessionResponse = sessions::initialize_session;
+    "CleanupSession" cleanup_session(CleanupSessionRequest) -> CleanupSessionResponse = sessions::cleanup_session;
+    "GetSession" get_session(GetSessionRequest) -> GetSessionResponse = sessions::get_session;
+    "Heartbeat" heartbeat(HeartbeatRequest) -> HeartbeatResponse = sessions::heartbeat;
+    "GetVariable" get_variable(GetVariableRequest) -> GetVariableResponse = reads::get_variable;
+    "SetVariable" set_variable(SetVariableRequest) -> SetVariableResponse = writes::set_variable;
+    "GetVariables" get_variables(BatchGetVariablesRequest) -> BatchGetVariablesResponse = reads::get_variables;
+    "SetVariables" set_variables(BatchSetVariablesRequest) -> BatchSetVariablesResponse = writes::set_variables;
+    "RegisterVariable" register_variable(RegisterVariableRequest)
+        -> RegisterVariableResponse = writes::register_variable;
+    "ListVariables" list_variables(ListVariablesRequest) -> ListVariablesResponse = reads::list_variables;
+    "DeleteVariable" delete_variable(DeleteVariableRequest) -> DeleteVariableResponse = writes::delete_variable;
+    "RegisterTools" register_tools(RegisterToolsRequest) -> RegisterToolsResponse = tools::register_tools;
     "GetExposedElixirTools" get_exposed_elixir_tools(GetExposedElixirToolsRequest)
-        -> GetExposedElixirToolsResponse;
-    "WatchVariables" watch_variables(WatchVariablesRequest) -> ResponseStream<VariableUpdate>;
-    "AddDependency" add_dependency(AddDependencyRequest) -> AddDependencyResponse;
-    "StartOptimization" start_optimization(StartOptimizationRequest) -> StartOptimizationResponse;
-    "StopOptimization" stop_optimization(StopOptimizationRequest) -> StopOptimizationResponse;
+        -> GetExposedElixirToolsResponse = tools::get_exposed_elixir_tools;
+    "WatchVariables" watch_variables(WatchVariablesRequest) -> ResponseStream<VariableUpdate> = reads::watch_variables;
+    "AddDependency" add_dependency(AddDependencyRequest) -> AddDependencyResponse = optimization::add_dependency;
+    "StartOptimization" start_optimization(StartOptimizationRequest)
+        -> StartOptimizationResponse = optimization::start_optimization;
+    "StopOptimization" stop_optimization(StopOptimizationRequest)
+        -> StopOptimizationResponse = optimization::stop_optimization;
     "GetVariableHistory" get_variable_history(GetVariableHistoryRequest)
-        -> GetVariableHistoryResponse;
-    "RollbackVariable" rollback_variable(RollbackVariableRequest) -> RollbackVariableResponse;
+        -> GetVariableHistoryResponse = versions::get_variable_history;
+    "RollbackVariable" rollback_variable(RollbackVariableRequest)
+        -> RollbackVariableResponse = versions::rollback_variable;
     "StreamTelemetry" stream_telemetry(tonic::Streaming<TelemetryControl>)
-        -> ResponseStream<TelemetryEvent>;
-    "ExecuteTool" execute_tool(ExecuteToolRequest) -> ExecuteToolResponse;
-    "ExecuteStreamingTool" execute_streaming_tool(ExecuteToolRequest) -> ResponseStream<ToolChunk>;
-    "ExecuteElixirTool" execute_elixir_tool(ExecuteElixirToolRequest) -> ExecuteElixirToolResponse;
+        -> ResponseStream<TelemetryEvent> = telemetry::stream_telemetry;
+    "ExecuteTool" execute_tool(ExecuteToolRequest) -> ExecuteToolResponse = tools::execute_tool;
+    "ExecuteStreamingTool" execute_streaming_tool(ExecuteToolRequest)
+        -> ResponseStream<ToolChunk> = tools::execute_streaming_tool;
+    "ExecuteElixirTool" execute_elixir_tool(ExecuteElixirToolRequest)
+        -> ExecuteElixirToolResponse = tools::execute_elixir_tool;
 }

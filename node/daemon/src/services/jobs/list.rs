@@ -28,7 +28,7 @@ const TOOLS_MAX: usize = 1_000;
 /// Maximum size of the jobs on a page, in bytes.
 const PAGE_BYTES: usize = 2 << 20;
 
-pub(crate) async fn handle(scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
+pub(crate) async fn list_jobs(scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
     let (node, context) = (&scope.node, &scope.context);
     if !request.session_id.is_empty() {
         node.jobs.enter_jobs(context, &request.session_id).await?;

@@ -1,15 +1,9 @@
 //! Requests about jobs. `replica::jobs` does most of the work, and the router knows the tools and the running attempts.
 
-pub(crate) mod cancel;
-pub(crate) mod commit;
-pub(crate) mod get;
+pub(crate) mod control;
 pub(crate) mod list;
-mod pause;
+pub(crate) mod progress;
 pub(super) mod reasons;
-pub(crate) mod retry;
-mod steps;
-pub(crate) mod stream;
-mod watch;
 
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;
@@ -22,15 +16,15 @@ service! {
         type WatchWithJobsStream = ResponseStream<WatchUpdate>;
         type StreamJobStream = ResponseStream<JobUpdate>;
     }
-    "CommitJobs" commit_jobs(CommitRequest) -> CommitJobsResponse = commit::handle;
-    "GetJob" get_job(GetJobRequest) -> Job = get::handle;
-    "ListJobs" list_jobs(ListJobsRequest) -> ListJobsResponse = list::handle;
-    "RetryJob" retry_job(RetryJobRequest) -> RetryJobResponse = retry::handle;
-    "CancelJobs" cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = cancel::handle;
-    "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = pause::handle;
-    "StopJob" stop_job(StopJobRequest) -> StopJobResponse = cancel::stop;
-    "WatchWithJobs" watch_with_jobs(WatchVariablesRequest) -> ResponseStream<WatchUpdate> = watch::handle;
-    "GetStep" get_step(GetStepRequest) -> GetStepResponse = steps::get;
-    "PutStep" put_step(PutStepRequest) -> PutStepResponse = steps::put;
-    "StreamJob" stream_job(StreamJobRequest) -> ResponseStream<JobUpdate> = stream::handle;
+    "CommitJobs" commit_jobs(CommitRequest) -> CommitJobsResponse = control::commit_jobs;
+    "GetJob" get_job(GetJobRequest) -> Job = progress::get_job;
+    "ListJobs" list_jobs(ListJobsRequest) -> ListJobsResponse = list::list_jobs;
+    "RetryJob" retry_job(RetryJobRequest) -> RetryJobResponse = control::retry_job;
+    "CancelJobs" cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = control::cancel_jobs;
+    "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = control::pause_jobs;
+    "StopJob" stop_job(StopJobRequest) -> StopJobResponse = control::stop_job;
+    "WatchWithJobs" watch_with_jobs(WatchVariablesRequest) -> ResponseStream<WatchUpdate> = progress::watch_with_jobs;
+    "GetStep" get_step(GetStepRequest) -> GetStepResponse = progress::get_step;
+    "PutStep" put_step(PutStepRequest) -> PutStepResponse = progress::put_step;
+    "StreamJob" stream_job(StreamJobRequest) -> ResponseStream<JobUpdate> = progress::stream_job;
 }

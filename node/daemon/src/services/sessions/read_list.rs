@@ -18,7 +18,7 @@ use crate::services::{Reply, Scope};
 /// Maximum size of the type and the lengths around an item in a response, in bytes.
 const ITEM_BYTES: u64 = 56;
 
-pub(crate) async fn handle(scope: Scope, request: ReadListRequest) -> Reply<ReadListResponse> {
+pub(crate) async fn read_list(scope: Scope, request: ReadListRequest) -> Reply<ReadListResponse> {
     scope.context.check_session(&request.session_id)?;
     let token = Token::parse(&request.page_token)?;
     let position = token.map_or(request.at_position, |token| token.version_position);

@@ -29,7 +29,7 @@ const CHANGES_BYTES: usize = 8 << 10;
 /// Maximum number of items at the end of a shortened list.
 const LAST_ITEMS: u64 = 20;
 
-pub(crate) async fn handle(scope: Scope, request: ViewSessionRequest) -> Reply<SessionView> {
+pub(crate) async fn view_session(scope: Scope, request: ViewSessionRequest) -> Reply<SessionView> {
     let (replica, context) = (&scope.node.replica, &scope.context);
     context.check_session(&request.session_id)?;
     if request.session_id.is_empty() || request.session_id.len() > snakepit_machine::ID_BYTES_MAX {

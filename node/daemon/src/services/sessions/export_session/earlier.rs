@@ -1,12 +1,15 @@
 //! Exports a session as it was at an earlier time, restored from the log. The session may have ended since then.
 
+use std::io;
 use std::sync::Arc;
 
-use snakepit_machine::{ProgramRow, Rejection, RejectionKind, Row, RowsExt as _, incomplete};
+use snakepit_machine::{
+    ListItems, ProgramRow, Rejection, RejectionKind, Row, RowsExt as _, VariableRow, incomplete,
+};
 use snakepit_proto::session::{ExportSessionRequest, SessionExport};
-use snakepit_storage::{StateStore, state_store::PastSession};
+use snakepit_storage::StateStore;
+use snakepit_storage::state_store::{ListCursor, PastSession};
 
-use super::items::EarlierItems;
 use super::{ExportBuilder, Parts};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
@@ -99,4 +102,50 @@ fn add_rows(
         }
     }
     Ok(())
+}
+
+/// Maximum size of a page with several items, in bytes.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+
+/// Reads an earlier version of a list in its order. Events lead only backwards, so a first pass notes where each page
+/// begins. Only these places stay in memory.
+struct EarlierItems<'a> {
+    state: &'a StateStore,
+    /// The end of each page that was not returned yet, and its number of items. The oldest page is the last one.
+    pages: Vec<(ListCursor, u64)>,
+}
+
+impl<'a> EarlierItems<'a> {
+    /// The items of a variable; none if it is no list with rows.
+    fn new(state: &'a StateStore, row: &VariableRow, page_bytes: u64) -> io::Result<Self> {
+        let length = row.value.list_span().map_or(0, |span| span.length());
+        let mut cursor = ListCursor::at_end(row.position(), length);
+        let mut pages = Vec::new();
+        while cursor.remaining > 0 {
+            let end = cursor;
+            let items = state.list_items_back(
+                &mut cursor,
+                u64::MAX,
+                page_bytes.clamp(1, PAGE_BYTES_MAX),
+            )?;
+            if !items.is_empty() {
+                pages.push((end, items.len() as u64));
+            }
+        }
+        Ok(Self { state, pages })
+    }
+
+    /// The next items, and no more after `bytes_max` bytes.
+    fn next(&mut self, bytes_max: u64) -> io::Result<ListItems> {
+        let (mut items, mut bytes) = (ListItems::default(), 0);
+        while bytes < bytes_max
+            && let Some((mut end, count)) = self.pages.pop()
+        {
+            let mut page = self.state.list_items_back(&mut end, count, u64::MAX)?;
+            page.reverse();
+            bytes += page.bytes();
+            items.extend(page);
+        }
+        Ok(items)
+    }
 }

@@ -1,17 +1,19 @@
+//! Exports a session in one message, or in parts if it is too large for that.
+
 use snakepit_machine::types::ANY;
 use snakepit_machine::{self as machine, ListKey, ProgramRow, SessionRow, VariableRow};
 use snakepit_proto::session::{ExportSessionRequest, ListItems, SessionExport};
 use snakepit_proto::times;
 use snakepit_storage::StateView;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 use crate::failure::Failure;
-use crate::messages::convert::{self, ViewContext};
+use crate::messages::convert::{self, ResponseStream, ViewContext};
 use crate::messages::readable::Readable;
-use crate::services::{Reply, Scope};
+use crate::services::{Reply, Scope, row_streams};
 
 mod earlier;
-mod items;
-pub(crate) mod parts;
 
 /// Format version of exports.
 pub(super) const FORMAT: u32 = 1;
@@ -26,7 +28,10 @@ struct Parts {
     send: SendPart,
 }
 
-pub(crate) async fn handle(scope: Scope, request: ExportSessionRequest) -> Reply<SessionExport> {
+pub(crate) async fn export_session(
+    scope: Scope,
+    request: ExportSessionRequest,
+) -> Reply<SessionExport> {
     let bytes_max = scope.node.replica.settings.limits.message_bytes_max as u64;
     let refuse = move |_: SessionExport| {
         let message = format!(
@@ -166,4 +171,46 @@ impl ExportBuilder {
         self.bytes += bytes;
         Ok(())
     }
+}
+
+/// Maximum size of a part with several values, in bytes.
+const PART_BYTES_MAX: u64 = 4 << 20;
+/// Maximum number of parts that wait for the client.
+const PART_BUFFER: usize = 2;
+
+pub(crate) async fn export_parts(
+    scope: Scope,
+    request: ExportSessionRequest,
+) -> Reply<ResponseStream<SessionExport>> {
+    scope.context.check_session(&request.session_id)?;
+    let permit = row_streams::allow(&scope)?;
+    let (messages, outgoing) = mpsc::channel(PART_BUFFER);
+    tokio::spawn(async move {
+        let complete = messages.clone();
+        let send = move |part| match row_streams::send(&complete, part) {
+            true => Ok(()),
+            false => Err(Failure::FellBehind(
+                "the client is reading the export too slowly; hint: retry".into(),
+                None,
+            )),
+        };
+        let message_bytes_max = scope.node.replica.settings.limits.message_bytes_max as u64;
+        let parts = Parts {
+            // Metadata and the like need some space too.
+            bytes_max: PART_BYTES_MAX.min(message_bytes_max / 2),
+            send: Box::new(send),
+        };
+        let last = read(&scope, request, parts).await;
+        drop(permit);
+        let replica = &scope.node.replica;
+        let last = match last {
+            Ok((_, part)) => Ok(part),
+            Err(failure) => Err(replica.status(replica.explain(failure).await)),
+        };
+        if let (Ok(_), Some(shown)) = (&last, &scope.context.shown) {
+            shown.count_as_read();
+        }
+        let _ = messages.send(last).await;
+    });
+    Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }

@@ -1,3 +1,5 @@
+//! Imports a session from an export.
+
 use snakepit_machine::{COMMITS_SINCE, ImportSession};
 use snakepit_proto::session::{ImportSessionRequest, ImportSessionResponse};
 
@@ -6,7 +8,7 @@ use super::export_session::FORMAT;
 use crate::failure::Failure;
 use crate::messages::convert;
 use crate::replica::is_sealed;
-use crate::services::bridge::initialize_session::{session_config, ttl_ms};
+use crate::services::bridge::sessions::{session_config, ttl_ms};
 use crate::services::{Reply, Scope};
 
 mod contents;
@@ -23,7 +25,7 @@ fn imported_from(session_id: &str, position: u64) -> String {
     }
 }
 
-pub(crate) async fn handle(
+pub(crate) async fn import_session(
     mut scope: Scope,
     request: ImportSessionRequest,
 ) -> Reply<ImportSessionResponse> {

@@ -1,12 +1,22 @@
+//! Creates, reads, extends and deletes sessions, and answers pings.
+
 use std::collections::BTreeMap;
 
-use snakepit_machine::{Answer, Body, CreateSession, SessionConfig, SessionRow};
-use snakepit_proto::bridge;
-use snakepit_proto::bridge::{InitializeSessionRequest, InitializeSessionResponse};
+use snakepit_machine::{
+    Answer, Body, CreateSession, DeleteSession, Rejection, RejectionKind, SessionConfig,
+    SessionRow, SetTtl,
+};
+use snakepit_proto::bridge::{
+    self, CleanupSessionRequest, CleanupSessionResponse, GetSessionRequest, GetSessionResponse,
+    HeartbeatRequest, HeartbeatResponse, InitializeSessionRequest, InitializeSessionResponse,
+    PingRequest, PingResponse,
+};
+use snakepit_proto::times;
+use snakepit_raft::wall_clock_ms;
 use snakepit_storage::StateView;
 
 use crate::failure::{Failure, request_id_reused};
-use crate::messages::convert::ViewContext;
+use crate::messages::convert::{self, ViewContext};
 use crate::messages::lists;
 use crate::messages::requests::{or_default, unsigned};
 use crate::replica::is_sealed;
@@ -16,7 +26,7 @@ use crate::services::{Reply, Scope};
 /// Maximum number of variables in the response for an existing session. `ListVariables` returns all.
 const INITIAL_VARIABLES_MAX: u64 = 1_000;
 
-pub(crate) async fn handle(
+pub(crate) async fn initialize_session(
     scope: Scope,
     request: InitializeSessionRequest,
 ) -> Reply<InitializeSessionResponse> {
@@ -121,4 +131,75 @@ pub(crate) fn ttl_ms(requested_s: i64, default_s: u64) -> Result<u64, Failure> {
         seconds => seconds,
     };
     Ok(seconds.saturating_mul(1_000))
+}
+
+pub(crate) async fn get_session(
+    scope: Scope,
+    request: GetSessionRequest,
+) -> Reply<GetSessionResponse> {
+    scope
+        .read_rows(&request.session_id, |rows, session, view| {
+            Ok(convert::session(session.clone(), rows, view.now_ms)?)
+        })
+        .await
+}
+
+/// Extends the session's life, like every other use of it. For an unknown session, `session_valid` is false.
+pub(crate) async fn heartbeat(scope: Scope, request: HeartbeatRequest) -> Reply<HeartbeatResponse> {
+    let (index, previous_ms) = match beat(&scope, request).await {
+        Ok((index, previous_ms)) => (index, Some(previous_ms)),
+        Err(Failure::Rejected(Rejection {
+            kind: RejectionKind::NotFound,
+            ..
+        })) => (scope.node.replica.group.applied_index().get(), None),
+        Err(failure) => return Err(failure),
+    };
+    let response = HeartbeatResponse {
+        server_time: Some(times::timestamp(wall_clock_ms())),
+        session_valid: previous_ms.is_some(),
+        previous_ttl_seconds: previous_ms.map_or(0, |ms| (ms / 1_000).cast_signed()),
+    };
+    Ok((index, response))
+}
+
+/// Returns the time to live that the session had before.
+async fn beat(scope: &Scope, request: HeartbeatRequest) -> Reply<u64> {
+    let (session_id, ttl_ms) = (request.session_id, ttl_ms(request.ttl_seconds, 0)?);
+    let read = scope.read_rows(&session_id, |_, session, _| Ok(session.ttl_ms));
+    let (index, current_ms) = read.await?;
+    if ttl_ms == 0 || ttl_ms == current_ms {
+        return Ok((index, current_ms));
+    }
+    let body = Body::SetTtl(SetTtl { session_id, ttl_ms });
+    Ok((scope.propose_with_ttl(ttl_ms, body).await?.0, current_ms))
+}
+
+pub(crate) async fn cleanup_session(
+    scope: Scope,
+    request: CleanupSessionRequest,
+) -> Reply<CleanupSessionResponse> {
+    let body = DeleteSession {
+        session_id: request.session_id,
+        force: request.force,
+    };
+    let (index, Answer::SessionDeleted { existed, resources }) =
+        scope.node.jobs.delete_session(&scope.context, body).await?
+    else {
+        return Err(request_id_reused());
+    };
+    // The session itself counts too. 0 if it did not exist.
+    let resources = if existed { resources + 1 } else { 0 };
+    let response = CleanupSessionResponse {
+        success: true,
+        resources_cleaned: convert::version(resources),
+    };
+    Ok((index, response))
+}
+
+pub(crate) async fn ping(_scope: Scope, request: PingRequest) -> Reply<PingResponse> {
+    let response = PingResponse {
+        message: format!("pong: {}", request.message),
+        server_time: Some(times::timestamp(wall_clock_ms())),
+    };
+    Ok((0, response))
 }

@@ -1,17 +1,23 @@
-//! Changes several variables in one step.
+//! Changes several variables in one step, sets their access rules and removes their dependencies.
 
 use std::collections::BTreeMap;
 
 use snakepit_machine::types::ANY;
-use snakepit_machine::{Answer, ChangedList, Rows, RowsExt as _, Value, VariableVersion};
-use snakepit_proto::session::{Changed, CommitRequest, CommitResponse};
+use snakepit_machine::{
+    Answer, Body, ChangedList, RemoveDependency, Rows, RowsExt as _, SetAccess, Value,
+    VariableVersion,
+};
+use snakepit_proto::session::{
+    Changed, CommitRequest, CommitResponse, RemoveDependencyRequest, RemoveDependencyResponse,
+    SetAccessRequest, SetAccessResponse,
+};
 
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::requests;
 use crate::services::{Reply, Scope};
 
-pub(crate) async fn handle(scope: Scope, request: CommitRequest) -> Reply<CommitResponse> {
+pub(crate) async fn commit(scope: Scope, request: CommitRequest) -> Reply<CommitResponse> {
     let session_id = request.session_id.clone();
     let body = requests::commit(request)?;
     let (index, answer) = scope.node.replica.commit(&scope.context, body).await?;
@@ -84,4 +90,30 @@ fn to_response(
         );
     }
     Ok(CommitResponse { changed })
+}
+
+pub(crate) async fn set_access(
+    scope: Scope,
+    request: SetAccessRequest,
+) -> Reply<SetAccessResponse> {
+    let body = SetAccess {
+        session_id: request.session_id,
+        identifier: request.variable_identifier,
+        access_json: request.access_control_json,
+    };
+    let (index, _) = scope.propose_done(Body::SetAccess(body)).await?;
+    Ok((index, SetAccessResponse {}))
+}
+
+pub(crate) async fn remove_dependency(
+    scope: Scope,
+    request: RemoveDependencyRequest,
+) -> Reply<RemoveDependencyResponse> {
+    let body = RemoveDependency {
+        session_id: request.session_id,
+        from: request.from_variable,
+        to: request.to_variable,
+    };
+    let (index, existed) = scope.propose_done(Body::RemoveDependency(body)).await?;
+    Ok((index, RemoveDependencyResponse { existed }))
 }

@@ -1,10 +1,64 @@
-//! The events that the reader of a telemetry stream selects with its control messages.
+//! Streams telemetry events, filtered by the control messages of the reader.
 
+use futures_util::{Stream, StreamExt as _, stream};
 use snakepit_machine::glob;
+use snakepit_pool::events;
 use snakepit_proto::bridge::telemetry_control::Control;
 use snakepit_proto::bridge::{TelemetryControl, TelemetryEvent, TelemetrySamplingUpdate};
 
 use crate::failure::{Failure, check_length};
+use crate::messages::convert::ResponseStream;
+use crate::services::{Reply, Scope};
+
+/// Streams new events of this node and its workers, as the control messages of the client select them. A client that
+/// reads too slowly misses the oldest ones. `E` is an error of the connection, which does not end the stream.
+pub(crate) async fn stream_telemetry<E: Send + 'static>(
+    scope: Scope,
+    controls: impl Stream<Item = Result<TelemetryControl, E>> + Send + Unpin + 'static,
+) -> Reply<ResponseStream<TelemetryEvent>> {
+    // `scope` is held because an open stream counts as a request that is being served.
+    let reader_state = (
+        scope,
+        controls.fuse(),
+        Filter::default(),
+        events::subscribe(),
+    );
+    let responses = stream::unfold(Some(reader_state), |reader_state| async {
+        let (scope, mut controls, mut filter, mut events) = reader_state?;
+        let result = loop {
+            tokio::select! {
+                // A control message applies to all events after it.
+                biased;
+                Some(control) = controls.next() => {
+                    if let Err(failure) = control.map_or(Ok(()), |control| filter.apply(control)) {
+                        break Err(failure);
+                    }
+                }
+                event = events.recv() => match event {
+                    Some(event) if !filter.selects(&event) => {}
+                    event => break event.ok_or_else(stopping),
+                }
+            }
+        };
+        let replica = &scope.node.replica;
+        match result {
+            Ok(event) => {
+                let mut event = TelemetryEvent::clone(&event);
+                let node_id = replica.id().to_string();
+                event.metadata.insert("node_id".to_owned(), node_id);
+                Some((Ok(event), Some((scope, controls, filter, events))))
+            }
+            Err(failure) => Some((Err(replica.status(failure)), None)),
+        }
+    });
+    Ok((0, Box::pin(responses)))
+}
+
+fn stopping() -> Failure {
+    Failure::Unavailable(
+        "this node is stopping; hint: connect to another node, or retry after the restart".into(),
+    )
+}
 
 /// Maximum number of patterns in a control message, and of patterns with their own rate.
 const PATTERNS_MAX: usize = 256;
@@ -13,7 +67,7 @@ const PATTERN_BYTES_MAX: usize = 256;
 
 /// Selects events. A new filter selects all.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Filter {
+struct Filter {
     disabled: bool,
     /// If there is none, all events are allowed.
     allow: Vec<String>,
@@ -28,7 +82,7 @@ impl Filter {
     /// # Errors
     ///
     /// A pattern or a rate exceeds its limit. Then the filter does not change.
-    pub(super) fn apply(&mut self, control: TelemetryControl) -> Result<(), Failure> {
+    fn apply(&mut self, control: TelemetryControl) -> Result<(), Failure> {
         match control.control {
             None => {}
             Some(Control::Toggle(toggle)) => self.disabled = !toggle.enabled,
@@ -65,7 +119,7 @@ impl Filter {
     }
 
     /// Whether to send an event. Events with a rate between 0 and 1 are selected at random.
-    pub(super) fn selects(&self, event: &TelemetryEvent) -> bool {
+    fn selects(&self, event: &TelemetryEvent) -> bool {
         let rate = self.rate_of(&event.event_parts.join("."));
         rate >= 1.0 || (rate > 0.0 && rand::random::<f64>() < rate)
     }

@@ -16,7 +16,6 @@
 mod bases;
 mod file;
 mod folder;
-mod indexes;
 mod later;
 mod manifest;
 mod manual;

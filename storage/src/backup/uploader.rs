@@ -11,13 +11,15 @@
 //! - Lost events never stop the uploads. They leave a gap, and a later base makes the backup restorable.
 //! - Only segments get index files, and neither is ever deleted. So nodes can drop their events.
 
+mod indexes;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
 
 use super::run::is_unreadable;
 use super::{
-    BackupRun, BackupWriter, Folder, Manifest, Original, Points, Rereading, Run, Takeover, indexes,
+    BackupRun, BackupWriter, Folder, Manifest, Original, Points, Rereading, Run, Takeover,
 };
 use crate::base::Base;
 use crate::file_store::Store;

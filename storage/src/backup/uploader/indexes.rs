@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
-use super::file::open;
-use super::run::is_unreadable;
-use super::{Leader, Manifest, Points, Round, Run};
+use super::{Leader, Round};
+use crate::backup::file::open;
+use crate::backup::run::is_unreadable;
+use crate::backup::{Manifest, Points, Run};
 use crate::segment::{IndexContent, IndexName};
 
 /// Index each file up to a segment. If that takes longer than the interval, the next round continues.

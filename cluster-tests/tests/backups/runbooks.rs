@@ -7,13 +7,13 @@ use std::process::Command;
 use serde_json::Value as Json;
 use snakepit_cluster_tests::command::{fail, printed, run, text};
 use snakepit_cluster_tests::settings::quoted;
-use snakepit_cluster_tests::{Cluster, Spec, eventually};
+use snakepit_cluster_tests::{Cluster, Spec, eventually, programs};
 use tempfile::TempDir;
 
 use super::continuous::{findings, uploaded};
 use super::dropping::{past, spec, wait_for_problem, wait_until_dropped, write};
 
-const PAGE: &str = include_str!("../../../docs/operations/backup-continuous.md");
+const PAGE: &str = "../docs/operations/backup-continuous.md";
 
 /// The folder that stands for `/mnt`.
 struct Mounts(TempDir);
@@ -33,7 +33,8 @@ impl Mounts {
 
     /// A block of commands below a heading.
     fn block(&self, cluster: &Cluster, heading: &str, number: usize) -> Command {
-        let (_, section) = PAGE.split_once(&format!("\n## {heading}\n")).unwrap();
+        let page = fs::read_to_string(programs::crate_dir().join(PAGE)).unwrap();
+        let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap();
         let block = section.split("```text\n").nth(number).unwrap();
         let script = block.split_once("```").unwrap().0;
         let script = script.replace("/mnt/", &format!("{}/", text(self.0.path())));

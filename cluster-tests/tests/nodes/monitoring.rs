@@ -29,6 +29,7 @@ async fn wait_for(cluster: &Cluster, id: u64, metric: &str, expected: f64) {
 async fn nodes_serve_the_metrics_of_alerts_and_dashboard() {
     let archive = tempfile::tempdir().unwrap();
     let spec = Spec::nodes(3).set("archive.url", quoted(text(archive.path())));
+    let spec = spec.set("archive.local_bytes_max", 1 << 30);
     let cluster = Cluster::start(spec.workers_on(1, 1)).await;
     let echo = tools::call("echo", json!({"value": 1}));
     tools::run_tool(&cluster.client_of(1), echo).await;

@@ -78,8 +78,8 @@ def test_a_name_gets_the_setup_of_its_suite(runner):
 
 
 def test_a_suite_gets_no_stage_for_a_language_without_tests(runner):
-    stages = runner("plans").plan(["interop"], ["rust", "python"], [], 1)
-    assert [stage.name for stage in stages] == ["setup", "build", "python"]
+    stages = runner("plans").plan(["lint"], ["rust", "python"], [], 1)
+    assert [stage.name for stage in stages] == ["setup", "build", "python", "lints", "coverage"]
 
 
 def test_background_stages_wait_only_for_what_they_need(runner):

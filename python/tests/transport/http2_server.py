@@ -7,12 +7,12 @@ import threading
 import time
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-HEADERS, SETTINGS, PING = 1, 4, 6
+DATA, HEADERS, SETTINGS, PING = 0, 1, 4, 6
 ACK, END = 0x1, 0x5
 
 
 class Http2Server:
-    """Answers each request with the HTTP status 502, and counts connections and requests.
+    """Answers each request with the HTTP status 502, and counts connections and requests. It also keeps their bodies.
 
     It takes `delay_s` seconds to accept a connection. A `frozen` server reads requests and never answers.
     All requests but the first get the status `later`.
@@ -20,10 +20,15 @@ class Http2Server:
 
     def __init__(self, *, delay_s: float = 0, frozen: bool = False, later: int = 502) -> None:
         self.connections = self.requests = 0
+        self.bodies: list[bytes] = []
         self._delay_s, self._frozen, self._later = delay_s, frozen, later
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.target = f"127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
+
+    def calls_of(self, tool: str) -> int:
+        """Unlike `requests`, this leaves out the lookups of whether the tool is durable."""
+        return sum(tool.encode() in body for body in self.bodies)
 
     def close(self) -> None:
         self._listener.shutdown(socket.SHUT_RDWR)
@@ -46,6 +51,7 @@ class Http2Server:
             while head := stream.read(9):
                 payload = stream.read(int.from_bytes(head[:3], "big"))
                 self.requests += head[3] == HEADERS
+                self.bodies += [payload] * (head[3] == DATA)
                 status = self._later if self.requests > 1 else 502
                 answer = _answer(head[3], head[4], int.from_bytes(head[5:], "big"), payload, status)
                 if not self._frozen:

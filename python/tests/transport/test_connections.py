@@ -40,7 +40,7 @@ def test_tool_runs_once_if_a_proxy_reports_an_error(connect: Connect) -> None:
     server = Http2Server()
     with pytest.raises(errors.Unavailable, match="502") as caught:
         connect(server).call("pay")
-    assert (server.requests, caught.value.maybe_done) == (1, True)
+    assert (server.calls_of("pay"), caught.value.maybe_done) == (1, True)
 
 
 def test_idempotent_tool_is_called_again(connect: Connect) -> None:
@@ -55,7 +55,7 @@ def test_slow_link_needs_one_connection(connect: Connect) -> None:
     server = Http2Server(delay_s=0.5)
     with pytest.raises(errors.Unavailable, match="502"):
         connect(server).call("pay")
-    assert (server.connections, server.requests) == (1, 1)
+    assert (server.connections, server.calls_of("pay")) == (1, 1)
 
 
 def test_frozen_node_is_noticed_before_the_time_limit(

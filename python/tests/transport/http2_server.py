@@ -12,7 +12,7 @@ ACK, END = 0x1, 0x5
 
 
 class Http2Server:
-    """Answers each request with the HTTP status 502, and counts connections and requests. It also keeps their bodies.
+    """Answers each request with the HTTP status 502, and counts connections and requests.
 
     It takes `delay_s` seconds to accept a connection. A `frozen` server reads requests and never answers.
     All requests but the first get the status `later`.

@@ -22,13 +22,23 @@ impl Folder {
         segment_bytes: u64,
     ) -> io::Result<Option<BasePlan>> {
         let bytes_after = |position| self.bytes_after(position);
-        maker.plan(
+        let mut plan = maker.plan(
             (&self.store, &self.files),
             bytes_after,
             self.gaps.keys().map(|end| end.0).collect(),
             state,
             segment_bytes,
-        )
+        )?;
+        if let Some(plan) = &mut plan {
+            for file in self.manifests() {
+                let ends = &mut plan.all_gap_ends;
+                ends.extend(self.check_size(file).is_err().then_some(file.position));
+                ends.extend(
+                    (file.first > 1 && self.before(file).is_none()).then(|| file.first - 1),
+                );
+            }
+        }
+        Ok(plan)
     }
 
     /// About the size of the events of the latest backup after a position.

@@ -31,6 +31,8 @@ pub struct BasePlan {
     earlier: Vec<Base>,
     /// The last event of each gap.
     gap_ends: BTreeSet<u64>,
+    /// The same for all histories in the folder. An abandoned one may need a base that it shares with this one.
+    pub(crate) all_gap_ends: BTreeSet<u64>,
     /// Files of attempts that were interrupted long ago.
     leftovers: Vec<String>,
 }
@@ -76,6 +78,7 @@ impl BaseMaker {
         Ok(Some(BasePlan {
             store: store.clone(),
             earlier,
+            all_gap_ends: gap_ends.clone(),
             gap_ends,
             leftovers: files.keys().filter(is_leftover).cloned().collect(),
         }))
@@ -157,7 +160,11 @@ impl BasePlan {
             let Some(base) = candidate.replace(next) else {
                 continue;
             };
-            let follows_gap = self.gap_ends.range(kept..base.position).next().is_some();
+            let follows_gap = self
+                .all_gap_ends
+                .range(kept..base.position)
+                .next()
+                .is_some();
             if follows_gap
                 || 2 * (next.position - kept) > newest - next.position
                 || self.begins_backup(base)?

@@ -35,7 +35,7 @@ use_build() {
 # The crate of features lets Cargo reuse what scripts/test has built. The count shows that both tests still exist.
 references() {
     local output
-    output=$(cargo test --locked --quiet --no-fail-fast --lib -p snakepit-cli -p snakepit-node -p snakepit-features \
+    output=$(cargo test --locked --quiet --no-fail-fast --lib -p snakepit-cli -p snakepit-config -p snakepit-features \
         -- --exact tests::references::commands references::settings) && [ "$(grep -c 'ok. 1 passed' <<<"$output")" = 2 ] && return
     printf '%s\n' "$output" >&2
     return 1

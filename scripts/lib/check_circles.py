@@ -1,9 +1,10 @@
-"""Check that Rust files import each other in a circle only as parent and child.
+"""Check that Rust modules have no import cycles, and that the daemon and the storage respect their layers.
 
 usage: check_circles.py [FOLDER…]
 
 A file depends on the file that defines a name which it uses, also if a `use` in another file passes the name
-on. A module may use the modules around it, so these dependencies do not count. Neither does test code.
+on. Among sibling modules, a folder counts as one unit with all its files. A module may use the modules that
+enclose it, so these dependencies do not count. Neither does test code.
 """
 
 import re
@@ -11,11 +12,19 @@ import sys
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
+from os.path import commonprefix
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ["proto", "storage", "raft", "node", "cluster-tests"]
-# A path from the root of a crate, such as ("router", "call").
+# The top-level modules of a crate, highest layer first. Each may import only those after it.
+LAYERS = {
+    "node/daemon": """
+        run web ops services calls runner transactions dispatch tools jobs retention gate replica
+        messages peers listen telemetry system shares failure locks
+    """,
+}
+# A path from the root of a crate, such as ("calls", "accept").
 Name = tuple[str, ...]
 
 TEXTS = re.compile(r'//[^\n]*|\br(#*)".*?"\1|"(?:\\.|[^"\\])*"|\'(?:\\.|[^\'\\])\'', re.DOTALL)
@@ -25,33 +34,43 @@ PATH = re.compile(r"(?<![\w:])\w+(?:::\w+)+")
 
 
 def main(folders: list[str]) -> int:
-    """Print the circles; return 1 if there are any."""
+    """Print the problems; return 1 if there are any."""
     sources = sorted(
         manifest.parent / "src" for folder in folders for manifest in Path(folder).rglob("Cargo.toml")
     )
-    found = [circle for source in sources for circle in circles(source)]
-    for circle in found:
-        sys.stderr.write(f"error: these files import each other: {circle}\n")
+    found = [problem for source in sources for problem in problems(source)]
+    for problem in found:
+        sys.stderr.write(f"error: {problem}\n")
     if found:
-        sys.stderr.write("hint: move what both need into a file of its own, or into their parent\n")
+        sys.stderr.write("hint: move what both need into a module of its own, or into their parent\n")
     return 1 if found else 0
 
 
-def circles(source: Path) -> Iterator[str]:
-    """Describe the circles among the files of one crate."""
+def problems(source: Path) -> Iterator[str]:
+    """Describe the imports of one crate that go up a layer or form a cycle."""
     crate = Crate(source)
-    uses = {module: crate.dependencies(module) for module in crate.files}
+    layers = next((order.split() for name, order in LAYERS.items() if source.match(f"{name}/src")), [])
+    if layers and (unlisted := {module[0] for module in crate.files if module} ^ set(layers)):
+        yield f"LAYERS and {source} disagree about: {', '.join(sorted(unlisted))}"
+        return
+    uses: dict[Name, dict[Name, str]] = {}
+    for module, file in crate.files.items():
+        for home, name in crate.dependencies(module).items():
+            depth = len(commonprefix([module, home]))
+            reason = f"{file.relative_to(source)} uses {name} from {crate.files[home].relative_to(source)}"
+            if depth == 0 and module and layers and layers.index(home[0]) < layers.index(module[0]):
+                yield f"in {source}, {reason}, which is in a higher layer"
+            elif depth < len(module):
+                uses.setdefault(module[: depth + 1], {}).setdefault(home[: depth + 1], reason)
     while True:
         try:
             TopologicalSorter(uses).prepare()
         except CycleError as error:
-            circle: list[Name] = error.args[1][::-1]
-            steps = [
-                f"{crate.files[used].relative_to(source)} ({uses[user][used]})"
-                for user, used in pairwise(circle)
-            ]
-            yield " -> ".join([str(crate.files[circle[0]]), *steps])
-            del uses[circle[0]][circle[1]]
+            cycle: list[Name] = error.args[1][::-1]
+            yield f"import cycle in {source}: " + "; ".join(
+                uses[user][used] for user, used in pairwise(cycle)
+            )
+            del uses[cycle[0]][cycle[1]]
         else:
             return
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use snakepit_client::{Client, ClientError, Endpoint, Member, is_member};
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::wording::reason_of_change;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use tokio::time::{Instant, sleep};
 
 use crate::{problems, status};

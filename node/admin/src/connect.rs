@@ -1,8 +1,8 @@
 //! How operations get their clients.
 
 use snakepit_client::{Client, Endpoint};
-use snakepit_evidence::Result;
 use snakepit_local::Record;
+use snakepit_report::Result;
 
 /// Creates clients with the options of the user.
 pub trait Connect {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value as Json, json};
 use snakepit_client::{Client, Pool, Worker};
-use snakepit_evidence::format::human_ms;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::wording::{is_kill_by_node, split_hint};
+use snakepit_report::format::human_ms;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use tokio::time::{Instant, sleep};
 
 /// Origin of a pool that `snakepit pool add` created. Other pools come from a node's settings file, or from a process

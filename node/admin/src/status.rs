@@ -7,9 +7,9 @@ use snakepit_client::{
     Client, ClientError, Consistency, Endpoint, Member, StatusResponse, is_member,
 };
 use snakepit_evidence::source::last_index;
-use snakepit_evidence::{Error, Result};
 use snakepit_local::NodeRecord;
 use snakepit_local::spawn::BUSY_HINT;
+use snakepit_report::{Error, Result};
 
 /// Time limit for each node to return its status.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

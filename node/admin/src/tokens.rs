@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest as _, Sha256};
 use snakepit_client::{Client, PutUserRequest};
-use snakepit_evidence::{Result, failed};
+use snakepit_report::{Result, failed};
 
 /// Give a user a new token. Returns the connection string, and when the token ends. Only the hash of the token leaves this
 /// process.

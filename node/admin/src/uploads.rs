@@ -5,9 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use snakepit_client::Client;
 use snakepit_evidence::bases::NO_BASE;
-use snakepit_evidence::format::{counted, human_ms};
 use snakepit_machine::wording::split_hint;
 use snakepit_proto::cluster::ArchiveStatus;
+use snakepit_report::format::{counted, human_ms};
 
 use crate::capacity::Warning;
 use crate::status::NodeStatus;

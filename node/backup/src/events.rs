@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind};
 
 use futures_util::StreamExt as _;
 use snakepit_client::{ClientError, EventQuery, StatusResponse};
-use snakepit_evidence::format::time;
-use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::for_replay;
-use snakepit_evidence::{Error, Kind, Notes, Result, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LostEvents;
+use snakepit_report::format::time;
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Kind, Notes, Result, tell};
 use snakepit_storage::backup::{
     self, BackupRequest, BackupRun, Events, Folder, Loss, Manifest, Run, Takeover,
 };

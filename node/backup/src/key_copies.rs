@@ -13,7 +13,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use snakepit_node::subject_keys::{Key, KeyId, KeyStore, destroy};
+use snakepit_keys::{Key, KeyId, KeyStore, destroy};
 use snakepit_proto::files::{Readers, create};
 use snakepit_storage::History;
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use std::{fs, io};
 
 use snakepit_client::{Client, Subject};
+use snakepit_config::Settings;
 use snakepit_evidence::checkpoint::SigningKey;
-use snakepit_evidence::format::counted;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
-use snakepit_node::config::Settings;
-use snakepit_node::subject_keys::{KeyId, KeyStore};
+use snakepit_keys::{KeyId, KeyStore};
 use snakepit_proto::files::sync_if_supported;
+use snakepit_report::format::counted;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::{History, Identity};
 use tokio::time::{Instant, sleep};
 

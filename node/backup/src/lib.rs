@@ -9,8 +9,8 @@ mod source;
 
 use std::path::Path;
 
-use snakepit_evidence::{Error, Result};
-use snakepit_node::config::{Flags, Settings, environment};
+use snakepit_config::{Flags, Settings, environment};
+use snakepit_report::{Error, Result};
 
 pub use events::Copied;
 pub use make::BackupPlan;

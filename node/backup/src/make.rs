@@ -5,10 +5,10 @@ use std::path::Path;
 
 use snakepit_client::{Client, ClientError};
 use snakepit_evidence::bases::RemoteBase;
-use snakepit_evidence::notes::Progress;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LogBackupRequest;
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::backup::{BackupRequest, Folder, IndexName, Takeover};
 use snakepit_storage::base::Base;
 use snakepit_storage::file_store::Store;

@@ -9,9 +9,9 @@ use snakepit_client::{
     Client, ClientError, ClientOptions, Consistency, Endpoint, GetCheckpointResponse,
     StatusResponse, is_member,
 };
-use snakepit_evidence::format::time;
 use snakepit_evidence::source::last_index;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_report::format::time;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::History;
 use snakepit_storage::history::Beginning;
 use tokio::time::{Instant, sleep};

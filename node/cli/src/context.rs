@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use snakepit_admin::Connect;
 use snakepit_admin::members::Members;
-use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint};
+use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint, local_user};
 use snakepit_evidence::source::LogSource;
-use snakepit_evidence::terminal::{Stream, is_control};
 use snakepit_local::{Record, is_starting};
-use snakepit_node::user;
 use snakepit_proto::transport::{NodeKeys, PublicKey};
+use snakepit_report::terminal::{Stream, is_control};
 
 use crate::input::{Globals, login};
 use crate::output::print_note;
@@ -107,7 +106,7 @@ impl Context {
         // The token names the user already.
         let default = || match access.has_token() {
             true => String::new(),
-            false => user::name(),
+            false => local_user::name(),
         };
         ClientOptions {
             principal: principal.unwrap_or_else(default),

@@ -12,7 +12,7 @@ use futures_util::future::select_all;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, setpgid, wait};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
-use snakepit_evidence::terminal::{Keep, Stream};
+use snakepit_report::terminal::{Keep, Stream};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// `CHILD` reports that a process has exited. All others are forwarded.

@@ -12,8 +12,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use snakepit_evidence::terminal::is_control;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::terminal::is_control;
+use snakepit_report::{Error, Result, failed};
 
 use self::commands::Verb;
 use self::context::Context;

@@ -1,14 +1,27 @@
 //! Requests of deployers.
 
 use snakepit_proto::cluster::{
-    CancelRolloutRequest, GetReleasesRequest, PlanReleaseRequest, PutReleasePartRequest,
-    StageReleaseRequest, cluster_client::ClusterClient as Cluster,
+    CancelRolloutRequest, GetReleasesRequest, GetReleasesResponse, PlanReleaseRequest,
+    PlanReleaseResponse, PutReleasePartRequest, Release, RolloutProgress, StageReleaseRequest,
+    cluster_client::ClusterClient as Cluster,
 };
-use snakepit_proto::cluster::{GetReleasesResponse, PlanReleaseResponse, Release};
 
 use crate::Client;
 use crate::call::rpc;
 use crate::error::Result;
+
+/// The id of a rollout ends in this if warnings must fail it. Only the leader can do that before traffic switches, and the
+/// id reaches it without a new command of the state machine.
+pub const STRICT_ROLLOUT: &str = "-strict";
+
+/// What a node has found that the deployer should know.
+pub fn rollout_warnings(node: &RolloutProgress) -> impl Iterator<Item = String> {
+    let tools = node.orphaned_tools.iter();
+    let removed = tools.map(|tool| {
+        format!("this release removes the tool {tool}, whose unfinished jobs will wait")
+    });
+    removed.chain(node.warnings.iter().cloned())
+}
 
 impl Client {
     /// Check the settings of a release, and get the environment for which its dependencies must be locked.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use futures_util::TryStreamExt as _;
 use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, StoredEvent};
 use snakepit_evidence::journal::Journal;
-use snakepit_evidence::terminal::escape_name;
 use snakepit_machine::{Event, Payload, attempt_node};
+use snakepit_report::terminal::escape_name;
 
 use crate::html::{Table, Text};
 use crate::links;

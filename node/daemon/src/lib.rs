@@ -1,33 +1,26 @@
 //! The daemon of a node: its settings, its services, and how it starts and stops.
 
-mod api;
-pub mod config;
-mod event_stream;
+mod calls;
+mod dispatch;
 mod failure;
 mod gate;
-mod health;
-mod http;
-mod json;
-pub mod listen;
+mod jobs;
+mod listen;
 mod locks;
-mod mcp;
 mod messages;
+mod ops;
 mod peers;
 #[cfg(test)]
-#[path = "config/reference_tests.rs"]
-mod references;
-mod releases;
+#[path = "../../json/src/random_tests.rs"]
+mod random_tests;
 mod replica;
-mod router;
+mod retention;
 pub mod run;
+mod runner;
 mod services;
 mod shares;
-pub mod subject_keys;
 mod system;
 mod telemetry;
+mod tools;
+mod transactions;
 pub mod web;
-mod web_client;
-
-pub use releases::{STRICT_ROLLOUT, rollout_warnings};
-pub use router::parse_pool;
-pub use system::user;

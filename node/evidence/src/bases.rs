@@ -5,14 +5,14 @@ use std::io::{self, ErrorKind, Read};
 use futures_util::StreamExt as _;
 use snakepit_client::{BaseStream, ClientError, Moment};
 use snakepit_machine::wording::without_hint;
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result, tell};
 use snakepit_storage::Replay;
 use snakepit_storage::base::{Base, Claims, OnRead};
 use snakepit_storage::file_store::is_outage;
 use tokio::runtime::Handle;
 
-use crate::notes::Progress;
 use crate::source::LogSource;
-use crate::{Error, Notes, Result, tell};
 
 /// How the problem of an archive begins if only its bases fail.
 pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";

@@ -4,10 +4,10 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value as Json;
 use snakepit_machine::{Cause, Event, Payload, stored};
 use snakepit_proto::hex;
+use snakepit_report::format::time;
+use snakepit_report::terminal::escape_name;
 
-use crate::format::time;
 use crate::payload;
-use crate::terminal::escape_name;
 
 /// Number of characters at the end of a request id that a table shows.
 const REQUEST_CHARS: usize = 8;

@@ -8,9 +8,10 @@ use snakepit_client::{Client, EventQuery};
 use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX, stored};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::values;
+use snakepit_report::Result;
 
 use crate::source::decoded;
-use crate::{Result, value_json};
+use crate::value_json;
 
 /// The journal of one call.
 #[derive(Clone, Debug, Default)]

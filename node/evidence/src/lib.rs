@@ -9,32 +9,22 @@
 //! | `journal`, `writes`, `state` | what the events say about a tool call, a variable, or a moment |
 //! | `verify`, `export` | replays that are compared with the nodes, and files for auditors |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
-//! | `format` | hashes, times and durations as text |
-//! | `terminal` | the only way to standard output and standard error |
-//! | `error`, `notes`, `file` | how the operations of this and later crates fail, warn and write files |
 //!
 //! docs/reference/evidence-format.md defines all formats that a verifier reads.
 
 pub mod bases;
 pub mod checkpoint;
-mod error;
 pub mod event;
 pub mod export;
-pub mod file;
 pub mod filter;
-pub mod format;
 pub mod journal;
 pub mod log;
 pub mod newest;
-pub mod notes;
 mod payload;
 pub mod selection;
 pub mod source;
 pub mod state;
-pub mod terminal;
 pub mod verify;
 pub mod writes;
 
-pub use error::{Error, Kind, Result};
-pub use notes::Notes;
 pub use payload::{change_json, list_change_text, value_json};

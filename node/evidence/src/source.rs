@@ -11,12 +11,13 @@ use snakepit_client::{
     StoredEvent,
 };
 use snakepit_machine::Event;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::{Backup, DataDir, Identity, StateStore};
 use tokio::task::JoinHandle;
 
 use crate::checkpoint::origin;
 use crate::log::EventLog;
-use crate::{Error, Notes, Result, failed, selection, tell};
+use crate::selection;
 
 /// Events in the order of their positions.
 pub type Events = Pin<Box<dyn Stream<Item = Result<StoredEvent>> + Send>>;
@@ -247,7 +248,7 @@ pub async fn last_index(client: &Client) -> Result<u64, ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Kind;
+    use snakepit_report::Kind;
 
     #[test]
     fn data_directories_of_local_clusters_are_found() {

@@ -7,13 +7,13 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{Client, ClientError, EventQuery, Moment, SessionExport};
 use snakepit_machine::{ListItems, ListKey, ListSpan, MemoryRows, Row, RowKey, Value, VariableRow};
 use snakepit_proto::values;
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::ListCursor;
 
 use crate::bases::is_before;
-use crate::notes::Progress;
 use crate::source::{LogSource, decode, for_replay};
-use crate::{Error, Notes, Result};
 
 /// The id of a session, and the name of one of its variables. A session itself has no name, and sorts before its
 /// variables.

@@ -11,6 +11,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use snakepit_bucket::{is_backup, open_backup};
 use snakepit_client::{Client, ClientError, EventQuery, Moment, is_member};
 use snakepit_proto::hex;
+use snakepit_report::format::{short_hash, without_byte_order_mark};
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::base::{Base, Claims};
 use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
 use snakepit_storage::{Replay, ReplayError, StoredEvent};
@@ -19,10 +22,8 @@ use tokio::runtime::Handle;
 use crate::bases::is_before;
 use crate::checkpoint::{Checkpoint, VerifyingKey};
 use crate::export::unknown_field;
-use crate::format::{short_hash, without_byte_order_mark};
-use crate::notes::Progress;
+use crate::source;
 use crate::source::{Events, LogSource, for_replay};
-use crate::{Error, Notes, Result, failed, source, tell};
 
 /// Time within which a node must respond to a first short request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -6,8 +6,8 @@ use futures_util::{Stream, TryStreamExt as _};
 use serde_json::Value as Json;
 use snakepit_client::{Client, EventFilter, EventQuery};
 use snakepit_machine::{Event, ListItems, Payload, Value, json, stored};
+use snakepit_report::Result;
 
-use crate::Result;
 use crate::source::decoded;
 
 /// Events that create a version of a variable, or delete the variable.

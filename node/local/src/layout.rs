@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use snakepit_evidence::{Error, Result};
+use snakepit_report::{Error, Result};
 
 /// The directory of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

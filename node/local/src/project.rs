@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::{Map, Value as Json, json};
-use snakepit_evidence::format::without_byte_order_mark;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::format::without_byte_order_mark;
+use snakepit_report::{Error, Result, failed};
 
 /// The file that defines a project.
 pub const MANIFEST: &str = "pyproject.toml";

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use snakepit_evidence::{Error, Result, failed, file};
+use snakepit_report::{Error, Result, failed, file};
 
 use crate::layout::Layout;
 use crate::process::ProcessId;
@@ -318,7 +318,7 @@ pub fn check_ports(node: &NodeRecord) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use snakepit_evidence::Kind;
+    use snakepit_report::Kind;
 
     #[test]
     fn nodes_have_consecutive_ports() {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use snakepit_client::Endpoint;
 use snakepit_evidence::checkpoint::{KeyError, SigningKey, origin};
-use snakepit_evidence::{Error, Result, failed, file};
+use snakepit_report::{Error, Result, failed, file};
 
 use crate::layout::Layout;
 use crate::record::{NodeRecord, POOL, Record};
@@ -288,17 +288,17 @@ concurrency = "thread"
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.toml");
         fs::write(&path, text).unwrap();
-        let flags = snakepit_node::config::Flags {
+        let flags = snakepit_config::Flags {
             config: Some(path),
             ..Default::default()
         };
-        let settings = snakepit_node::config::Settings::load(&flags, std::iter::empty()).unwrap();
+        let settings = snakepit_config::Settings::load(&flags, std::iter::empty()).unwrap();
         assert_eq!((settings.node.id, settings.pools.len()), (2, 1));
 
         record.address = Some("10.0.0.1".into());
         let text = render(&layout, &record, &record.nodes[1]).unwrap();
         fs::write(flags.config.as_ref().unwrap(), text).unwrap();
-        let settings = snakepit_node::config::Settings::load(&flags, std::iter::empty()).unwrap();
+        let settings = snakepit_config::Settings::load(&flags, std::iter::empty()).unwrap();
         let address = settings.address("");
         assert_eq!(
             (address.client, address.peer),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
-use snakepit_evidence::{Result, failed};
+use snakepit_report::{Result, failed};
 use tokio::time::{Instant, sleep};
 
 use crate::layout::Layout;

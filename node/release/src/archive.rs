@@ -6,8 +6,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use snakepit_evidence::format::without_byte_order_mark;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::format::without_byte_order_mark;
+use snakepit_report::{Error, Result, failed};
 
 use crate::{BYTES_MAX, Contents};
 

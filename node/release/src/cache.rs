@@ -18,9 +18,9 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
-use snakepit_evidence::{Error, Result};
 use snakepit_proto::files::{self, Readers};
 use snakepit_proto::hex;
+use snakepit_report::{Error, Result};
 use tokio::sync::{Mutex as Claim, RwLock};
 
 use crate::archive::{Archive, File, MANIFEST};

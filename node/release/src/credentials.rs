@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use snakepit_evidence::{Result, failed};
+use snakepit_report::{Result, failed};
 
 /// User names that only tell a keyring which password to supply.
 const PUBLIC_USERS: [&str; 4] = ["__token__", "aws", "oauth2accesstoken", "VssSessionToken"];

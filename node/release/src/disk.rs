@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use snakepit_evidence::{Error, Result, failed};
 use snakepit_proto::files;
+use snakepit_report::{Error, Result, failed};
 
 /// For more entries, syncing the whole file system is faster than syncing each.
 const SINGLE_SYNCS_MAX: usize = 200;

@@ -8,8 +8,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use snakepit_evidence::{Error, Result, failed};
 use snakepit_proto::files::{self, Readers};
+use snakepit_report::{Error, Result, failed};
 
 use crate::archive::Archive;
 use crate::credentials::without_users;

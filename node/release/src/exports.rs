@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_evidence::{Result, failed};
+use snakepit_report::{Result, failed};
 
 use crate::indexes::MIRROR_VARIABLES;
 use crate::lock::{OWN_NAMES, entries, normal_name, split_name, strings};

@@ -5,7 +5,7 @@ use std::env;
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_evidence::format::without_byte_order_mark;
+use snakepit_report::format::without_byte_order_mark;
 
 use crate::archive::MANIFEST;
 use crate::credentials::without_users;

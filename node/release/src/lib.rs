@@ -25,16 +25,15 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{Archive, Files};
-use crate::selection::{Patterns, Selection};
-use crate::workspace::SIBLINGS;
-
 pub use crate::cache::{Cache, Installed};
 pub use crate::resolve::Target;
 pub use crate::runtime::Runtime;
+use crate::selection::{Patterns, Selection};
 pub use crate::source::Listing;
+use crate::workspace::SIBLINGS;
 
 /// Written by [`unpack`]. It is not part of a bundle.
 const ORIGIN: &str = ".snakepit-release/origin.json";

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_evidence::format::without_byte_order_mark;
-use snakepit_evidence::{Result, failed};
+use snakepit_report::format::without_byte_order_mark;
+use snakepit_report::{Result, failed};
 
 use crate::archive::Files;
 use crate::versions::satisfies;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process_group, setpriority_pgrp};
-use snakepit_evidence::format::last_chars;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::format::last_chars;
+use snakepit_report::{Error, Result, failed};
 use tokio::process::Command;
 
 use crate::credentials;

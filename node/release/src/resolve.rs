@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::Value as Json;
-use snakepit_evidence::format::{first_names, without_byte_order_mark};
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::format::{first_names, without_byte_order_mark};
+use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{Files, LOCK, MANIFEST};
 use crate::exports::{self, POETRY_LOCK, PYLOCK};

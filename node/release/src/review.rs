@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use snakepit_evidence::format::first_names;
-use snakepit_evidence::{Result, failed};
+use snakepit_report::format::first_names;
+use snakepit_report::{Result, failed};
 
 use crate::exports::POETRY_LOCK;
 use crate::lock::{Package, packages, split_conditions};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::Deserialize;
-use snakepit_evidence::{Error, Result};
+use snakepit_report::{Error, Result};
 
 use crate::{fingerprint, programs};
 

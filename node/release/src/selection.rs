@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use serde::Deserialize;
-use snakepit_evidence::{Result, failed};
+use snakepit_report::{Result, failed};
 
 use crate::archive::MANIFEST;
 use crate::lock::table_at;

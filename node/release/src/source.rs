@@ -6,8 +6,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use snakepit_evidence::format::first_names;
-use snakepit_evidence::{Error, Result, failed};
+use snakepit_report::format::first_names;
+use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{FILES_MAX, File, Files, MANIFEST, OWN_FOLDER, SOURCE_BYTES_MAX};
 use crate::selection::{Patterns, Selection};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use futures_util::StreamExt as _;
 use snakepit_client::{Client, EventQuery, StatusResponse};
-use snakepit_evidence::format::short_hash;
-use snakepit_evidence::{Error, Result, failed};
 use snakepit_local::NodeRecord;
 use snakepit_local::check::{Check, Checks, Verdict};
 use snakepit_raft::CLOCKS_AGREE_MS;
+use snakepit_report::format::short_hash;
+use snakepit_report::{Error, Result, failed};
 
 use super::CLUSTER_TIMEOUT;
 use crate::capacity::{self, DISK_HINT};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use snakepit_evidence::format::counted;
 use snakepit_local::check::Checks;
 use snakepit_proto::cluster::Worker;
+use snakepit_report::format::counted;
 
 pub(super) fn check(checks: &mut Checks, workers: &[Worker]) {
     let mut pools = BTreeMap::<&str, Vec<&Worker>>::new();

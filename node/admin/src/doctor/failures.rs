@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use snakepit_client::{CallCursor, CallQuery, Client, ClientError, Job, JobQuery, ListedCall};
-use snakepit_evidence::format::counted;
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::without_hint;
+use snakepit_report::format::counted;
 
 const TOOLS: &str = "failing tools";
 const JOBS: &str = "failed jobs";

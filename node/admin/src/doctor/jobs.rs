@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses};
-use snakepit_evidence::format::{counted, human_ms};
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::{WAITS_FOR_RATE, split_hint};
+use snakepit_report::format::{counted, human_ms};
 use tokio::time::sleep;
 
 /// Maximum number of stuck tools, and of failed cron jobs, that are named.

@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 
 use rustix::process::{PidfdFlags, Resource, getpid, getrlimit, pidfd_open};
+use snakepit_client::local_user;
 use snakepit_local::check::{Check, Checks, Verdict};
-use snakepit_node::listen;
 
 /// Number of open files that a busy node may need: connections, pipes of workers and files of the store.
 const FILES_GOOD: u64 = 4_096;
@@ -18,7 +18,7 @@ pub(super) fn checks() -> Vec<Check> {
     files(&mut checks, getrlimit(Resource::Nofile).maximum);
     shell(&mut checks);
     kernel(&mut checks);
-    users(&mut checks, listen::user_of_own_connection());
+    users(&mut checks, local_user::user_of_own_connection());
     checks.checks
 }
 
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn kernels_that_do_not_know_the_users_of_connections_are_reported() {
         let mut checks = Checks::new("machine");
-        users(&mut checks, listen::user_of_own_connection());
+        users(&mut checks, local_user::user_of_own_connection());
         users(&mut checks, Ok(None));
         users(&mut checks, Err(io::ErrorKind::PermissionDenied.into()));
         let verdicts: Vec<_> = checks.checks.iter().map(|c| c.verdict).collect();

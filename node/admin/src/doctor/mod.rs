@@ -13,9 +13,9 @@ mod tools;
 use std::time::Duration;
 
 use snakepit_client::Client;
-use snakepit_evidence::Result;
 use snakepit_local::check::Check;
 use snakepit_local::{ADAPTER, Layout, NodeRecord, Record, python};
+use snakepit_report::Result;
 
 use crate::Connect;
 

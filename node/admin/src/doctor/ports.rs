@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
-use snakepit_evidence::Result;
 use snakepit_local::check::{Check, Checks};
 use snakepit_local::{BASE_PORT, NODES, NodeRecord, Record};
+use snakepit_report::Result;
 
 use crate::Connect;
 

@@ -2,11 +2,11 @@
 
 use serde_json::Value as Json;
 use snakepit_client::Client;
-use snakepit_evidence::format::first_names;
+use snakepit_json::schema::unchecked_parts;
 use snakepit_local::check::Checks;
-use snakepit_node::web::unchecked_parts;
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::tools::ANY_TOOL;
+use snakepit_report::format::first_names;
 
 /// Maximum number of parameters to name.
 const NAMES_MAX: usize = 5;

@@ -1,9 +1,9 @@
 //! Adds nodes to a running cluster.
 
 use snakepit_client::{Client, Endpoint, Member};
-use snakepit_evidence::{Result, failed, tell};
 use snakepit_local::spawn::{self, Started};
 use snakepit_local::{Layout, NodeRecord, Record, lock, settings};
+use snakepit_report::{Result, failed, tell};
 use tokio::time::Instant;
 
 use super::Members;

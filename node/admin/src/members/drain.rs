@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, Pauses, StatusResponse};
-use snakepit_evidence::format::{counted, human_ms};
-use snakepit_evidence::{Result, tell};
 use snakepit_local::{Record, stop};
+use snakepit_report::format::{counted, human_ms};
+use snakepit_report::{Result, tell};
 use tokio::time::{Instant, sleep};
 
 use super::Members;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use snakepit_backup::load_settings;
 use snakepit_backup::restore::{OldEvents, RestorePlan};
 use snakepit_client::{Client, Member, Moment};
-use snakepit_evidence::{Error, Notes, Result, tell};
 use snakepit_local::{BASE_PORT, Layout, NODES, Record, settings};
+use snakepit_report::{Error, Notes, Result, tell};
 use snakepit_storage::restore::RestoreSource;
 use tokio::time::Instant;
 

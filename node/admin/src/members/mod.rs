@@ -10,12 +10,11 @@ mod up;
 
 use std::time::Duration;
 
-use snakepit_evidence::Notes;
-
-use crate::Connect;
+use snakepit_report::Notes;
 
 pub use self::join::NewNode;
 pub use self::up::ClusterOptions;
+use crate::Connect;
 
 /// What all changes of the members need.
 pub struct Members<'a> {

@@ -1,8 +1,8 @@
 //! Removes nodes from a running cluster.
 
 use snakepit_client::{Client, JobId, Member};
-use snakepit_evidence::{Result, tell};
 use snakepit_local::{Layout, NodeRecord, Record, stop};
+use snakepit_report::{Result, tell};
 use tokio::time::Instant;
 
 use super::Members;

@@ -1,8 +1,8 @@
 //! Replaces a node with a new one.
 
 use snakepit_client::{Client, Endpoint, Member};
-use snakepit_evidence::{Error, Result, failed, tell};
 use snakepit_local::{Layout, NodeRecord, Record, lock, settings, spawn, stop};
+use snakepit_report::{Error, Result, failed, tell};
 use tokio::time::Instant;
 
 use super::Members;

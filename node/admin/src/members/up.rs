@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use snakepit_backup::restore::RestorePlan;
 use snakepit_client::Client;
-use snakepit_evidence::format::counted;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
 use snakepit_local::spawn::{self, Started, Unready};
 use snakepit_local::{
     BASE_PORT, Layout, NODES, PoolSpec, RaftSpec, Record, check_ports, lock, settings,
 };
 use snakepit_proto::transport::NodeKeys;
+use snakepit_report::format::counted;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 
 use super::Members;
 use super::from::{self, OldData};

@@ -2,11 +2,11 @@
 
 use futures_util::TryStreamExt as _;
 use snakepit_client::{Client, EventQuery};
-use snakepit_evidence::{Error, Result, failed};
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Event, Payload, Principal, RELEASE_ID_BYTES, RolloutOutcome};
 use snakepit_proto::cluster::{PoolReleases, Release};
 use snakepit_proto::{events, hex};
+use snakepit_report::{Error, Result, failed};
 
 use super::explain;
 

@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use snakepit_client::{Client, ClientError};
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_config::{expand_home, parse_pool};
 use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
-use snakepit_node::config::expand_home;
-use snakepit_node::parse_pool;
 use snakepit_proto::cluster::Release;
 use snakepit_release::{Bundle, Runtime, Target};
+use snakepit_report::{Error, Notes, Result, failed, tell};
 
 pub use self::history::{History, Record};
 pub use self::rollout::{Deployed, Rollout};

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use snakepit_client::Client;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_client::{Client, STRICT_ROLLOUT, rollout_warnings};
 use snakepit_machine::RELEASE_PART_BYTES;
-use snakepit_node::{STRICT_ROLLOUT, rollout_warnings};
 use snakepit_proto::cluster::{PoolReleases, Release, RolloutProgress};
 use snakepit_proto::release_id;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 
 use super::warnings::has_size_0;
 use super::{History, Warnings, explain};

@@ -1,8 +1,8 @@
 //! The warnings of a deploy.
 
 use snakepit_client::Client;
-use snakepit_evidence::format::counted;
-use snakepit_evidence::{Error, Notes, Result, failed};
+use snakepit_report::format::counted;
+use snakepit_report::{Error, Notes, Result, failed};
 
 /// Reports each warning once, and keeps them for the result.
 #[derive(Debug)]

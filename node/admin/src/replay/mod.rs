@@ -12,14 +12,13 @@ use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, Moment, bytes_to_json};
 use snakepit_evidence::journal::{Journal, journal};
 use snakepit_evidence::source::decoded;
-use snakepit_evidence::{Kind, Notes, Result, failed, tell};
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
+use snakepit_report::{Kind, Notes, Result, failed, tell};
 use tokio::time::sleep;
 
-use self::selection::FORK_PREFIX;
-
 pub use self::difference::{DIFFERENCES_MAX, Difference};
+use self::selection::FORK_PREFIX;
 pub use self::selection::Selection;
 
 /// Lifetime of the forked session after the timeout of the call. The session expires even if this process was killed.

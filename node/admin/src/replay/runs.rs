@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
-use snakepit_evidence::format::time;
 use snakepit_evidence::journal::Journal;
 use snakepit_evidence::source::decoded;
+use snakepit_evidence::value_json;
 use snakepit_evidence::writes::{added_items, variable};
-use snakepit_evidence::{Result, value_json};
 use snakepit_machine::{Payload, stored};
+use snakepit_report::Result;
+use snakepit_report::format::time;
 
 /// What all results say about a recorded call, also if it does not run again.
 pub(super) async fn recorded(

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use futures_util::StreamExt as _;
 use snakepit_client::{Client, EventFilter, EventQuery};
 use snakepit_evidence::source::decoded;
-use snakepit_evidence::{Notes, Result, failed, tell};
 use snakepit_machine::{Payload, stored};
+use snakepit_report::{Notes, Result, failed, tell};
 
 /// Beginning of the ids of forked sessions.
 pub(super) const FORK_PREFIX: &str = "replay-";

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use snakepit_evidence::{Error, Result};
-use snakepit_node::subject_keys::{Key, KeyId, KeyStore};
+use snakepit_keys::{Key, KeyId, KeyStore};
+use snakepit_report::{Error, Result};
 use snakepit_storage::StateStore;
 use snakepit_storage::restore::RestoreSource;
 

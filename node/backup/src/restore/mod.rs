@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use snakepit_bucket::{is_backup, open_for_command};
 use snakepit_client::Moment;
+use snakepit_config::Settings;
 use snakepit_evidence::bases::warn_skipped;
-use snakepit_evidence::format::{counted, time, without_fraction};
-use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::{backup_at, data_dirs, warn_left_out};
-use snakepit_evidence::{Error, Notes, Result, tell};
+use snakepit_keys::KeyStore;
 use snakepit_machine::wording::without_hint;
-use snakepit_node::config::Settings;
-use snakepit_node::subject_keys::KeyStore;
+use snakepit_report::format::{counted, time, without_fraction};
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result, tell};
 use snakepit_storage::DataDir;
 use snakepit_storage::file_store::Opener;
 use snakepit_storage::restore::{
@@ -26,7 +26,6 @@ use snakepit_storage::restore::{
 };
 
 use self::owner::FileOwner;
-
 pub use self::rehearsal::rehearse;
 
 /// Maximum number of names in a note. The JSON output has all.

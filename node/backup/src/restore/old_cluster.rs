@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use snakepit_client::{Client, ClientOptions, Endpoint, StatusResponse};
+use snakepit_config::Settings;
 use snakepit_evidence::source::last_index;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
-use snakepit_node::config::Settings;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::restore::{Purpose, RestoreSource};
 
 /// Time limit for the old nodes to respond.

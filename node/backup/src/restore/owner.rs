@@ -4,7 +4,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 use std::{fs, io};
 
-use snakepit_evidence::{Notes, tell};
+use snakepit_report::{Notes, tell};
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug)]

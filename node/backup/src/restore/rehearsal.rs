@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use snakepit_evidence::format::counted;
-use snakepit_evidence::notes::Progress;
 use snakepit_evidence::source::warn_left_out;
-use snakepit_evidence::{Error, Notes, Result, failed, tell};
+use snakepit_report::format::counted;
+use snakepit_report::notes::Progress;
+use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::NodeAddress;
 use snakepit_storage::backup::Manifest;
 use snakepit_storage::restore::{

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use snakepit_evidence::checkpoint::{Checkpoint, SigningKey};
-use snakepit_evidence::{Notes, tell};
+use snakepit_report::{Notes, tell};
 use snakepit_storage::restore::RestoreSource;
 
 use super::owner::FileOwner;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use snakepit_admin::releases::{Packed, Rollout, Warnings, is_reachable, pack};
-use snakepit_evidence::format::{counted, human_bytes};
 use snakepit_local::project::Project;
 use snakepit_proto::release_id;
+use snakepit_report::format::{counted, human_bytes};
 
 use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::signals::interrupted;

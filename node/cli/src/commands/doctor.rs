@@ -48,7 +48,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         note!(
             "{} checks: {failed} failed, {}",
             checks.len(),
-            snakepit_evidence::format::counted(warnings as u64, "warning")
+            snakepit_report::format::counted(warnings as u64, "warning")
         );
     }
     match failed {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use snakepit_node::config::Flags;
+use snakepit_config::Flags;
 
 use crate::{Result, failed};
 

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use serde_json::{Value as Json, json};
 use snakepit_admin::releases::{History, Record, Rollout};
 use snakepit_client::Client;
-use snakepit_evidence::failed;
-use snakepit_evidence::format::human_bytes;
 use snakepit_local::project::{MANIFEST, Project};
 use snakepit_proto::cluster::PoolReleases;
 use snakepit_proto::{ROLLBACK_PREFIX, hex, release_id};
+use snakepit_report::failed;
+use snakepit_report::format::human_bytes;
 
 use crate::input::signals::interrupted;
 use crate::output::{Cell, Column, Tone, print_note, rollout};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde_json::json;
 use snakepit_backup::load_settings;
 use snakepit_backup::restore::{OldEvents, RestorePlan};
-use snakepit_evidence::format::{time, without_fraction};
+use snakepit_report::format::{time, without_fraction};
 use snakepit_storage::restore::Purpose;
 
 use crate::input::MomentArg;

@@ -3,7 +3,7 @@
 use serde_json::json;
 use snakepit_admin::tokens::new_access;
 use snakepit_client::{ClientError, Job, JobQuery, PutUserRequest, User};
-use snakepit_evidence::format::time;
+use snakepit_report::format::time;
 
 use crate::bulk::{AffectedJobs, DELETIONS_MAX};
 use crate::input::{duration, millis};

@@ -7,9 +7,9 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use jiff::{Span, SpanRelativeTo};
 use serde_json::Value as Json;
 use snakepit_client::bytes_to_json;
-use snakepit_evidence::format::without_byte_order_mark;
+use snakepit_config::expand_home;
 use snakepit_machine::json;
-use snakepit_node::config::expand_home;
+use snakepit_report::format::without_byte_order_mark;
 
 /// Parse a duration: `500ms`, `30s`, `1h30m`, `2d`. A number without a unit is in seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, fstat, tell};
 use serde_json::Value as Json;
-use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::json;
+use snakepit_report::format::without_byte_order_mark;
 
 use super::arguments;
 use crate::{Error, Result, note};

@@ -6,7 +6,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use snakepit_client::Moment;
-use snakepit_evidence::format::time;
+use snakepit_report::format::time;
 
 use super::arguments::duration;
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value as Json;
 use snakepit_client::argument_from_text;
-use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::json;
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_report::format::without_byte_order_mark;
 
 use super::arguments::pair;
 use super::files;

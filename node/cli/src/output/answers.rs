@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 use snakepit_client::{CallAnswer, ToolError};
-use snakepit_evidence::Kind;
+use snakepit_report::Kind;
 
 use crate::{Error, Result, note};
 

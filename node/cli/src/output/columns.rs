@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use snakepit_evidence::format::cut_middle;
-use snakepit_evidence::terminal::{Keep, escape};
+use snakepit_report::format::cut_middle;
+use snakepit_report::terminal::{Keep, escape};
 use tokio::time::timeout;
 
 use super::table::{GAP, LONG_MIN, VERIFIED_MARK, WIDTH};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use snakepit_evidence::format::{first_chars, fits, last_chars};
+use snakepit_report::format::{first_chars, fits, last_chars};
 
 use super::{Cell, Tone};
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use snakepit_client::Pauses;
-use snakepit_evidence::Kind;
+use snakepit_report::Kind;
 
 use super::print_note;
 use crate::Error;

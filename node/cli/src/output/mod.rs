@@ -21,18 +21,17 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 use snakepit_client::ListedCall;
 use snakepit_evidence::event;
-use snakepit_evidence::format::{human_ms, short_hash, time, without_fraction};
-use snakepit_evidence::terminal::{Keep, Stream, escape};
 use snakepit_proto::hex;
-
-use crate::{Error, Result};
+use snakepit_report::format::{human_ms, short_hash, time, without_fraction};
+use snakepit_report::terminal::{Keep, Stream, escape};
 
 pub(crate) use self::errors::{FAILED, USAGE, report, warn, warn_of_pauses};
+use crate::{Error, Result};
 
 /// Print a message to standard error. The arguments are those of `format!`. Only the format can begin a new line.
 macro_rules! note {
     ($format:literal $($arguments:tt)*) => {
-        snakepit_evidence::tell!($crate::output::print_note, $format $($arguments)*)
+        snakepit_report::tell!($crate::output::print_note, $format $($arguments)*)
     };
 }
 pub(crate) use note;

@@ -1,7 +1,7 @@
 //! Prints the result of a command in the format that the user has chosen.
 
 use serde::Serialize;
-use snakepit_evidence::terminal::{Keep, Stream};
+use snakepit_report::terminal::{Keep, Stream};
 
 use super::table::Style;
 use super::{

@@ -5,8 +5,8 @@ use snakepit_admin::overlaps::{REMEDY, overlaps};
 use snakepit_admin::pools::fetch;
 use snakepit_admin::releases::Rollout;
 use snakepit_client::Client;
-use snakepit_evidence::format::counted;
 use snakepit_proto::{hex, release_id};
+use snakepit_report::format::counted;
 
 use crate::{Context, Result};
 

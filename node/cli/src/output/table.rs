@@ -1,7 +1,7 @@
 //! Tables for people: their alignment, colours and width.
 
 use comfy_table::{Attribute, Cell as TableCell, CellAlignment, Color, Table, presets};
-use snakepit_evidence::format::{cut, cut_middle};
+use snakepit_report::format::{cut, cut_middle};
 
 use super::{Cell, Tone};
 

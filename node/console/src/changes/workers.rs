@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::response::Redirect;
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, Worker, WorkerAction};
-use snakepit_evidence::format::human_ms;
+use snakepit_report::format::human_ms;
 
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, count, plural};
 use crate::links::{redirect, url};

@@ -3,7 +3,7 @@
 use std::ops::Add;
 
 use askama::Template;
-use snakepit_evidence::format::{cut, human_ms, time};
+use snakepit_report::format::{cut, human_ms, time};
 
 /// Maximum length of a piece, in characters. Names and values of users can be much longer.
 const CHARS_MAX: usize = 2_000;

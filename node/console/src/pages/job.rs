@@ -1,9 +1,9 @@
 //! A job: its state, its arguments and its result, and its attempts.
 
 use snakepit_client::{Job, JobAttempt, JobId};
-use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::Submit;
+use snakepit_report::format::human_ms;
 
 use super::{ROWS, call, values};
 use crate::events::{call_link, who};

@@ -1,8 +1,8 @@
 //! Lists of jobs: those of the cluster with filters, and the open ones of a session.
 
 use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses, StatusResponse, ToolJobs};
-use snakepit_evidence::format::cut_middle;
 use snakepit_machine::wording::without_hint;
+use snakepit_report::format::cut_middle;
 
 use super::{ROWS, job};
 use crate::html::{Block, Field, Form, Input, Page, Result, Table, Text, count};

@@ -2,7 +2,7 @@
 
 use serde_json::Value as Json;
 use snakepit_client::{Client, ClientError, VariableView, ViewSessionRequest};
-use snakepit_evidence::format::cut;
+use snakepit_report::format::cut;
 
 use crate::html::{Block, Text, plural};
 use crate::links;

@@ -6,8 +6,8 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::try_join_all;
 use snakepit_client::{Client, ClientError, HistoryEntry, VariableView};
-use snakepit_evidence::format::cut;
 use snakepit_evidence::journal::{Journal, arguments_text};
+use snakepit_report::format::cut;
 
 use super::reads::Versions;
 use super::values::{self, VALUE_CHARS};

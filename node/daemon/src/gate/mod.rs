@@ -4,7 +4,7 @@
 //! A request with a token has the rights of the token's user, whoever has opened the connection.
 
 mod foreign_pages;
-mod history;
+mod lineage;
 mod metrics;
 mod odd_names;
 mod permissions;
@@ -26,6 +26,7 @@ use std::task::{Context, Poll};
 
 use futures_util::future::Either;
 use hyper::HeaderMap;
+use snakepit_config::Settings;
 use snakepit_machine::Reason;
 use snakepit_proto::headers;
 use tonic::body::Body;
@@ -36,7 +37,7 @@ use tonic::{Code, Status};
 use tower::Layer;
 
 pub(crate) use self::foreign_pages::is_local_host;
-pub(crate) use self::history::HistoryGate;
+pub(crate) use self::lineage::HistoryGate;
 pub(crate) use self::metrics::MetricsGate;
 pub(crate) use self::permissions::{
     INVITATION, role_names, roles_keep_to_own_jobs, roles_may_audit, roles_may_call,
@@ -52,7 +53,6 @@ use self::token_end::until_end;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
 pub(crate) use self::web::{Admission, Visitor, WebGate};
-use crate::config::Settings;
 use crate::failure::{ErrorKind, marked_status, unavailable, with_reason};
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::{RequestOptions, VerifiedUser};

@@ -4,8 +4,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hyper::HeaderMap;
-use snakepit_evidence::terminal::is_control;
 use snakepit_proto::headers;
+use snakepit_report::terminal::is_control;
 
 use crate::locks::Locked as _;
 

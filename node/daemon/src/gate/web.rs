@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use hyper::header::{HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
+use snakepit_config::{Settings, origins};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -14,7 +15,6 @@ use super::refusals::Refusals;
 use super::token_end::TokenEnd;
 use super::users::{TokenHash, Users};
 use super::{NODE_KEY_USER, denied, foreign_pages, odd_names, take_token, too_many_connections};
-use crate::config::{Settings, origins};
 use crate::failure::Failure;
 use crate::listen::{Caller, Remote, Stranger};
 use crate::replica::VerifiedUser;

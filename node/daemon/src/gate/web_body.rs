@@ -6,11 +6,11 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use hyper::StatusCode;
+use snakepit_config::LimitSettings;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::web::WebGate;
-use crate::config::LimitSettings;
 use crate::failure::Failure;
 
 /// Each byte earns its body this much more time, so the minimum rate is 1 kB/s.
@@ -99,7 +99,7 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::config::Settings;
+    use snakepit_config::Settings;
 
     /// The status for a body with so many parts of this size, which arrive 10 ms apart.
     async fn status_of(settings: &Settings, parts: usize, bytes: usize) -> StatusCode {

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use snakepit_client::local_user::{is_known_to_kernel, peer_user};
+use snakepit_config::NodeSettings;
 use tokio::net::TcpStream;
 
 use super::limit::Place;
-use super::local_user::{is_known_to_kernel, peer_user};
-use crate::config::NodeSettings;
 
 /// The other end of a connection. The extensions of each request contain it.
 #[derive(Clone, Debug)]

@@ -9,6 +9,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use snakepit_config::Settings;
 use snakepit_proto::transport::{NodeKeys, Security, provider};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -16,7 +17,6 @@ use zeroize::Zeroizing;
 use super::Port;
 use super::certificate_end::{CertificateEnd, DaysLeft};
 use super::tls::Tls;
-use crate::config::Settings;
 
 /// Time between two readings of the files.
 const READ_INTERVAL: Duration = Duration::from_secs(10);

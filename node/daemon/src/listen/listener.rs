@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream};
 use metrics::counter;
+use snakepit_config::Settings;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::either::Either;
@@ -17,7 +18,6 @@ use super::connection::Connection;
 use super::limit::{Limit, Place};
 use super::tls::{Socket, Tls};
 use super::{Port, STALL_MAX};
-use crate::config::Settings;
 use crate::telemetry::CONNECTIONS;
 
 /// Pause after a connection could not be accepted, for example because there are too many open files.

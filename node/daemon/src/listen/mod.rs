@@ -9,7 +9,6 @@ mod http;
 mod http2;
 mod limit;
 mod listener;
-mod local_user;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -23,7 +22,6 @@ pub(crate) use caller::{Caller, Remote, Stranger};
 pub(crate) use certificates::Certificates;
 pub(crate) use http::serve_http;
 pub(crate) use listener::{Listener, Listeners};
-pub use local_user::user_of_own_connection;
 pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};
 
 /// An HTTP connection without requests is closed after this time. Load balancers usually keep theirs for 60 s, and a request

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, CertifiedKey, KeyPair};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use snakepit_config::Settings;
 use snakepit_proto::transport::{NodeKeys, provider};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,7 +26,6 @@ use tonic::transport::server::Connected as _;
 
 use super::caller::{Caller, Stranger};
 use super::{Certificates, Listeners, serve_http};
-use crate::config::Settings;
 
 /// Time for a connection to be accepted. It is shorter than the time that silent callers have.
 const SOON: Duration = Duration::from_secs(4);

@@ -12,7 +12,7 @@ use snakepit_proto::values::{self, Arrays};
 
 use super::shown::ShownVariables;
 use crate::failure::Failure;
-use crate::subject_keys::{Decryptor, program_aad, variable_aad};
+use crate::messages::decryptor::{Decryptor, program_aad, variable_aad};
 
 /// How rows are shown, and to whom.
 #[derive(Clone, Debug)]

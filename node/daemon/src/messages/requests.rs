@@ -3,6 +3,8 @@
 use std::fmt::Display;
 
 use prost_types::Any;
+use snakepit_json::array;
+use snakepit_json::text::Text;
 use snakepit_machine::types::Bounds;
 use snakepit_machine::{
     ChangeAction, Commit, ListChange, ListItems, Rejection, SeenVariable, SessionState, Value,
@@ -12,8 +14,6 @@ use snakepit_proto::session::{self, Change, CommitRequest, Seen, change::Change 
 use snakepit_proto::values;
 
 use crate::failure::Failure;
-use crate::json::array;
-use crate::json::text::Text;
 
 /// Larger arrays in JSON are converted in batches.
 const TREE_BYTES_MAX: usize = 256 << 10;

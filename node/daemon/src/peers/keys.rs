@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use snakepit_keys::KeyId;
 use snakepit_proto::peer::{DropKeyRequest, GetKeyRequest, GetKeysRequest, PutKeyRequest};
 use tonic::{Code, Status};
 
 use super::Peers;
-use crate::subject_keys::KeyId;
 
 /// Maximum number of keys that are read with one request.
 pub(crate) const KEYS_PER_REQUEST_MAX: usize = 256;

@@ -13,7 +13,7 @@ use super::oversized::seems_to_fit;
 use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::history::event_at;
+use crate::replica::versions::event_at;
 use crate::replica::{Replica, RequestContext};
 
 impl Replica {

@@ -20,7 +20,7 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What this node lacks.
 #[derive(Debug, Default)]
-pub(super) struct Completeness {
+pub(crate) struct Completeness {
     pub keys: Lack,
     pub segments: Lack,
     /// The first positions of segments whose files are here, but damaged.
@@ -29,7 +29,7 @@ pub(super) struct Completeness {
 
 /// What this node lacks of one kind.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lack {
+pub(crate) struct Lack {
     /// Up to this log index, the node has all but the lost ones.
     pub index: u64,
     /// Number of missing ones, including the lost ones.
@@ -68,7 +68,7 @@ pub(crate) struct CompletenessTracker {
 }
 
 impl CompletenessTracker {
-    pub(super) fn new(node_id: u64, group: Group, state: Arc<StateStore>) -> Self {
+    pub(crate) fn new(node_id: u64, group: Group, state: Arc<StateStore>) -> Self {
         let tracker = Self {
             node_id,
             group,
@@ -80,12 +80,12 @@ impl CompletenessTracker {
         tracker
     }
 
-    pub(super) fn current(&self) -> MutexGuard<'_, Completeness> {
+    pub(crate) fn current(&self) -> MutexGuard<'_, Completeness> {
         self.completeness.locked()
     }
 
     /// Record the result of a check, for the leader and the metrics.
-    pub(super) fn update<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
+    pub(crate) fn update<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
         let mut completeness = self.current();
         let result = update(&mut completeness);
         let Completeness { keys, segments, .. } = &*completeness;
@@ -113,14 +113,14 @@ impl CompletenessTracker {
     }
 
     /// Whether nodes join or leave.
-    pub(super) fn members_change(&self) -> bool {
+    pub(crate) fn members_change(&self) -> bool {
         let members = self.group.status().members;
         members.iter().any(|member| !member.change.is_empty())
     }
 
     /// The other members that the cluster has removed. Before they stop, this node reads all its keys and segments again,
     /// because they may have the only intact copies.
-    pub(super) fn leaving_members(&self) -> Vec<u64> {
+    pub(crate) fn leaving_members(&self) -> Vec<u64> {
         let mut members = self.other_members();
         let nodes = self.state.nodes();
         members.retain(|id| {
@@ -132,7 +132,7 @@ impl CompletenessTracker {
     }
 
     /// Wait until the next check. Returns the log index that it covers, or `None` at `stop`.
-    pub(super) async fn next_check(&self, stop: &CancellationToken) -> Option<u64> {
+    pub(crate) async fn next_check(&self, stop: &CancellationToken) -> Option<u64> {
         let is_urgent = self.members_change() || self.missing().checked_index == 0;
         let pause = tokio::time::sleep(match is_urgent {
             true => CHECK_INTERVAL_IN_CHANGE,
@@ -143,7 +143,7 @@ impl CompletenessTracker {
     }
 
     /// The ids of the other members.
-    pub(super) fn other_members(&self) -> Vec<u64> {
+    pub(crate) fn other_members(&self) -> Vec<u64> {
         let members = self.group.status().members.into_iter();
         let ids = members.map(|member| member.id);
         ids.filter(|id| *id != self.node_id).collect()

@@ -72,7 +72,7 @@ pub fn too_full(dir: &Path, free_bytes: u64) -> anyhow::Error {
 
 /// The last attempt to free space: the earliest time for the next one, and the last log index that was applied then.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SpaceFreed {
+pub(crate) struct SpaceFreed {
     pause_end: Instant,
     applied: u64,
 }
@@ -83,7 +83,7 @@ fn should_free(last: Option<SpaceFreed>, applied: u64, now: Instant) -> bool {
 }
 
 /// Free the space of deleted rows if the disk is nearly full.
-pub(super) async fn free_space_if_full(replica: &Replica, last: &mut Option<SpaceFreed>) {
+pub(crate) async fn free_space_if_full(replica: &Replica, last: &mut Option<SpaceFreed>) {
     let (applied, now) = (replica.group.status().applied.unwrap_or(0), Instant::now());
     if replica.space().0 < DiskSpace::Reserve || !should_free(*last, applied, now) {
         return;
@@ -97,7 +97,7 @@ pub(super) async fn free_space_if_full(replica: &Replica, last: &mut Option<Spac
 }
 
 /// Delete the files that only snapshots still have, and let Raft purge its log.
-pub(super) async fn free_space(replica: &Replica) {
+pub(crate) async fn free_space(replica: &Replica) {
     // Raft must know of a snapshot before it purges log entries.
     if let Err(error) = replica.group.take_snapshot().await {
         tracing::warn!(%error, "the log cannot be truncated");

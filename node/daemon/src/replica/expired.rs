@@ -2,8 +2,8 @@
 
 use std::io;
 
-use snakepit_evidence::format::time;
 use snakepit_machine::{Payload, stored};
+use snakepit_report::format::time;
 use snakepit_storage::StateStore;
 
 use super::Replica;

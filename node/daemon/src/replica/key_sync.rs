@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snakepit_keys::KeyId;
 use snakepit_machine::Payload;
 use snakepit_proto::events;
 use snakepit_storage::StateStore;
@@ -15,7 +16,6 @@ use super::subjects::Subjects;
 use crate::failure::{Failure, invalid_data};
 use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
-use crate::subject_keys::KeyId;
 
 /// Time after which unused keys are searched for, even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);

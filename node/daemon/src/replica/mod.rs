@@ -32,32 +32,26 @@
 //! | `capacity` | how close the cluster is to its limits, and what uses the disk |
 //! | `monitor`, `disk_space` | the state of this node, for metrics and readiness |
 
-mod archive;
-mod backup;
-mod bases;
-mod capacity;
 mod commits;
-mod completeness;
-mod disk_space;
-mod dropping;
+pub(crate) mod completeness;
+pub(crate) mod disk_space;
 mod expired;
-pub(crate) mod history;
 pub mod integrity;
-mod jobs;
+pub(crate) mod job_effects;
 mod key_sync;
 pub(crate) mod last_rules;
 mod monitor;
-mod options;
+pub(crate) mod options;
 mod oversized;
 mod prepare;
 mod principal;
 pub(crate) mod repeats;
 mod request;
-mod sealing;
+pub(crate) mod sealing;
 mod status;
 mod subjects;
 mod touches;
-mod uploads;
+pub(crate) mod versions;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -66,7 +60,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join;
+use snakepit_config::Settings;
 use snakepit_evidence::checkpoint::SigningKey;
+use snakepit_keys::KeyStore;
 use snakepit_machine::{
     Answer, Body, Command, Origin, Principal, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
     incomplete,
@@ -76,19 +72,11 @@ use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::archive::Archive;
-pub(crate) use self::backup::BackupReports;
-pub(crate) use self::capacity::Capacity;
 use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, too_full};
-pub(crate) use self::dropping::Dropper;
 pub(crate) use self::integrity::IntegrityChecker;
 pub use self::integrity::{Integrity, Standing};
-use self::jobs::effects::JobEffect;
-pub(crate) use self::jobs::{
-    FollowedJob, Jobs, MarkedSubmit, Serial, arguments, check_arguments_size, cron, explained_job,
-    job_after, job_state, lasting_hash, response_of, submit_of,
-};
+use self::job_effects::JobEffect;
 pub(crate) use self::monitor::Monitor;
 pub use self::options::VerifiedUser;
 pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
@@ -99,14 +87,11 @@ pub(crate) use self::request::RequestPermit;
 use self::sealing::Sealer;
 pub(crate) use self::sealing::is_sealed;
 pub(crate) use self::subjects::Subjects;
-pub(crate) use self::uploads::Uploads;
-use crate::config::Settings;
 use crate::failure::{Failure, request_id_reused};
 use crate::locks::Locked as _;
 use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
 use crate::shares::Shares;
-use crate::subject_keys::KeyStore;
 use crate::telemetry::trace;
 
 /// Maximum time that an operator's request waits for the leader.
@@ -130,11 +115,11 @@ pub struct Replica {
     pub integrity: Integrity,
     peers: Peers,
     /// The user who runs the node, if it serves only that user.
-    user: Option<String>,
+    pub(crate) user: Option<String>,
     /// Limits the number of requests that are served at the same time.
     request_permits: Arc<Shares>,
     /// Limits the number of watches, and of requests that wait for jobs.
-    watch_permits: Arc<Shares>,
+    pub(crate) watch_permits: Arc<Shares>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
     /// Ids of the sessions whose touch is in progress.
@@ -169,7 +154,10 @@ impl Replica {
     ) -> Arc<Self> {
         let request_permits = Shares::new(settings.limits.concurrent_requests_max);
         let watch_permits = Shares::new(settings.limits.watches_max);
-        let user = settings.node.same_user_only.then(crate::system::user::name);
+        let user = settings
+            .node
+            .same_user_only
+            .then(snakepit_client::local_user::name);
         let processors = std::thread::available_parallelism().map_or(1, Into::into);
         Arc::new(Self {
             completeness: CompletenessTracker::new(settings.node.id, group.clone(), state.clone()),
@@ -236,7 +224,7 @@ impl Replica {
     }
 
     /// Like [`Self::propose`], with a different origin than that of the request.
-    async fn propose_with_origin(
+    pub(crate) async fn propose_with_origin(
         &self,
         context: &RequestContext,
         origin: Origin,
@@ -510,7 +498,7 @@ impl Replica {
         Ok((barrier.index, context.view(barrier.time_ms)))
     }
 
-    fn record_use(&self, context: &RequestContext, session: &SessionRow, now_ms: u64) {
+    pub(crate) fn record_use(&self, context: &RequestContext, session: &SessionRow, now_ms: u64) {
         log_request(context, session, None);
         if context.is_use {
             self.touch_in_background(session, now_ms);

@@ -37,14 +37,14 @@ pub(crate) const JOBS_PREFIX: &str = "jobs:";
 
 /// The mark of the sessions that nodes create for jobs. Clients can create sessions with the same ids, and these are
 /// ordinary ones. But in all releases, clients give this time in whole seconds, and nobody can change it later.
-pub(super) const JOBS_CONFIG: SessionConfig = SessionConfig {
+pub(crate) const JOBS_CONFIG: SessionConfig = SessionConfig {
     enable_caching: false,
     cache_ttl_ms: 1,
     enable_telemetry: false,
 };
 
 /// Whether a session has [`JOBS_CONFIG`]. `None` if it does not exist.
-pub(super) fn has_jobs_mark(
+pub(crate) fn has_jobs_mark(
     store: &StateStore,
     session_id: &str,
 ) -> Result<Option<bool>, RowsError> {
@@ -54,7 +54,7 @@ pub(super) fn has_jobs_mark(
 }
 
 /// The session that keeps the jobs which a user has submitted without one. Callers without a token have no name.
-pub(super) fn jobs_session(user: &str) -> String {
+pub(crate) fn jobs_session(user: &str) -> String {
     match user {
         "" => format!("{JOBS_PREFIX}local"),
         // This user must not get the session of all callers without a token. No name has an underscore.
@@ -125,7 +125,7 @@ impl VerifiedUser {
     }
 
     /// Whether a session keeps the jobs of somebody else, and is closed to this user.
-    pub(super) fn is_of_other_user(&self, session_id: &str) -> bool {
+    pub(crate) fn is_of_other_user(&self, session_id: &str) -> bool {
         session_id.starts_with(JOBS_PREFIX)
             && session_id != jobs_session(&self.name)
             && self.keeps_jobs(session_id) != Some(false)

@@ -139,7 +139,7 @@ pub(super) fn answering_event(
 }
 
 /// The last event of a session up to a position that is wanted. `is_wanted` sees the newest event first.
-pub(super) fn find_back(
+pub(crate) fn find_back(
     state: &StateStore,
     session_id: &str,
     mut position: u64,

@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 use super::options::{RequestOptions, VerifiedUser};
 use super::principal;
 use crate::failure::Failure;
+use crate::messages::decryptor::Decryptor;
 use crate::messages::shown::ShownVariables;
 use crate::replica::Replica;
 use crate::shares::Share;
-use crate::subject_keys::Decryptor;
 use crate::telemetry::correlation::CorrelationId;
 use crate::telemetry::lost_updates;
 use crate::telemetry::trace::TraceContext;
@@ -54,9 +54,9 @@ pub struct RequestContext {
     /// The token that names this call until it ends; may be empty.
     pub(crate) call_token: String,
     /// The caller's session for jobs without one, once this request about jobs may use it.
-    pub(super) own_jobs: OnceLock<String>,
+    pub(crate) own_jobs: OnceLock<String>,
     /// Whether a job may use other sessions than that of its call. Then `user` is that of the job, and limits them.
-    pub(super) has_all_sessions: bool,
+    pub(crate) has_all_sessions: bool,
     /// Whether a read extends the life of its session.
     pub(crate) is_use: bool,
     /// Whether it came over HTTP or MCP, whose callers read results as plain JSON.

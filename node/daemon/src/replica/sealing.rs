@@ -4,12 +4,12 @@
 mod commit;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use snakepit_keys::{Key, KeyId};
 use snakepit_machine::{
     Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, Replace,
     RowsExt as _, SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
@@ -18,8 +18,8 @@ use snakepit_proto::events;
 use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, invalid_data};
+use crate::messages::decryptor::{Decryptor, damaged, program_aad, variable_aad};
 use crate::replica::{Replica, RequestContext};
-use crate::subject_keys::{Decryptor, Key, KeyId, damaged, program_aad, variable_aad};
 
 /// The encrypted bytes of a call begin with this.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";
@@ -52,7 +52,7 @@ fn seal_value(key: &Key, aad: &[u8], value: &Value) -> Value {
 
 /// Encrypts and decrypts the values of sealed sessions, and finds their keys. It is a step of the replica's reads and writes.
 pub(crate) struct Sealer<'a> {
-    pub(super) replica: &'a Replica,
+    pub(crate) replica: &'a Replica,
 }
 
 impl Sealer<'_> {
@@ -343,7 +343,7 @@ impl Sealer<'_> {
 
     /// Copy keys from the nodes that have them. Returns the number of those that no node has given. Nodes that do not
     /// respond are added to `unasked`, and those that are already there are skipped.
-    pub(super) async fn copy_keys(
+    pub(crate) async fn copy_keys(
         &self,
         mut ids: Vec<KeyId>,
         unasked: &mut BTreeSet<u64>,
@@ -399,12 +399,12 @@ fn seal_end(key: &Key, end: &mut EndCall) {
 }
 
 /// The place for which the arguments of a job are encrypted. No call has this id.
-pub(super) fn arguments_place(session_id: &str, name: &str) -> String {
+pub(crate) fn arguments_place(session_id: &str, name: &str) -> String {
     format!("{name}@{session_id}")
 }
 
 /// The place for which the result of a step is encrypted. No job has this id, because its name would contain `@`.
-pub(super) fn step_place(session_id: &str, digest: &[u8]) -> String {
+pub(crate) fn step_place(session_id: &str, digest: &[u8]) -> String {
     format!("@{}@{session_id}", blake3::hash(digest).to_hex())
 }
 
@@ -417,7 +417,7 @@ fn seal_bytes(key: &Key, place: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Decrypt what [`seal_bytes`] has encrypted. Other bytes are returned as they are.
-pub(super) fn open_with<'a>(
+pub(crate) fn open_with<'a>(
     key: Option<&Key>,
     place: &str,
     bytes: &'a [u8],

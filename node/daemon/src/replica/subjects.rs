@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::join_all;
+use snakepit_keys::{Key, KeyId};
 use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
 use snakepit_proto::session;
 
 use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::replica::{Replica, RequestContext};
-use crate::subject_keys::{Key, KeyId};
 
 /// Creates, distributes and erases the keys of subjects.
 #[derive(Debug)]

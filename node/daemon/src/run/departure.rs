@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use snakepit_config::Settings;
 use snakepit_raft::Dismissal;
 use snakepit_storage::Identity;
 use snakepit_storage::identity::{IdentityError, REMOVED};
 
 use super::StopReason;
-use crate::config::Settings;
 use crate::services::Node;
 
 /// Time between two questions whether this node may still take part.

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_client::{Access, Client, ClientError, ClientOptions, Endpoint};
-use snakepit_proto::transport::NodeKeys;
+use snakepit_client::{Client, ClientError, ClientOptions, Endpoint};
+use snakepit_config::Settings;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{NodeSettings, Settings};
 use crate::services::Node;
 
 /// Time after which a log record says that nodes are still missing.
@@ -50,28 +49,4 @@ fn client(settings: &Settings) -> Result<Client, ClientError> {
         ..ClientOptions::default()
     };
     Client::new(endpoints, options)
-}
-
-impl NodeSettings {
-    /// The addresses in `node.join`.
-    pub(crate) fn join_endpoints(&self) -> Result<Vec<Endpoint>, ClientError> {
-        let addresses = self.join.split(',').map(str::trim);
-        let addresses = addresses.filter(|address| !address.is_empty());
-        addresses.map(str::parse).collect()
-    }
-
-    /// How this node connects to the nodes of its cluster as a client.
-    ///
-    /// # Errors
-    ///
-    /// If the node key cannot be read.
-    pub fn access(&self) -> Result<Access, ClientError> {
-        // Insecure nodes accept plain text, and some of them may have no key yet.
-        if self.insecure || self.key.as_os_str().is_empty() {
-            return Ok(Access::default());
-        }
-        let keys = NodeKeys::load(&self.key);
-        keys.map(Access::node)
-            .map_err(|error| ClientError::Invalid(error.to_string().into()))
-    }
 }

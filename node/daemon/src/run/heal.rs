@@ -7,14 +7,14 @@ use std::convert::Infallible;
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 
+use snakepit_config::Settings;
 use snakepit_raft::{CopyClient, LocalNode, Stores, wall_clock_ms};
 use snakepit_storage::{LogStorage as _, NodeAddress, StateStorage as _};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Settings;
-use crate::health::Progress;
+use crate::ops::health::Progress;
 use crate::replica::integrity::HealRecord;
 
 /// Time between two attempts to get a snapshot.

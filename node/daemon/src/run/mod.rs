@@ -16,13 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use snakepit_config::{Flags, Settings, environment};
 use snakepit_evidence::checkpoint::SigningKey;
-use snakepit_evidence::terminal::{Keep, Stream};
+use snakepit_keys::KeyStore;
 use snakepit_pool::Pools;
 use snakepit_raft::{
     Group, LocalNode, MovedCopy, PEER_MESSAGE_BYTES_MAX, RaftOptions, Stores, SystemClocks, copies,
     moved_copy,
 };
+use snakepit_report::terminal::{Keep, Stream};
 use snakepit_storage::identity::{DataLock, link_archive};
 use snakepit_storage::{Identity, LogStore, StateStore};
 use tokio::sync::watch;
@@ -32,16 +34,14 @@ use tokio_util::sync::CancellationToken;
 use self::departure::{leave, retire, take_id, until_dismissed};
 use self::heal::HealOutcome;
 use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
-use crate::config::{Flags, Settings, environment};
 use crate::gate::{MetricsGate, Users};
-use crate::health::{ProcessChecks, Progress, Readiness};
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
+use crate::ops::health::{ProcessChecks, Progress, Readiness};
 use crate::peers::Peers;
 use crate::replica::{DiskSpace, IntegrityChecker, Monitor, Replica, too_full};
 use crate::services::Node;
-use crate::subject_keys::KeyStore;
 use crate::system::{hardware, open_files, signals};
-use crate::{http, telemetry, web};
+use crate::{ops, telemetry, web};
 
 /// Maximum time for each part of the node to stop, after the workers have stopped.
 const STOP_STEP_MAX: Duration = Duration::from_secs(2);
@@ -158,7 +158,7 @@ pub async fn run(
         certificates,
     };
     let metrics_gate = MetricsGate::default();
-    let http = http::serve(
+    let http = ops::serve(
         listeners.http,
         Arc::new(checks),
         metrics,

@@ -24,8 +24,8 @@ use tonic::transport::Server;
 use tower::{Layer as _, Service as _};
 
 use crate::gate::{Gate, HistoryGate, Relay, Users};
-use crate::health::{Readiness, report_health};
 use crate::listen::{Listener, tool_frames, with_grace_period};
+use crate::ops::health::{Readiness, report_health};
 use crate::services::{Grpc, Node};
 
 /// Time between two pings of an idle client, and time that the client has to respond.

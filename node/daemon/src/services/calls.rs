@@ -10,10 +10,11 @@ use snakepit_proto::peer::*;
 
 use super::bridge::tools::without_result;
 use super::serve::service;
+use crate::calls::from_peer;
+use crate::dispatch::journal::{send_reads, send_stream_reads, send_worker};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::peers::known_tools;
-use crate::router::{from_peer, send_reads, send_stream_reads, send_worker};
 use crate::services::{Reply, Scope};
 
 service! {

@@ -1,11 +1,11 @@
 //! Exchange of subjects' keys between nodes.
 
+use snakepit_keys::{Key, KeyId};
 use snakepit_proto::peer::*;
 
 use super::serve::service;
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
-use crate::subject_keys::{Key, KeyId};
 
 service! {
     impl keys_server::Keys {}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use snakepit_config::is_address;
 use snakepit_proto::cluster::{
     ChangeNodesRequest, ChangeNodesResponse, InitializeRequest, InitializeResponse, JoinRequest,
     JoinResponse, Member, ReplaceNodeRequest, ReplaceNodeResponse,
@@ -12,7 +13,6 @@ use snakepit_raft::{MembershipError, Newcomer, ProposeError};
 use snakepit_storage::NodeAddress;
 
 use super::relay;
-use crate::config::is_address;
 use crate::failure::Failure;
 use crate::services::{Node, Reply, Scope};
 

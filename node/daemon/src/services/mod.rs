@@ -27,20 +27,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use hyper::HeaderMap;
-use snakepit_pool::CallContext;
-use snakepit_pool::Pools;
+use snakepit_pool::{CallContext, Pools};
 use snakepit_proto::headers;
 
 pub(crate) use self::serve::{Reply, Scope};
-
+use crate::calls::Router;
 use crate::failure::Failure;
+use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
-use crate::replica::{
-    Archive, BackupReports, Capacity, Dropper, Jobs, Replica, RequestContext, RequestOptions,
-    Subjects, Uploads, VerifiedUser,
-};
-use crate::router::Router;
+use crate::replica::{Replica, RequestContext, RequestOptions, Subjects, VerifiedUser};
+use crate::retention::{Archive, BackupReports, Capacity, Dropper, Uploads};
 use crate::shares::Shares;
 
 /// Implements all gRPC services.

@@ -10,9 +10,9 @@ use snakepit_release::Runtime;
 
 use super::serve::service;
 use crate::failure::{Failure, invalid_data};
-use crate::releases::interpreter;
-use crate::router::check_definition;
 use crate::services::{Reply, Scope};
+use crate::tools::cluster_pools::check_definition;
+use crate::tools::releases::interpreter;
 
 service! {
     impl releases_server::Releases {}

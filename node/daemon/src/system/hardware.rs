@@ -6,9 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use snakepit_config::NodeSettings;
 use tokio::process::Command;
-
-use crate::config::NodeSettings;
 
 /// Time limit for a program of the system.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);

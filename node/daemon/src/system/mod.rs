@@ -3,4 +3,3 @@
 pub(crate) mod hardware;
 pub(crate) mod open_files;
 pub(crate) mod signals;
-pub mod user;

@@ -2,8 +2,7 @@
 //! only the files that the node does not need itself.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::config::Settings;
+use snakepit_config::Settings;
 
 /// Files that a node needs itself: tables and logs of RocksDB, archived events, workers, and connections to other nodes.
 /// If the limit is low, the node keeps half of the files. That covers the reserves of the listeners too, which take an eighth at

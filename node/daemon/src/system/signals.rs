@@ -2,7 +2,7 @@
 
 use std::io;
 
-use snakepit_evidence::terminal::Stream;
+use snakepit_report::terminal::Stream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,8 @@
 use std::{fmt, io};
 
 use anyhow::Context as _;
-use snakepit_evidence::terminal::{Keep, Stream, escape};
+use snakepit_config::{LogFormat, LogSettings};
+use snakepit_report::terminal::{Keep, Stream, escape};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
@@ -13,8 +14,6 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
-
-use crate::config::{LogFormat, LogSettings};
 
 /// Libraries that log network frames and headers, including tokens, below `info`. They stay at `info` unless the filter
 /// names them.

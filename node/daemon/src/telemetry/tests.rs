@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use snakepit_config::{LogFormat, LogSettings};
+
 use super::log::subscriber;
 use super::metrics::{BUILD_INFO, CONNECTIONS, HTTP_REQUESTS, Metrics, describe};
 use super::process;
-use crate::config::{LogFormat, LogSettings};
 
 const DOC: &str = include_str!(concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -21,9 +21,8 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider,
 };
+use snakepit_config::Settings;
 use tonic::Code;
-
-use crate::config::Settings;
 
 pub use opentelemetry::trace::SpanKind;
 

@@ -64,7 +64,7 @@ impl SigningKey {
     /// Read a key file.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
         let text = fs::read_to_string(path)?;
-        Self::parse(crate::format::without_byte_order_mark(&text).trim())
+        Self::parse(snakepit_report::format::without_byte_order_mark(&text).trim())
     }
 
     /// Write a new key file that only its owner may read (mode 0600); an existing one is never replaced.

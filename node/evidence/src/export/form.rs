@@ -7,10 +7,10 @@ use serde_json::Value as Json;
 use snakepit_client::StoredEvent;
 use snakepit_machine::Event;
 use snakepit_proto::hex;
+use snakepit_report::Result;
+use snakepit_report::format::time;
 
-use crate::Result;
 use crate::event::put_fields;
-use crate::format::time;
 
 snakepit_machine::text_enum! {
     /// The form of an export. The text is the name in manifests.

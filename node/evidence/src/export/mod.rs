@@ -13,18 +13,17 @@ use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{EventQuery, GetCheckpointResponse};
 use snakepit_proto::hex;
+use snakepit_report::{Error, Result, failed, file};
 use snakepit_storage::file_digest;
 use tempfile::TempDir;
-
-use self::writer::ExportWriter;
-use crate::source::LogSource;
-use crate::{Error, Result, failed, file};
 
 pub use self::form::{Form, Line};
 pub(crate) use self::format::unknown_field;
 pub use self::raw::write_raw;
 pub use self::state::write_state;
+use self::writer::ExportWriter;
 pub use self::writer::decode_whole;
+use crate::source::LogSource;
 
 /// Write events to a file, and a manifest that describes the file. `progress` gets the number of events that the file
 /// has, and that it will have. Returns the path and the content of the manifest.

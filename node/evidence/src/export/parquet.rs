@@ -22,12 +22,12 @@ use serde_json::value::{RawValue, to_raw_value};
 use snakepit_client::StoredEvent;
 use snakepit_machine::Event;
 use snakepit_proto::hex;
+use snakepit_report::file::NewFile;
+use snakepit_report::format::time;
+use snakepit_report::{Error, Result, failed};
 
 use super::form::Form;
 use super::writer::decode_whole;
-use crate::file::NewFile;
-use crate::format::time;
-use crate::{Error, Result, failed};
 
 /// Maximum number of rows in a row group.
 pub(super) const GROUP_ROWS_MAX: usize = 16_384;

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use futures_util::StreamExt as _;
 use prost::Message as _;
+use snakepit_report::file::NewFile;
+use snakepit_report::{Error, Result};
 
-use crate::file::NewFile;
 use crate::source::Events;
-use crate::{Error, Result};
 
 /// Write events to a file, and return their number.
 pub async fn write_raw(mut events: Events, path: &Path) -> Result<u64> {

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use parquet::record::Field;
 use serde_json::Value as Json;
+use snakepit_report::file::NewFile;
+use snakepit_report::{Error, Result};
 
 use super::parquet::{GROUP_BYTES, GROUP_ROWS_MAX, write_group, writer};
-use crate::file::NewFile;
 use crate::state::Key;
-use crate::{Error, Result};
 
 const SCHEMA: &str = "message state {
     required binary session (string);

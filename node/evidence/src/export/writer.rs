@@ -8,12 +8,12 @@ use sha2::{Digest as _, Sha256};
 use snakepit_client::{GetCheckpointResponse, StoredEvent};
 use snakepit_machine::Event;
 use snakepit_proto::{events, hex};
+use snakepit_report::{Error, Result, failed};
 use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
 
 use super::form::{Form, Line};
 use super::format::ExportFormat;
 use crate::source::decode;
-use crate::{Error, Result, failed};
 
 /// Decode an event that must be shown in full.
 ///

@@ -2,8 +2,7 @@
 
 use snakepit_machine::{Payload, Value, stored};
 use snakepit_proto::{release_id, values};
-
-use crate::format::{counted, cut, cut_middle, human_ms, time};
+use snakepit_report::format::{counted, cut, cut_middle, human_ms, time};
 
 /// Maximum length of a value in a table.
 const VALUE_CHARS: usize = 48;

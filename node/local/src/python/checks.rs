@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use snakepit_evidence::format::first_names;
+use snakepit_report::format::first_names;
 use tokio::process::Command;
 use tokio::time::timeout;
 

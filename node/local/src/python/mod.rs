@@ -5,11 +5,10 @@ mod checks;
 use std::fs;
 use std::path::Path;
 
-use snakepit_evidence::{Error, Result, failed};
-
-use self::checks::worker_problem;
+use snakepit_report::{Error, Result, failed};
 
 pub use self::checks::checks;
+use self::checks::worker_problem;
 
 /// The default interpreter: `SNAKEPIT_PYTHON`, or that of the virtual environment in which this program is installed,
 /// or `python3` in `PATH`.

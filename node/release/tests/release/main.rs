@@ -9,8 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use snakepit_evidence::Result;
 use snakepit_release::{Bundle, Cache, Installed, Runtime, Target, inspect};
+use snakepit_report::Result;
 
 const SETTINGS: &str = r#"{"adapter":"tools"}"#;
 

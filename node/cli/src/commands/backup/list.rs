@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use snakepit_evidence::format::without_fraction;
+use snakepit_report::format::without_fraction;
 use snakepit_storage::backup::{Folder, Manifest};
 use snakepit_storage::{Backup, History};
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use rustix::process::{Pid, setpriority_process};
 use serde_json::json;
 use snakepit_backup::{BackupPlan, restore};
-use snakepit_evidence::format::{counted, without_fraction};
+use snakepit_report::format::{counted, without_fraction};
 
 use crate::input::signals::interrupted;
 use crate::output::print_note;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use snakepit_admin::replay::{self, Comparison, Difference, Replay, Selection};
-use snakepit_evidence::format::cut;
+use snakepit_report::format::cut;
 
 use crate::input::{duration, time_ms};
 use crate::output::difference::{self, is_short};

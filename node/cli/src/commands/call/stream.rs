@@ -5,7 +5,7 @@ use std::pin::pin;
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{CallAnswer, CallRequest, Chunk, bytes_to_json, parse_json};
-use snakepit_evidence::terminal::Stream;
+use snakepit_report::terminal::Stream;
 
 use crate::input::signals::{interrupted, unread};
 use crate::output::{FAILED, answers};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 use snakepit_admin::tokens::new_access;
 use snakepit_client::{Pool, PutUserRequest};
-use snakepit_evidence::format::human_ms;
 use snakepit_local::{ADAPTER, POOL};
+use snakepit_report::format::human_ms;
 
 use super::pool_args::WORKERS;
 use crate::input::{ClusterDir, duration, millis};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use snakepit_admin::status::{NodeStatus, check_service, fetch};
 use snakepit_admin::{capacity, problems, uploads, wait};
 use snakepit_client::{ClientError, StatusResponse};
-use snakepit_evidence::format::human_ms;
+use snakepit_report::format::human_ms;
 
 use crate::input::{ClusterDir, duration};
 use crate::output::{Cell, Column, Tone, line, warn_of_pauses};

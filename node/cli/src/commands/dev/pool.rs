@@ -5,9 +5,9 @@ use std::path::Path;
 
 use serde_json::{Value as Json, json};
 use snakepit_client::Client;
+use snakepit_config::parse_pool;
 use snakepit_local::project::{ENV_FILE, MANIFEST, Project};
 use snakepit_local::python;
-use snakepit_node::parse_pool;
 
 use crate::output::warn;
 use crate::{Error, Result};

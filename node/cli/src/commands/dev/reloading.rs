@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use snakepit_admin::pools::{Replacement, is_serving};
 use snakepit_client::{Client, WorkerAction, WorkerLogCursor};
-use snakepit_evidence::format::{counted, first_names, human_ms};
 use snakepit_local::project::Project;
 use snakepit_local::sources::Sources;
 use snakepit_local::{Layout, Record, python};
+use snakepit_report::format::{counted, first_names, human_ms};
 use tokio::time::{Instant, sleep};
 
 use super::pool;

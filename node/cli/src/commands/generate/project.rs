@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
-use snakepit_evidence::format::first_chars;
 use snakepit_local::project::MANIFEST;
 use snakepit_local::python;
+use snakepit_report::format::first_chars;
 
 use super::adapter::{TOOLS, write_new};
 use crate::output::warn;

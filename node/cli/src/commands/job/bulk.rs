@@ -7,7 +7,7 @@ use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
 use snakepit_client::{Client, ClientError, Job, JobId, JobQuery};
-use snakepit_evidence::format::counted;
+use snakepit_report::format::counted;
 
 use super::{Target, tables};
 use crate::output::line;

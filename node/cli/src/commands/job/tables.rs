@@ -2,9 +2,9 @@
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{Job, JobAttempt};
-use snakepit_evidence::format::cut;
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::Submit;
+use snakepit_report::format::cut;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
 use crate::{Context, Result};

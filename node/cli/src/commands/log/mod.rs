@@ -15,8 +15,8 @@ use std::pin::Pin;
 use futures_util::StreamExt as _;
 use snakepit_client::EventQuery;
 use snakepit_evidence::event::{self, EventJson};
-use snakepit_evidence::format::{cut_middle, without_fraction};
 use snakepit_evidence::source::{Events, LogSource, decode};
+use snakepit_report::format::{cut_middle, without_fraction};
 
 use self::long_values::{Compared, LongValues};
 use self::selection::EventOptions;

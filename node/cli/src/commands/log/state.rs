@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use serde_json::{Value as Json, json};
 use snakepit_bucket::is_backup;
 use snakepit_evidence::export::write_state;
-use snakepit_evidence::format::counted;
 use snakepit_evidence::source::{LogSource, backup_at};
 use snakepit_evidence::state::{Key, State, changes, state_at};
+use snakepit_report::format::counted;
 
 use crate::input::MomentArg;
 use crate::output::changes::{CHANGES, variable_name};

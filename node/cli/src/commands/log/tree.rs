@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use snakepit_evidence::checkpoint::SigningKey;
-use snakepit_evidence::file;
 use snakepit_proto::hex;
+use snakepit_report::file;
 use snakepit_storage::tree::{self, Hash, ProofError};
 
 use crate::input::files;

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use snakepit_evidence::export;
 use snakepit_evidence::verify::{
     NodeLog, read_checkpoint, running_nodes, stopped_nodes, verify_all,
 };
-use snakepit_evidence::{Kind, export};
 use snakepit_local::python;
+use snakepit_report::Kind;
 
 use crate::input::MomentArg;
 use crate::output::{Cell, Column, FAILED, Tone, print_note};

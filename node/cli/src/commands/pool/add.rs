@@ -159,7 +159,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use snakepit_evidence::Kind;
+    use snakepit_report::Kind;
 
     #[derive(Debug, Parser)]
     struct Line {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value as Json, json};
 use snakepit_admin::pools::{PoolStatus, Readiness, fetch, find};
 use snakepit_client::{Circuit, Pool};
-use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::without_hint;
+use snakepit_report::format::human_ms;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, print_note};
 use crate::{Context, Result, note};

@@ -11,9 +11,9 @@ use snakepit_client::{
     Client, ClientError, Job, JobQuery, NewSession, Session, SessionQuery, export_from_json,
     export_to_json,
 };
-use snakepit_evidence::file;
-use snakepit_evidence::format::without_byte_order_mark;
 use snakepit_machine::SEALED_PREFIX;
+use snakepit_report::file;
+use snakepit_report::format::without_byte_order_mark;
 
 use crate::bulk::{AffectedJobs, DELETIONS_MAX, Targets};
 use crate::input::{MomentArg, duration, files, millis, pair};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::Optimization;
-use snakepit_evidence::format::time;
+use snakepit_report::format::time;
 
 use super::Named;
 use crate::input::{duration, pair};

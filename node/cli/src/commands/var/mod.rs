@@ -7,7 +7,7 @@ mod write;
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, Dependency, Variable};
-use snakepit_evidence::format::time;
+use snakepit_report::format::time;
 
 use crate::bulk::Targets;
 use crate::input::BlameOptions;

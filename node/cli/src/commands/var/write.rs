@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use snakepit_client::{ANY, Assignment, Client, ClientError, Commit, Registration, type_name_of};
-use snakepit_evidence::format::time;
+use snakepit_report::format::time;
 
 use super::{COLUMNS, LockArg, Named, Place};
 use crate::input::files::ValueArg;

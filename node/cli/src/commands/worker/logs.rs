@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use snakepit_client::{Client, ClientError, Member, ReadWorkerLogsResponse, WorkerLogCursor};
-use snakepit_evidence::format::{counted, time};
+use snakepit_report::format::{counted, time};
 
 use crate::input::signals::stopped;
 use crate::output::{warn, worker_output};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::{Client, Member, Worker, WorkerAction};
-use snakepit_evidence::format::human_ms;
 use snakepit_machine::wording::without_hint;
+use snakepit_report::format::human_ms;
 use tokio::time::Instant;
 
 use self::restart::Restart;

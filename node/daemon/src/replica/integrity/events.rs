@@ -10,9 +10,8 @@ use snakepit_storage::StateStore;
 use snakepit_storage::identity::write_json;
 use snakepit_storage::state_store::EventCheck;
 
-use super::IntegrityChecker;
-use super::{HealRecord, Standing};
-use crate::replica::archive::ArchiveRepair;
+use super::{HealRecord, IntegrityChecker, Standing};
+use crate::retention::ArchiveRepair;
 
 /// Size of the stored events that are checked in each round, in bytes.
 const ROUND_BYTES: usize = 4 << 20;

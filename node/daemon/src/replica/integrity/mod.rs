@@ -18,7 +18,7 @@ pub use self::heal_record::HealRecord;
 use self::judge::{Verdict, judge};
 use crate::failure::Failure;
 use crate::replica::Replica;
-use crate::replica::archive::Archive;
+use crate::retention::Archive;
 
 /// Whether a node's own data is correct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

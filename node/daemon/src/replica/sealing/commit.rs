@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use snakepit_keys::Key;
 use snakepit_machine::types::Bounds;
 use snakepit_machine::{
     ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _, Sealed,
@@ -9,11 +10,10 @@ use snakepit_machine::{
 };
 use snakepit_raft::Consistency;
 
-use super::Sealer;
-use super::{quotes_no_value, seal_end, seal_value};
+use super::{Sealer, quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
+use crate::messages::decryptor::{item_aad, variable_aad};
 use crate::replica::RequestContext;
-use crate::subject_keys::{Key, item_aad, variable_aad};
 
 impl Sealer<'_> {
     pub(super) async fn seal_commit(

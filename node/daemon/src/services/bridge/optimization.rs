@@ -11,8 +11,8 @@ use snakepit_proto::times;
 
 use crate::failure::request_id_reused;
 use crate::messages::requests::or_default;
-use crate::replica::history::Version;
 use crate::replica::last_rules::LastRules;
+use crate::replica::versions::Version;
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn add_dependency(

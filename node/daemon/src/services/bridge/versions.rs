@@ -17,13 +17,14 @@ use snakepit_storage::state_store::ListCursor;
 
 use crate::failure::{Failure, invalid_data, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
+use crate::messages::decryptor::Decryptor;
 use crate::messages::readable::{self, Readable};
 use crate::messages::requests::{expected_version, unsigned};
-use crate::replica::history::{self, Version};
 use crate::replica::last_rules::LastRules;
+use crate::replica::versions;
+use crate::replica::versions::Version;
 use crate::services::rows::{self, page_size};
 use crate::services::{Reply, Scope};
-use crate::subject_keys::Decryptor;
 
 /// Default number of versions per page.
 const PAGE_SIZE: usize = 100;
@@ -41,7 +42,7 @@ pub(crate) async fn get_variable_history(
     let read = scope.read_session(session_id, move |state, session, view| {
         let row = readable::find(&state.rows(), &session.id, &identifier)?;
         let readable = view.readable(&session.id, &row)?;
-        let newest = (from > 0).then(|| history::find(state, &row, from.min(row.version)));
+        let newest = (from > 0).then(|| versions::find(state, &row, from.min(row.version)));
         let versions = std::iter::successors(newest, |version| {
             version.as_ref().ok()?.previous(state).transpose()
         });
@@ -217,7 +218,7 @@ impl Reader<'_> {
                 row.name, row.version
             )));
         }
-        let version = history::find(self.state, row, target_version)?;
+        let version = versions::find(self.state, row, target_version)?;
         let Some(mut end) = version.list_end() else {
             return Ok(Restore::Value(version.value));
         };
@@ -268,7 +269,7 @@ impl Reader<'_> {
             let Payload::ListChanged(change) = &later.event.payload else {
                 return Ok(0);
             };
-            let added = history::new_items(change);
+            let added = versions::new_items(change);
             bytes += added.bytes() + VERSION_BYTES;
             if change.dropped > 0 || bytes > bytes_max {
                 return Ok(0);
@@ -320,7 +321,7 @@ fn new_version(state: &StateStore, session_id: &str, answer: &Answer) -> Result<
                 Failure::from(ProposeError::Unknown(message.into()))
             };
             let row = row.map_err(deleted)?;
-            Ok(history::find(state, &row, list.version)?)
+            Ok(versions::find(state, &row, list.version)?)
         }
         _ => Err(request_id_reused()),
     }

@@ -7,8 +7,8 @@ use snakepit_proto::session::{
 };
 
 use crate::failure::{Failure, invalid_data};
+use crate::jobs::{MarkedSubmit, Serial, check_arguments_size};
 use crate::messages::requests;
-use crate::replica::{MarkedSubmit, Serial, check_arguments_size};
 use crate::services::sessions::variables::respond;
 use crate::services::{Reply, Scope};
 

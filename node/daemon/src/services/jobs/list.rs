@@ -12,7 +12,8 @@ use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
 use super::reasons;
 use crate::failure::Failure;
-use crate::replica::{JOBS_PREFIX, VerifiedUser, job_state};
+use crate::jobs::job_state;
+use crate::replica::{JOBS_PREFIX, VerifiedUser};
 use crate::services::room::Room;
 use crate::services::rows::page_size;
 use crate::services::{Reply, Scope};

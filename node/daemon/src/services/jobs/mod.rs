@@ -3,7 +3,7 @@
 pub(crate) mod control;
 pub(crate) mod list;
 pub(crate) mod progress;
-pub(super) mod reasons;
+pub(crate) mod reasons;
 
 use snakepit_proto::bridge::WatchVariablesRequest;
 use snakepit_proto::session::*;

@@ -6,7 +6,7 @@ use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::ListToolsResponse;
 use snakepit_proto::cluster::list_tools_response::Tool;
 
-use crate::router::ListedTool;
+use crate::tools::ListedTool;
 
 /// The largest response that clients accept. `limits.message_bytes_max` does not apply to the requests of operators.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;

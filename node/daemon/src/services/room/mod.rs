@@ -2,7 +2,7 @@
 //! before the node has built a message that it cannot send. [`listings`] has the lists in which some items are more
 //! important than others.
 
-pub(super) mod listings;
+pub(crate) mod listings;
 
 use prost::Message;
 

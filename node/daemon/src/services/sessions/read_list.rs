@@ -10,8 +10,8 @@ use snakepit_storage::{StateStore, StateView};
 use crate::failure::Failure;
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::readable::{self, Readable};
-use crate::replica::history::{Version, event_at};
 use crate::replica::last_rules::LastRules;
+use crate::replica::versions::{Version, event_at};
 use crate::services::rows::{PAGE_BYTES, PAGE_SIZE_MAX};
 use crate::services::{Reply, Scope};
 

@@ -25,7 +25,7 @@ pub(crate) async fn commit(scope: Scope, request: CommitRequest) -> Reply<Commit
 }
 
 /// The response for the answer to a commit.
-pub(in crate::services) fn respond(
+pub(crate) fn respond(
     scope: &Scope,
     session_id: &str,
     answer: Answer,

@@ -4,19 +4,19 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
-use snakepit_evidence::format::cut;
 use snakepit_machine::types::ANY;
 use snakepit_machine::{Event, ListItems, ListKey, Payload, Row, Rows, RowsExt as _, VariableRow};
 use snakepit_proto::events;
 use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
+use snakepit_report::format::cut;
 use snakepit_storage::state_store::{ListCursor, is_unavailable};
 use snakepit_storage::{StateStore, StateView, StoredEvent};
 
 use crate::failure::{Failure, invalid_data};
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::readable::{Readable, join_items};
-use crate::replica::history::event_at;
 use crate::replica::last_rules::{Earlier, LastRules};
+use crate::replica::versions::event_at;
 use crate::services::room::Room;
 use crate::services::{Reply, Scope, rows};
 

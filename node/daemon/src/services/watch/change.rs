@@ -13,8 +13,8 @@ use snakepit_storage::{StateStore, StoredEvent};
 use crate::failure::{Failure, invalid_data};
 use crate::messages::convert;
 use crate::messages::readable::Readable;
-use crate::replica::history::new_items;
 use crate::replica::last_rules::{Earlier, LastRules};
+use crate::replica::versions::new_items;
 
 /// An event that concerns the watches of its session.
 #[derive(Debug)]

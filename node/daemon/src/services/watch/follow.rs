@@ -20,7 +20,7 @@ use super::jobs::{self, JobWatch, ReadJob};
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::history::event_at;
+use crate::replica::versions::event_at;
 use crate::services::{Node, Reply, Scope};
 
 /// Maximum number of log entries that a client may have seen beyond those of this node.

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use snakepit_config::LimitSettings;
 use tokio::sync::broadcast;
 
 use super::change::{self, Change};
-use crate::config::LimitSettings;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::services::{Node, Scope};

@@ -11,8 +11,8 @@ use snakepit_proto::times;
 use snakepit_storage::{StateStore, StateView};
 
 use crate::failure::Failure;
-use crate::replica::history::event_at;
-use crate::replica::{explained_job, job_after};
+use crate::jobs::{explained_job, job_after};
+use crate::replica::versions::event_at;
 use crate::services::Scope;
 use crate::services::jobs::reasons;
 

@@ -12,7 +12,7 @@ use crate::messages::convert::{self, ViewContext};
 use crate::messages::lists;
 use crate::messages::readable::{self, Readable};
 use crate::replica::Replica;
-use crate::replica::history::Version;
+use crate::replica::versions::Version;
 use crate::services::rows::PAGE_BYTES;
 
 /// The update with the initial value of a variable.

@@ -1,0 +1,57 @@
+//! `~` and `$HOME` at the beginning of paths. No shell replaces them in settings files.
+
+use std::path::{Path, PathBuf};
+
+use snakepit_pool::PoolSettings;
+
+use crate::Settings;
+
+impl Settings {
+    /// Replace `~` and `$HOME` at the beginning of all paths.
+    pub(crate) fn expand_home(&mut self) {
+        for path in [
+            &mut self.node.data_dir,
+            &mut self.node.key,
+            &mut self.listen.certificate,
+            &mut self.listen.certificate_key,
+            &mut self.audit.archive_dir,
+            &mut self.audit.signing_key,
+        ] {
+            *path = expand_home(std::mem::take(path));
+        }
+        self.pools.iter_mut().for_each(expand_home_in_pool);
+    }
+}
+
+/// Replace `~` and `$HOME` at the beginning of all paths of a pool.
+pub(crate) fn expand_home_in_pool(pool: &mut PoolSettings) {
+    for path in [
+        &mut pool.python,
+        &mut pool.venv,
+        &mut pool.cwd,
+        &mut pool.env_file,
+    ] {
+        if let Some(expanded) = expanded(path) {
+            *path = expanded;
+        }
+    }
+}
+
+/// The path, with the home directory instead of `~` or `$HOME` at its beginning.
+pub fn expand_home(path: PathBuf) -> PathBuf {
+    let expanded = path.to_str().and_then(expanded);
+    expanded.map_or(path, PathBuf::from)
+}
+
+/// The path with the home directory, if it begins with `~` or `$HOME`.
+fn expanded(path: &str) -> Option<String> {
+    let rest = ["~", "$HOME", "${HOME}"]
+        .iter()
+        .find_map(|home| path.strip_prefix(home))?;
+    // Earlier releases created folders with these names, and their data must be found again.
+    if !(rest.is_empty() || rest.starts_with('/')) || Path::new(path).exists() {
+        return None;
+    }
+    let home: PathBuf = std::env::home_dir().filter(|home| home.is_absolute())?;
+    Some(format!("{}{rest}", home.to_str()?))
+}

@@ -1,0 +1,84 @@
+//! Parses the JSON definitions of the pools that are stored in the cluster.
+
+use snakepit_machine::json;
+use snakepit_pool::PoolSettings;
+
+use crate::paths::expand_home_in_pool;
+
+/// Parses and validates the definition of a pool.
+pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> {
+    let value = json::read(definition).map_err(|error| {
+        format!("the definition is not JSON: {error}; hint: send a JSON object")
+    })?;
+    let serde_json::Value::Object(mut fields) = value else {
+        return Err("the definition is not a JSON object; hint: send an object that maps setting names to values".into());
+    };
+    if let Some(given_name) = fields.insert("name".into(), name.into())
+        && given_name != *name
+    {
+        return Err(format!(
+            "the definition names pool {given_name}, not {name}; hint: omit the name"
+        ));
+    }
+    let has_concurrency = fields.contains_key("concurrency");
+    let mut pool: PoolSettings =
+        serde_json::from_value(fields.clone().into()).map_err(|error| {
+            format!(
+                "{}; hint: see docs/reference/settings.md",
+                field_errors(fields, &error)
+            )
+        })?;
+    if !has_concurrency {
+        pool.infer_concurrency();
+    }
+    let problems = pool.validate();
+    if problems.is_empty() {
+        expand_home_in_pool(&mut pool);
+        Ok(pool)
+    } else {
+        Err(problems.join("; "))
+    }
+}
+
+/// The error of each invalid field, with the field's name, which is missing in serde's error for the whole definition.
+fn field_errors(
+    fields: serde_json::Map<String, serde_json::Value>,
+    error: &serde_json::Error,
+) -> String {
+    let mut problems = Vec::new();
+    for (field, value) in fields {
+        let single = serde_json::Map::from_iter([(field.clone(), value)]);
+        if let Err(error) = serde_json::from_value::<PoolSettings>(single.into()) {
+            problems.push(format!("{field}: {error}"));
+        }
+    }
+    if problems.is_empty() {
+        error.to_string()
+    } else {
+        problems.join("; ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definitions_are_checked() {
+        assert!(parse_pool("p", "[]").unwrap_err().contains("hint"));
+        assert!(
+            parse_pool("p", r#"{"adapter": "a", "sizes": 1}"#)
+                .unwrap_err()
+                .contains("sizes")
+        );
+        assert!(
+            parse_pool("p", r#"{"name": "q", "adapter": "a"}"#)
+                .unwrap_err()
+                .contains("q")
+        );
+        assert!(parse_pool("p", r#"{"adapter": "a", "queue_max": -1}"#).is_err());
+        let unknown = parse_pool("p", r#"{"adapter": "a", "journal": "all"}"#).unwrap_err();
+        assert!(unknown.starts_with("journal: "), "{unknown}");
+        assert_eq!(parse_pool("p", r#"{"adapter": "a"}"#).unwrap().name, "p");
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads what the log has about a call.
+
+use prost::Message as _;
+use snakepit_machine::{Answer, EndedCall, Event, Payload, RowsExt as _, stored};
+use snakepit_pool::ToolCall;
+use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_storage::StateStore;
+
+use super::CallJournal;
+use crate::failure::{ErrorKind, Failure, request_id_reused};
+use crate::replica::repeats;
+use crate::replica::versions::event_at;
+
+impl CallJournal {
+    /// The stored answer to a request for this call's session.
+    pub(crate) async fn logged_answer(
+        &self,
+        call: &ToolCall,
+        request_id: &str,
+    ) -> Result<Option<Answer>, Failure> {
+        let context = self.replica.internal_context(&call.principal)?;
+        self.replica.barrier(&context).await?;
+        self.stored_answer(call, request_id).await
+    }
+
+    /// Like [`Self::logged_answer`], but without waiting for the latest writes.
+    pub(crate) async fn stored_answer(
+        &self,
+        call: &ToolCall,
+        request_id: &str,
+    ) -> Result<Option<Answer>, Failure> {
+        let (session_id, request_id) = (call.session_id().to_owned(), request_id.to_owned());
+        let read = self.replica.read_blocking(move |state| {
+            let answer = match state.rows().answer_to(&session_id, &request_id) {
+                // If the session ended before the call, the answer belongs to no session.
+                Ok(None) if !session_id.is_empty() => state.rows().answer_to("", &request_id),
+                answer => answer,
+            };
+            answer.map_err(std::io::Error::other)
+        });
+        read.await
+    }
+
+    /// The outcome and the result of a call, from the answer to the request that logged its end. `None` if the call has
+    /// not ended.
+    pub(crate) async fn logged_end(
+        &self,
+        call: &ToolCall,
+        end_id: &str,
+    ) -> Result<Option<(String, Vec<u8>)>, Failure> {
+        match self.logged_answer(call, end_id).await? {
+            Some(Answer::CallEnded {
+                outcome, result, ..
+            }) => Ok(Some((outcome, result))),
+            Some(_) => Err(request_id_reused()),
+            None => Ok(None),
+        }
+    }
+
+    /// An event of an earlier attempt. If it cannot be read, that attempt may still have taken effect.
+    pub(crate) async fn event_at(&self, position: u64) -> Result<Event, Failure> {
+        let read = move |state: &StateStore| event_at(state, position);
+        let event = self.replica.read_blocking(read).await;
+        event.map_err(|failure| repeats::not_found(&failure))
+    }
+
+    /// The response to a call with an idempotency key, as the log has it.
+    pub(crate) async fn recorded_response(
+        &self,
+        call: &ToolCall,
+        call_id: &str,
+        result: Vec<u8>,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        if result.is_empty() {
+            return Err(lost(call_id, "ok, but its result is too large for the log"));
+        }
+        let result = self.open(call, call_id, result).await?;
+        let mut response = ExecuteToolResponse::decode(result.as_slice())?;
+        response.recorded = true;
+        Ok(response)
+    }
+
+    /// The id of the call whose changes were committed with this end.
+    pub(crate) async fn committed_call(
+        &self,
+        call: &ToolCall,
+        ended: &EndedCall,
+    ) -> Result<String, Failure> {
+        match self.event_at(ended.position).await?.payload {
+            Payload::CallEnded(stored::CallEnded { call_id, .. }) => Ok(call_id),
+            _ => Err(other_attempt(call)),
+        }
+    }
+
+    /// The response that the log has for a committed call.
+    pub(crate) async fn committed_response(
+        &self,
+        call: &ToolCall,
+        ended: EndedCall,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let call_id = self.committed_call(call, &ended).await?;
+        self.recorded_response(call, &call_id, ended.result).await
+    }
+
+    /// Decrypts the arguments or the result of a call from the log, if its session is sealed.
+    pub(crate) async fn open(
+        &self,
+        call: &ToolCall,
+        call_id: &str,
+        bytes: Vec<u8>,
+    ) -> Result<Vec<u8>, Failure> {
+        let context = self.replica.internal_context(&call.principal)?;
+        self.replica
+            .sealer()
+            .open_bytes(&context, call.session_id(), call_id, bytes)
+            .await
+    }
+}
+
+/// The error for a repeated call whose first one has no response in the log.
+pub(crate) fn lost(call_id: &str, outcome: &str) -> Failure {
+    let message = format!(
+        "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it \
+         took effect, and use another key to run it again"
+    );
+    Failure::uncertain(ErrorKind::Lost, message)
+}
+
+/// The log has the end of another attempt, for example because the call was cancelled meanwhile.
+pub(crate) fn other_attempt(call: &ToolCall) -> Failure {
+    let message = format!(
+        "an earlier attempt of call {} already completed it; it may be done; hint: check whether it took effect",
+        call.call_id
+    );
+    Failure::uncertain(ErrorKind::Unknown, message)
+}

@@ -1,0 +1,120 @@
+//! Sessions that are bound to one worker. The binding is a row of the session, so all nodes use the same worker. It names
+//! the worker's id, which is never used again.
+
+use std::sync::Arc;
+
+use snakepit_machine::{Answer, BindWorker, Body, UnbindWorker};
+use snakepit_pool::{CallError, Pools, ToolCall, events};
+
+use super::{Target, preferred_worker};
+use crate::failure::{Failure, request_id_reused};
+use crate::peers::Peers;
+use crate::replica::{Replica, RequestContext};
+use crate::tools::Catalog;
+
+/// Binds sessions to workers.
+pub(crate) struct Bindings {
+    pub replica: Arc<Replica>,
+    pub pools: Pools,
+    pub peers: Peers,
+    pub catalog: Arc<Catalog>,
+}
+
+impl Bindings {
+    /// The worker that the call's session is bound to. Binds the session first if necessary.
+    pub(crate) async fn bound_worker(
+        &self,
+        call: &ToolCall,
+        pool: &str,
+    ) -> Result<Target, Failure> {
+        let context = self.replica.internal_context(&call.principal)?;
+        let session_id = call.session_id();
+        let pool_name = pool.to_owned();
+        let read = self
+            .replica
+            .read_rows(&context, session_id, move |_, session, _| {
+                Ok(session.bindings.get(&pool_name).cloned())
+            });
+        let binding = read.await?.1;
+        let newly_bound = binding.is_none();
+        let (node, worker) = match binding {
+            Some(binding) => (binding.node, binding.worker),
+            None => self.bind(&context, session_id, pool).await?,
+        };
+        let is_here = node == self.replica.id();
+        let is_alive = if is_here {
+            self.pools.has_worker(pool, &worker)
+        } else {
+            // A late status report from a busy node does not mean that its worker has ended.
+            self.peers.is_reachable(node)
+                || self.peers.has_call(node, &call.call_id).await.is_some()
+        };
+        if !is_alive {
+            self.unbind(call, pool, &worker).await?;
+            return Err(CallError::BoundWorkerGone {
+                pool: pool.to_owned(),
+                worker_id: worker,
+            }
+            .into());
+        }
+        Ok(Target {
+            node: (!is_here).then_some(node),
+            pool: pool.to_owned(),
+            worker,
+            newly_bound,
+            ..Target::default()
+        })
+    }
+
+    async fn bind(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        pool: &str,
+    ) -> Result<(u64, String), Failure> {
+        let Some((node, worker, _)) = preferred_worker(&*self.catalog, session_id, pool) else {
+            if let Some(error) = self.pools.no_workers_error(pool) {
+                return Err(error.into());
+            }
+            return Err(Failure::Unavailable(format!(
+                "no worker of pool {pool} serves; hint: not done, retry; see snakepit pool stats"
+            )));
+        };
+        let body = Body::BindWorker(BindWorker {
+            session_id: session_id.to_owned(),
+            pool: pool.to_owned(),
+            node,
+            worker,
+            replaces: String::new(),
+        });
+        let Answer::WorkerBound {
+            node,
+            worker,
+            bound,
+        } = self.replica.propose(context, body).await?.1
+        else {
+            return Err(request_id_reused());
+        };
+        if bound {
+            events::affinity_assigned(pool, session_id, &worker);
+        }
+        Ok((node, worker))
+    }
+
+    /// Removes a binding, so that the session's next call binds it to another worker.
+    pub(crate) async fn unbind(
+        &self,
+        call: &ToolCall,
+        pool: &str,
+        worker: &str,
+    ) -> Result<(), Failure> {
+        let body = Body::UnbindWorker(UnbindWorker {
+            session_id: call.session_id().to_owned(),
+            pool: pool.to_owned(),
+            worker: worker.to_owned(),
+        });
+        self.replica.propose_for(&call.principal, "", body).await?;
+        events::affinity_broken(pool, call.session_id(), worker, "worker_lost");
+        Ok(())
+    }
+}

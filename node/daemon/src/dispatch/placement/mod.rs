@@ -1,0 +1,295 @@
+//! Selects the node and the worker for a call.
+//!
+//! 1. Pools that offer the tool by name come before adapters that accept any name. The nodes' own pools come before
+//!    tools offered by other processes, which could otherwise take calls that are not meant for them.
+//! 2. With session affinity, the calls of a session go to one worker. All nodes compute the same worker.
+//! 3. Otherwise the call stays here while this node has a free slot. Else it goes to the less loaded of two random
+//!    nodes, if that node is less loaded than this one.
+//! 4. A quick call stays here anyway if it would wait less than the way to another node costs, unless rule 2 applies.
+//!
+//! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
+//! it wait while a third node has a free slot, up to [`choice::BOUNCES_MAX`] times. After that it waits, but the balancer can
+//! still move it: the call ahead of it may be slow.
+
+mod balance;
+pub(crate) mod bindings;
+mod choice;
+
+use std::time::Duration;
+
+use snakepit_pool::{Affinity, Busy, Load};
+
+pub(crate) use self::choice::{
+    History, Placement, Target, WorkerDirectory, candidates, place, preferred_worker,
+};
+use crate::tools::Catalog;
+
+impl WorkerDirectory for Catalog {
+    fn node_id(&self) -> u64 {
+        self.replica.id()
+    }
+
+    fn loads(&self, tool: &str) -> Vec<Load> {
+        let mut loads = self.pools.loads(tool);
+        loads.extend(self.peers.loads(tool));
+        loads
+    }
+
+    fn affinity(&self, pool: &str) -> Affinity {
+        self.pools
+            .affinity(pool)
+            .or_else(|| self.peers.affinity(pool))
+            .unwrap_or_default()
+    }
+
+    fn workers(&self, pool: &str) -> Vec<(u64, String, Busy)> {
+        let busy = |is_free| if is_free { Busy::No } else { Busy::Yes };
+        let own = self.pools.serving_workers(pool).into_iter();
+        let own = own.map(|(worker, is_free)| (self.replica.id(), worker, busy(is_free)));
+        own.chain(self.peers.workers(pool)).collect()
+    }
+
+    fn other_node_with(&self, pool: &str) -> Option<u64> {
+        match self.pools.affinity(pool) {
+            Some(_) => None,
+            None => self.peers.node_with_pool(pool),
+        }
+    }
+
+    fn quick_wait(&self, pool: &str, tool: &str) -> Option<Duration> {
+        self.pools.quick_wait(pool, tool)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_pool::ToolCall;
+    use snakepit_proto::bridge::ExecuteToolRequest;
+
+    use super::choice::*;
+    use super::*;
+
+    /// A cluster as node 1 knows it.
+    #[derive(Default)]
+    struct KnownWorkers {
+        loads: Vec<Load>,
+        affinity: Affinity,
+        workers: Vec<(u64, String, Busy)>,
+        starting_elsewhere: Option<u64>,
+        quick_wait: Option<Duration>,
+    }
+
+    impl WorkerDirectory for KnownWorkers {
+        fn node_id(&self) -> u64 {
+            1
+        }
+        fn loads(&self, _: &str) -> Vec<Load> {
+            self.loads.clone()
+        }
+        fn affinity(&self, _: &str) -> Affinity {
+            self.affinity
+        }
+        fn workers(&self, _: &str) -> Vec<(u64, String, Busy)> {
+            self.workers.clone()
+        }
+        fn other_node_with(&self, _: &str) -> Option<u64> {
+            self.starting_elsewhere
+        }
+        fn quick_wait(&self, _: &str, _: &str) -> Option<Duration> {
+            self.quick_wait
+        }
+    }
+
+    fn load(node: u64, free: u32, waiting: u32) -> Load {
+        Load {
+            node,
+            pool: "p".into(),
+            offer: false,
+            exact: true,
+            slots: 2,
+            free,
+            waiting,
+            circuit_open: false,
+        }
+    }
+
+    fn call(session_id: &str, pool: &str) -> ToolCall {
+        ToolCall {
+            request: ExecuteToolRequest {
+                tool_name: "t".into(),
+                session_id: session_id.into(),
+                ..Default::default()
+            },
+            pool: pool.into(),
+            ..ToolCall::default()
+        }
+    }
+
+    fn target(known: &KnownWorkers, call: &ToolCall, history: &History) -> Target {
+        match place(known, call, history) {
+            Placement::Run(target) => target,
+            bound @ Placement::BoundWorker { .. } => panic!("{bound:?}"),
+        }
+    }
+
+    #[test]
+    fn calls_stay_here_while_a_slot_is_free_and_go_to_a_node_with_more_room_otherwise() {
+        let known = |loads| KnownWorkers {
+            loads,
+            ..KnownWorkers::default()
+        };
+        let node = |loads| target(&known(loads), &call("", ""), &History::default()).node;
+        assert_eq!(node(vec![load(1, 1, 0), load(2, 2, 0)]), None);
+        assert_eq!(node(vec![load(1, 0, 3), load(2, 1, 0)]), Some(2));
+        assert_eq!(node(vec![load(1, 0, 1), load(2, 0, 5)]), None);
+        let broken = Load {
+            circuit_open: true,
+            ..load(1, 2, 0)
+        };
+        assert_eq!(node(vec![broken, load(2, 0, 5)]), Some(2));
+        assert_eq!(node(Vec::new()), None);
+    }
+
+    #[test]
+    fn quick_calls_stay_here_unless_their_preferred_worker_is_free() {
+        let node = |session_id, quick_wait, busy| {
+            let known = KnownWorkers {
+                loads: vec![load(1, 0, 0), load(2, 1, 0)],
+                workers: vec![(2, "w".into(), busy)],
+                quick_wait,
+                ..KnownWorkers::default()
+            };
+            target(&known, &call(session_id, ""), &History::default()).node
+        };
+        assert_eq!(node("", Some(HOP), Busy::No), None);
+        assert_eq!(node("", Some(2 * HOP), Busy::No), Some(2));
+        assert_eq!(node("", None, Busy::No), Some(2));
+        assert_eq!(node("s", Some(HOP), Busy::No), Some(2));
+        assert_eq!(node("s", Some(HOP), Busy::Yes), None);
+    }
+
+    #[test]
+    fn named_tools_and_own_pools_come_first() {
+        let wildcard = Load {
+            exact: false,
+            ..load(1, 2, 0)
+        };
+        let offered = Load {
+            offer: true,
+            ..load(1, 2, 0)
+        };
+        for other in [wildcard, offered] {
+            let known = KnownWorkers {
+                loads: vec![other, load(2, 0, 5)],
+                ..KnownWorkers::default()
+            };
+            let target = target(&known, &call("", ""), &History::default());
+            assert_eq!(target.node, Some(2));
+        }
+    }
+
+    #[test]
+    fn a_failed_node_is_avoided_unless_all_have_failed() {
+        let known = KnownWorkers {
+            loads: vec![load(1, 1, 0), load(2, 1, 0)],
+            ..KnownWorkers::default()
+        };
+        let failed = |nodes: &[u64]| History {
+            failed_nodes: nodes.to_vec(),
+            ..History::default()
+        };
+        assert_eq!(target(&known, &call("", ""), &failed(&[1])).node, Some(2));
+        assert_eq!(target(&known, &call("", ""), &failed(&[1, 2])).node, None);
+    }
+
+    #[test]
+    fn a_session_uses_its_preferred_worker_unless_that_is_busy() {
+        let known = |busy| KnownWorkers {
+            loads: vec![load(1, 1, 0), load(2, 1, 0)],
+            workers: vec![(2, "w".into(), busy)],
+            ..KnownWorkers::default()
+        };
+        let worker = |busy| target(&known(busy), &call("s", ""), &History::default()).worker;
+        assert_eq!(worker(Busy::No), "w");
+        assert_eq!(worker(Busy::Perhaps), "w");
+        assert_eq!(worker(Busy::Yes), "");
+        let strict = KnownWorkers {
+            affinity: Affinity::StrictQueue,
+            ..known(Busy::No)
+        };
+        let placement = place(&strict, &call("s", ""), &History::default());
+        assert_eq!(placement, Placement::BoundWorker { pool: "p".into() });
+        assert_eq!(
+            target(&strict, &call("", ""), &History::default()).node,
+            None
+        );
+    }
+
+    #[test]
+    fn the_nodes_of_a_starting_pool_answer_for_it() {
+        let known = KnownWorkers {
+            starting_elsewhere: Some(3),
+            ..KnownWorkers::default()
+        };
+        let target = |pool: &str| target(&known, &call("", pool), &History::default()).node;
+        assert_eq!((target("new"), target("")), (Some(3), None));
+    }
+
+    #[test]
+    fn a_call_returns_only_if_another_node_has_room() {
+        let loads = [load(1, 0, 3), load(2, 0, 0), load(3, 1, 0)];
+        let returns = |target: Target, failed_nodes: &[u64], bounces| {
+            let history = History {
+                failed_nodes: failed_nodes.to_vec(),
+                bounces,
+                is_overdue: false,
+            };
+            allow_return(target, &loads, &history).refuse_if_busy
+        };
+        let second = || Target::node(&loads[1]);
+        assert!(returns(second(), &[], 0));
+        assert!(!returns(second(), &[3], 1), "node 3 has sent it back");
+        assert!(
+            !returns(second(), &[1], BOUNCES_MAX),
+            "it returned often enough"
+        );
+        assert!(!returns(Target::default(), &[], 0), "it waits on this node");
+    }
+
+    #[test]
+    fn a_waiting_call_moves_until_it_is_overdue() {
+        let loads = [load(1, 0, 0), load(2, 0, 0)];
+        let may_move = |loads, is_overdue| {
+            let history = History {
+                bounces: BOUNCES_MAX,
+                is_overdue,
+                ..History::default()
+            };
+            allow_return(Target::default(), loads, &history).may_move
+        };
+        assert!(may_move(&loads, false));
+        assert!(!may_move(&loads, true));
+        assert!(!may_move(&loads[..1], false), "no other node has its tool");
+    }
+
+    #[test]
+    fn the_end_of_a_worker_moves_only_its_own_sessions() {
+        let workers = ["a", "b", "c", "d"];
+        let preferred = |session: &str, missing: &str| {
+            let remaining = workers.iter().filter(|worker| **worker != missing);
+            *remaining
+                .max_by_key(|worker| weight(session, worker))
+                .unwrap()
+        };
+        let mut moved = 0;
+        for number in 0..1_000 {
+            let session = format!("s{number}");
+            let (before, after) = (preferred(&session, ""), preferred(&session, "c"));
+            if before != after {
+                assert_eq!(before, "c");
+                moved += 1;
+            }
+        }
+        assert!((150..350).contains(&moved), "{moved} of 1000 moved");
+    }
+}

@@ -1,0 +1,106 @@
+//! The response to a call.
+
+use std::time::Instant;
+
+use snakepit_machine::WorkerLabel;
+use snakepit_pool::CallOutcome;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
+use snakepit_proto::values::{self, Arrays};
+
+use crate::dispatch::Dispatcher;
+use crate::messages::convert;
+
+/// Arrays with more bytes are converted to JSON on a separate thread.
+const LARGE_BYTES: usize = 256 * 1024;
+/// Part of the message limit that is reserved for the other fields of a response, in bytes.
+const FRAME_BYTES: usize = 1024;
+
+impl Dispatcher {
+    /// Converts a raw array in the response to JSON, unless the caller accepts raw arrays. If this fails or the JSON is
+    /// too large, the response contains an error instead of the result. The log stores the raw array.
+    pub(crate) async fn convert_arrays(
+        &self,
+        mut response: ExecuteToolResponse,
+        arrays: Arrays,
+    ) -> ExecuteToolResponse {
+        if arrays == Arrays::Raw || !response.result.as_ref().is_some_and(values::is_raw) {
+            return response;
+        }
+        let raw = response.result.take().unwrap_or_default();
+        let payload = std::mem::take(&mut response.binary_result);
+        let is_large = payload.len() > LARGE_BYTES;
+        let to_json = move || values::without_raw(&raw, &payload);
+        let json = if is_large {
+            let json = tokio::task::spawn_blocking(to_json).await;
+            json.unwrap_or_else(|error| Err(values::BadValue(error.to_string())))
+        } else {
+            to_json()
+        };
+        let limit = self.replica.settings.limits.message_bytes_max - FRAME_BYTES;
+        let problem = match json {
+            Ok((any, _)) if any.value.len() > limit => format!(
+                "the result has {} bytes as JSON, the limit is {limit}; hint: request raw arrays, or return less",
+                any.value.len()
+            ),
+            Ok((any, _)) => {
+                response.result = Some(any);
+                return response;
+            }
+            Err(error) => error.0,
+        };
+        response.success = false;
+        response.error_message.clone_from(&problem);
+        response.error = Some(ToolError {
+            r#type: "Exhausted".into(),
+            message: problem,
+            ..ToolError::default()
+        });
+        response
+    }
+
+    pub(crate) fn response(
+        &self,
+        call_id: String,
+        started: Instant,
+        CallOutcome {
+            result: outcome,
+            queued_us,
+            worker_id,
+            label,
+            pool,
+        }: CallOutcome,
+    ) -> ExecuteToolResponse {
+        let execution_ms = outcome.execution_time_us / 1_000;
+        let total_ms = convert::elapsed_ms(started);
+        let error_message = outcome.error.as_ref().map(|error| error.message.clone());
+        let mut metadata = outcome.metadata;
+        metadata.insert("execution_time".into(), execution_ms.to_string());
+        metadata.insert("total_time_ms".into(), total_ms.to_string());
+        metadata.insert("tool_type".into(), "remote".into());
+        let label = WorkerLabel::parse(&label);
+        ExecuteToolResponse {
+            success: outcome.success,
+            result: outcome.value,
+            error_message: error_message.unwrap_or_default(),
+            metadata,
+            execution_time_ms: i64::try_from(execution_ms).unwrap_or(i64::MAX),
+            binary_result: outcome.binary_value,
+            error: outcome.error,
+            node_id: self.replica.id(),
+            pool,
+            worker_id,
+            call_id,
+            stdout: outcome.stdout,
+            stderr: outcome.stderr,
+            execution_time_us: outcome.execution_time_us,
+            queued_us,
+            recorded: false,
+            attempts: 1,
+            call_reads: Default::default(),
+            commit: outcome.commit,
+            outdated: outcome.outdated,
+            code: label.code.to_owned(),
+            tool_version: label.tool_version.to_owned(),
+        }
+    }
+}

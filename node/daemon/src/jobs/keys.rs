@@ -1,0 +1,143 @@
+//! The idempotency keys of the jobs that a job submits. They are derived from its own key, so they are the same if it runs
+//! again after a restore. Different work must never share a key, so a job that nothing identifies keeps its random one.
+
+use std::collections::BTreeMap;
+
+use snakepit_keys::Key;
+use snakepit_machine::{JobRows as _, Replace, SubmitJob, attempt_of};
+use snakepit_raft::Consistency;
+
+use super::Jobs;
+use crate::failure::Failure;
+use crate::replica::RequestContext;
+
+impl Jobs {
+    /// Replace the random keys of new jobs, if an attempt submits them.
+    pub(super) async fn derive_keys(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        jobs: &mut [SubmitJob],
+    ) -> Result<(), Failure> {
+        let call_id = &context.origin.call_id;
+        let Some(attempt) = attempt_of(call_id) else {
+            return Ok(());
+        };
+        if self.replica.state.rows().attempt(attempt)?.is_none() {
+            // Another node may have begun it a moment ago.
+            let barrier = self
+                .replica
+                .group
+                .barrier(Consistency::Linearizable, context.deadline);
+            barrier.await?;
+        }
+        // Without it, the request is fenced.
+        let Some(parent) = self.replica.state.rows().job_of_call(call_id)? else {
+            return Ok(());
+        };
+        // The node itself commits the end of an atomic tool.
+        let ends_parent = context.call.is_none() && attempt == call_id;
+        let sealing_key = self
+            .replica
+            .sealer()
+            .session_key(context, session_id)
+            .await?;
+        derive(
+            &parent.idempotency_key(),
+            ends_parent,
+            sealing_key.as_deref(),
+            jobs,
+        );
+        Ok(())
+    }
+}
+
+/// `ends_parent` says that these jobs are committed with the success of their parent, which happens only once.
+fn derive(parent_key: &str, ends_parent: bool, sealing_key: Option<&Key>, jobs: &mut [SubmitJob]) {
+    let mut numbers = BTreeMap::new();
+    for job in jobs {
+        let (parent, tool) = (parent_key.as_bytes(), job.tool.as_bytes());
+        if ends_parent && may_be_random(&job.name) {
+            let mut work = hash(&[tool, &job.arguments]).into_bytes();
+            // Keys are never sealed, and must not let others test guesses about arguments.
+            if let Some(key) = sealing_key {
+                work = key.digest(&work);
+            }
+            let number: &mut u64 = numbers.entry(work.clone()).or_default();
+            *number += 1;
+            job.key = hash(&[b"number", parent, &work, &number.to_le_bytes()]);
+        } else if ends_parent || job.replace == Replace::Never {
+            job.key = hash(&[b"name", parent, tool, job.name.as_bytes()]);
+        }
+    }
+}
+
+/// Whether a name looks like those that clients make for jobs without one.
+fn may_be_random(name: &str) -> bool {
+    name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// The log keeps these hashes as keys and names, so they must stay the same in all releases.
+pub(crate) fn hash(parts: &[&[u8]]) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_le_bytes());
+        hasher.update(part);
+    }
+    hasher.finalize().to_hex()[..32].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The keys of jobs, each given by its name and its arguments. An empty name is a random one.
+    fn keys(
+        parent: &str,
+        ends_parent: bool,
+        replace: Replace,
+        jobs: &[(&str, &str)],
+    ) -> Vec<String> {
+        let random = || uuid::Uuid::new_v4().simple().to_string();
+        let mut jobs = Vec::from_iter(jobs.iter().map(|(name, arguments)| SubmitJob {
+            name: if name.is_empty() {
+                random()
+            } else {
+                (*name).to_owned()
+            },
+            tool: "t".into(),
+            key: random(),
+            arguments: arguments.as_bytes().to_vec(),
+            replace,
+            ..SubmitJob::default()
+        }));
+        derive(parent, ends_parent, None, &mut jobs);
+        jobs.into_iter().map(|job| job.key).collect()
+    }
+
+    #[test]
+    fn the_same_work_gets_the_same_idempotency_key() {
+        let jobs = [("charge", "1"), ("", "1"), ("", "1"), ("", "2")];
+        let first = keys("p", true, Replace::Never, &jobs);
+        assert_eq!(first[0], hash(&[b"name", b"p", b"t", b"charge"]));
+        let again = keys(
+            "p",
+            true,
+            Replace::Always,
+            &[("", "2"), ("charge", "other")],
+        );
+        assert_eq!(again, [&*first[3], &*first[0]]);
+        assert_eq!(keys("p", false, Replace::Never, &jobs)[0], first[0]);
+
+        let mut all = first;
+        all.extend(keys("q", true, Replace::Never, &jobs));
+        // A plain tool can submit these any number of times.
+        for _ in 0..2 {
+            all.extend(keys("p", false, Replace::Never, &jobs[1..]));
+            all.extend(keys("p", false, Replace::Always, &jobs));
+        }
+        assert_eq!(BTreeSet::from_iter(&all).len(), all.len());
+    }
+}

@@ -1,0 +1,523 @@
+//! Reads a job: its state from its row, and its arguments, result and attempts from its events.
+
+use std::io;
+use std::sync::Arc;
+
+use prost::Message as _;
+use snakepit_keys::Key;
+use snakepit_machine::wording::split_hint;
+use snakepit_machine::{
+    JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection,
+    RejectionKind, Rows, RowsError, RowsExt as _, SERIAL_GUESS, SessionRow, attempt_node, stored,
+};
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
+use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
+use snakepit_storage::StateStore;
+use snakepit_storage::state_store::is_unavailable;
+
+use super::Jobs;
+use super::needed::needed_job;
+use crate::failure::{Failure, invalid_data};
+use crate::replica::RequestContext;
+use crate::replica::options::JOBS_PREFIX;
+use crate::replica::sealing::{arguments_place, open_with};
+use crate::replica::versions::{cached_event_at, event_at};
+
+/// Limits of a job's history: attempts, events that are read for them, and bytes of results that are read.
+const ATTEMPTS_MAX: usize = 100;
+const EVENTS_MAX: usize = 1_000;
+const RESULTS_BYTES_MAX: usize = 32 << 20;
+/// Maximum length of an error's message in the history, in bytes.
+const MESSAGE_BYTES_MAX: usize = 1_024;
+
+/// A job without its values.
+pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
+    let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
+    let last_reason = ending.map_or("", |ending| &ending.reason);
+    let reason = match rows.job_wait(row)? {
+        Some(wait @ JobWait::NextAttempt(_)) if !last_reason.is_empty() => {
+            format!("{wait}: {last_reason}")
+        }
+        Some(wait) => with_failed_run(row, &wait),
+        None if row.is_stopped() && row.state().is_open() => "it was asked to stop".to_owned(),
+        None if row.is_stopped() && last_reason.is_empty() => "it was stopped".to_owned(),
+        None if row.state().is_open() => String::new(),
+        None => last_reason.to_owned(),
+    };
+    let call_id = row.attempt_id().or(ending.map(|ending| &*ending.call_id));
+    let has_end = !row.state().is_open() || !row.cron.is_empty();
+    Ok(Job {
+        session_id: row.session_id.clone(),
+        name: row.name.clone(),
+        tool: row.tool.clone(),
+        pool: row.pool.clone(),
+        state: row.state().name().to_owned(),
+        reason,
+        principal: row.principal.name.clone(),
+        principal_verified: row.principal.verified,
+        position: row.submitted,
+        submitted_ms: row.submitted_ms,
+        due_ms: match row.place {
+            JobPlace::Timer { wake_ms } => wake_ms,
+            _ => row.due_ms,
+        },
+        started_ms: row.started_ms,
+        ended_ms: ending
+            .filter(|_| has_end)
+            .map_or(0, |ending| ending.time_ms),
+        attempt: row.attempts,
+        node: call_id.and_then(attempt_node).unwrap_or(0),
+        call_id: call_id.unwrap_or_default().to_owned(),
+        cron: row.cron.clone(),
+        outcome: ending
+            .map(|ending| ending.call_outcome.clone())
+            .unwrap_or_default(),
+        stopped: row.is_stopped(),
+        ..Job::default()
+    })
+}
+
+/// Like [`job_state`], with a reason that may take reads of events.
+pub(crate) fn explained_job(
+    state: &StateStore,
+    rows: &impl Rows,
+    row: &JobRow,
+) -> Result<Job, RowsError> {
+    let mut job = job_state(rows, row)?;
+    // The state is known also if these events are in a segment that this node lacks.
+    if let Ok(Some(reason)) = reason_from_events(state, rows, row) {
+        job.reason = reason;
+    }
+    Ok(job)
+}
+
+/// What a job waits for. A cron job whose last run has failed says this first, because lists cut long reasons.
+fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
+    let is_between_runs = !row.cron.is_empty() && row.attempts == 0;
+    let last = row.ending.as_ref().filter(|_| is_between_runs);
+    let Some(failed) = last.filter(|ending| ending.call_outcome != "ok") else {
+        return wait.to_string();
+    };
+    let (why, hint) = match failed.reason.as_str() {
+        "" => split_hint(&failed.call_outcome),
+        reason => split_hint(reason),
+    };
+    let hint = hint.map_or_else(String::new, |hint| format!("; hint: {hint}"));
+    format!("its last run has failed: {why}; {wait}{hint}")
+}
+
+/// What the row of a waiting job does not say: why a node has returned it, or which job it awaits.
+fn reason_from_events(
+    state: &StateStore,
+    rows: &impl Rows,
+    row: &JobRow,
+) -> Result<Option<String>, Failure> {
+    match rows.job_wait(row)? {
+        Some(wait @ JobWait::NextAttempt(_)) => {
+            if let Payload::JobPostponed(last) = event_at(state, row.last_event)?.payload
+                && last.why == Postponement::Returned.name()
+            {
+                return Ok(Some(format!("{wait}: {}", last.reason)));
+            }
+        }
+        Some(wait @ JobWait::Jobs(count)) => {
+            for name in submitted_at(state, row.submitted)?.when_ended {
+                // A later job with this name is not awaited.
+                let open = rows.open_job(&row.session_id, &name)?;
+                if open.is_some_and(|open| open.submitted < row.submitted) {
+                    return Ok(Some(match count {
+                        1 => format!("{wait}: {name}"),
+                        _ => format!("{wait}: {name} and {} more", count - 1),
+                    }));
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(None)
+}
+
+/// The session of a job. Callers do not create the sessions for jobs without one, so then the error names the job.
+pub(super) fn check_has_session(
+    rows: &impl Rows,
+    session_id: &str,
+    name: &str,
+    now_ms: u64,
+) -> Result<Arc<SessionRow>, Failure> {
+    match rows.session(session_id)? {
+        Some(session) if rows.is_alive(&*session, now_ms)? => Ok(session),
+        _ if session_id.starts_with(JOBS_PREFIX) => Err(Rejection::no_job(session_id, name).into()),
+        _ => Err(Rejection::no_session(session_id).into()),
+    }
+}
+
+/// The event that has submitted a job.
+pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stored::JobSubmitted> {
+    match event_at(state, position)?.payload {
+        Payload::JobSubmitted(submitted) => Ok(submitted),
+        _ => Err(invalid_data(format!("event {position} submits no job"))),
+    }
+}
+
+/// A job that is in memory, and whose row says all about its state. These reads have no common view, so only a job that
+/// is found counts.
+fn cached_job(
+    state: &StateStore,
+    request: &GetJobRequest,
+    now_ms: u64,
+) -> Option<(Arc<SessionRow>, Job, Arc<JobRow>)> {
+    let (rows, id, name) = (state.cached_rows(), &request.session_id, &request.name);
+    let session = check_has_session(&rows, id, name, now_ms).ok()?;
+    let row = rows
+        .job(id, name)
+        .ok()?
+        .filter(|row| row.state() != JobState::Waiting)?;
+    Some((session, job_state(&rows, &row).ok()?, row))
+}
+
+impl Jobs {
+    /// The row of a job on this node, and its state. This is a use of its session.
+    pub(super) async fn read_job(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        now_ms: u64,
+    ) -> Result<(Arc<JobRow>, Job), Failure> {
+        if let Some((session, job, row)) = cached_job(&self.replica.state, request, now_ms) {
+            self.replica.record_use(context, &session, now_ms);
+            return Ok((row, job));
+        }
+        let (id, name) = (request.session_id.clone(), request.name.clone());
+        let read = self.replica.read_blocking(move |state| {
+            Ok(state.with_view(|rows| {
+                let session = check_has_session(rows, &id, &name, now_ms)?;
+                let row = match rows.job(&id, &name)? {
+                    None => needed_job(state, rows, &id, &name)?.map(Arc::new),
+                    stored => stored,
+                };
+                let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
+                Ok::<_, Failure>((session, explained_job(state, rows, &row)?, row))
+            }))
+        });
+        let (session, job, row) = read.await??;
+        self.replica.record_use(context, &session, now_ms);
+        Ok((row, job))
+    }
+
+    /// Add the result of a job and what the request asks for, as far as the caller may see it.
+    pub(super) async fn add_values(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        (row, job): (Arc<JobRow>, Job),
+    ) -> Result<Job, Failure> {
+        let key = async {
+            self.check_sees_values(context, &row)?;
+            self.replica
+                .sealer()
+                .session_key(context, &row.session_id)
+                .await
+        };
+        let key = key.await;
+        self.add_values_with(key, request, (row, job)).await
+    }
+
+    /// Add the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty.
+    pub(crate) async fn add_submit_and_result(
+        &self,
+        context: &RequestContext,
+        subject: &str,
+        (row, job): (Arc<JobRow>, Job),
+    ) -> Result<Job, Failure> {
+        let key = match self.check_sees_values(context, &row) {
+            Ok(()) if !subject.is_empty() => self
+                .replica
+                .sealer()
+                .key_of_subject(subject)
+                .await
+                .map(Some),
+            visible => visible.map(|()| None),
+        };
+        let request = GetJobRequest {
+            with_submit: true,
+            ..GetJobRequest::default()
+        };
+        self.add_values_with(key, &request, (row, job)).await
+    }
+
+    /// Like [`Self::add_values`], with the key of a sealed session, or with the reason why the caller sees no values. If a
+    /// request for details needs events that are out of reach, it gets the rest, and a `refusal`.
+    pub(super) async fn add_values_with(
+        &self,
+        key: Result<Option<Arc<Key>>, Failure>,
+        request: &GetJobRequest,
+        (row, mut job): (Arc<JobRow>, Job),
+    ) -> Result<Job, Failure> {
+        let values = match key {
+            Ok(key) => Some(Values { key }),
+            Err(Failure::Rejected(rejection)) => {
+                job.refusal_kind = rejection.kind.name().to_owned();
+                job.refusal = rejection.message;
+                None
+            }
+            Err(failure) => return Err(failure),
+        };
+        let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
+        // The output of a lost attempt is a detail. Clients that wait for a result must not take it for one.
+        let ending = ending.filter(|ending| request.with_history || ending.call_outcome != "lost");
+        let result_at = ending.map_or(0, |ending| ending.call_position);
+        let (with_submit, with_history) = (request.with_submit, request.with_history);
+        if !with_submit && !with_history {
+            let Some(values) = values.as_ref().filter(|_| result_at > 0) else {
+                return Ok(job);
+            };
+            let cached = cached_event_at(&self.replica.state, result_at).map(|event| event.payload);
+            if let Some(Payload::CallEnded(ended)) = cached {
+                job.result = values.response(&ended)?;
+                return Ok(job);
+            }
+        }
+        let shows_rest = (with_submit || with_history) && request.wait_ms == 0;
+        let add = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
+            if let Some(values) = values.as_ref().filter(|_| result_at > 0) {
+                job.result = values.response(&call_ended_at(state, result_at)?)?;
+            }
+            *part = "arguments";
+            if with_submit {
+                job.submit = Some(submit(state, &row, values.as_ref())?);
+            }
+            *part = "earlier attempts";
+            if with_history {
+                add_history(state, &row, values.as_ref(), &mut job.history)?;
+            }
+            Ok::<_, Failure>(())
+        };
+        let read = move |state: &StateStore| {
+            let mut part = "result and arguments";
+            match add(state, &mut job, &mut part) {
+                Err(Failure::Storage(error)) if shows_rest && is_unavailable(&error) => {
+                    if job.refusal.is_empty() {
+                        job.refusal = format!("its {part} are unavailable: {error}");
+                        job.refusal_kind = match job.submit {
+                            Some(_) => "history".into(),
+                            None => RejectionKind::Refused.name().into(),
+                        };
+                    }
+                }
+                result => result?,
+            }
+            Ok::<_, Failure>(job)
+        };
+        self.replica
+            .read_blocking(move |state| Ok(read(state)))
+            .await?
+    }
+
+    /// The arguments of a stored job.
+    pub(crate) async fn arguments_of(&self, row: &JobRow) -> Result<Submit, Failure> {
+        let position = row.submitted;
+        let read = move |state: &StateStore| submitted_at(state, position);
+        let submitted = self.replica.read_blocking(read).await?;
+        let request = self.job_request(&row.session_id, &row.name, &submitted);
+        Ok(super::submit_of(request.await?, &*row.name))
+    }
+
+    /// The call that runs a job. After an erasure, this fails with a rejection.
+    pub(crate) async fn job_request(
+        &self,
+        session_id: &str,
+        name: &str,
+        submitted: &stored::JobSubmitted,
+    ) -> Result<ExecuteToolRequest, Failure> {
+        let context = self.replica.context_in_any_state(Default::default());
+        let key = self
+            .replica
+            .sealer()
+            .session_key(&context, session_id)
+            .await?;
+        let mut request = Values { key }.arguments(session_id, name, submitted)?;
+        request.tool_name.clone_from(&submitted.tool);
+        let metadata = submitted.metadata.clone().into_iter();
+        request
+            .metadata
+            .extend(metadata.filter(|(key, _)| key != SERIAL_GUESS));
+        if !submitted.without_session {
+            session_id.clone_into(&mut request.session_id);
+        }
+        Ok(request)
+    }
+}
+
+/// Decodes the values of a job. It exists only for those who may see them.
+struct Values {
+    /// The key of a sealed session.
+    key: Option<Arc<Key>>,
+}
+
+impl Values {
+    fn arguments(
+        &self,
+        session_id: &str,
+        name: &str,
+        submitted: &stored::JobSubmitted,
+    ) -> Result<ExecuteToolRequest, Failure> {
+        let place = arguments_place(session_id, name);
+        let bytes = open_with(self.key.as_deref(), &place, &submitted.arguments)?;
+        Ok(ExecuteToolRequest::decode(&*bytes)?)
+    }
+
+    /// `None` if the attempt has ended without a response.
+    fn response(&self, ended: &stored::CallEnded) -> Result<Option<ExecuteToolResponse>, Failure> {
+        if ended.result.is_empty() {
+            return Ok(None);
+        }
+        let bytes = open_with(self.key.as_deref(), &ended.call_id, &ended.result)?;
+        Ok(Some(ExecuteToolResponse::decode(&*bytes)?))
+    }
+}
+
+fn call_ended_at(state: &StateStore, position: u64) -> io::Result<stored::CallEnded> {
+    match event_at(state, position)?.payload {
+        Payload::CallEnded(ended) => Ok(ended),
+        _ => Err(invalid_data(format!("event {position} ends no call"))),
+    }
+}
+
+/// The options of a job, and its arguments if the caller may see them.
+fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<Submit, Failure> {
+    let submitted = submitted_at(state, row.submitted)?;
+    let arguments = values.map(|values| values.arguments(&row.session_id, &row.name, &submitted));
+    let arguments = arguments.transpose()?.unwrap_or_default();
+    let has_time = row.cron.is_empty() && submitted.due_ms != row.submitted_ms;
+    Ok(Submit {
+        name: submitted.name,
+        tool: submitted.tool,
+        parameters: arguments.parameters,
+        binary_parameters: arguments.binary_parameters,
+        parameters_if_declared: arguments.parameters_if_declared,
+        metadata: arguments.metadata,
+        pool: submitted.pool,
+        replace: false,
+        delay_ms: 0,
+        start_at_ms: if has_time { submitted.due_ms } else { 0 },
+        cron: submitted.cron,
+        when_ended: submitted.when_ended,
+        idempotent: row.options.idempotent,
+        retries: row.options.retries,
+        retry_delay_ms: row.options.retry_delay_ms,
+        timeout_ms: row.options.timeout_ms,
+    })
+}
+
+/// Add the latest attempts, the oldest one first. Those whose tool has certainly not begun are left out.
+fn add_history(
+    state: &StateStore,
+    row: &JobRow,
+    values: Option<&Values>,
+    attempts: &mut Vec<JobAttempt>,
+) -> Result<(), Failure> {
+    let mut bytes = 0;
+    // The events are read backwards, so the end of an attempt comes before its start.
+    let (mut attempt, mut call_position) = (Some(JobAttempt::default()), 0);
+    let mut position = row.last_event;
+    for _ in 0..EVENTS_MAX {
+        if position <= row.submitted || attempts.len() == ATTEMPTS_MAX || bytes > RESULTS_BYTES_MAX
+        {
+            break;
+        }
+        let event = event_at(state, position)?;
+        position = event.payload.previous_of_job().unwrap_or(0);
+        let ended = |outcome, reason| JobAttempt {
+            ended_ms: event.time_ms,
+            outcome,
+            reason,
+            ..JobAttempt::default()
+        };
+        let started = match event.payload {
+            Payload::JobStarted(started) => started,
+            Payload::JobEnded(end) => {
+                (attempt, call_position) =
+                    (Some(ended(end.call_outcome, end.reason)), end.call_position);
+                continue;
+            }
+            Payload::JobPostponed(end) => {
+                let has_begun = end.why != Postponement::Returned.name();
+                attempt = has_begun.then(|| ended(end.call_outcome, end.reason));
+                call_position = end.call_position;
+                continue;
+            }
+            _ => continue,
+        };
+        let Some(mut attempt) = attempt.take() else {
+            continue;
+        };
+        if call_position > 0 {
+            let call = call_ended_at(state, call_position)?;
+            bytes += call.result.len();
+            if let Some(values) = values.filter(|_| !call.error_type.is_empty()) {
+                let message = values.response(&call)?.unwrap_or_default().error_message;
+                attempt.error_message = shortened(message);
+            }
+            (attempt.worker, attempt.error_type) = (call.worker, call.error_type);
+            (attempt.code, attempt.tool_version) = (call.code, call.tool_version);
+        }
+        attempts.insert(
+            0,
+            JobAttempt {
+                number: started.attempt,
+                call_id: started.call_id,
+                node: started.node,
+                pool: started.pool,
+                started_ms: event.time_ms,
+                ..attempt
+            },
+        );
+    }
+    Ok(())
+}
+
+fn shortened(message: String) -> String {
+    match message.floor_char_boundary(MESSAGE_BYTES_MAX) {
+        end if end < message.len() => format!("{}…", &message[..end]),
+        _ => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::JobEnding;
+
+    use super::*;
+
+    #[test]
+    fn a_cron_job_says_that_its_last_run_has_failed() {
+        let reason = |cron: &str, attempts, outcome: &str, reason: &str| {
+            let row = JobRow {
+                cron: cron.into(),
+                attempts,
+                ending: Some(JobEnding {
+                    call_outcome: outcome.into(),
+                    reason: reason.into(),
+                    ..JobEnding::default()
+                }),
+                ..JobRow::default()
+            };
+            with_failed_run(&row, &JobWait::Time(1))
+        };
+        assert_eq!(
+            reason("* * * * *", 0, "deadline", "too slow; hint: hurry"),
+            "its last run has failed: too slow; waits for its time; hint: hurry"
+        );
+        assert_eq!(
+            reason("* * * * *", 0, "lost", ""),
+            "its last run has failed: lost; waits for its time"
+        );
+        for (cron, attempts, outcome) in [
+            ("* * * * *", 0, "ok"),
+            ("* * * * *", 1, "lost"),
+            ("", 0, "lost"),
+        ] {
+            assert_eq!(reason(cron, attempts, outcome, "why"), "waits for its time");
+        }
+    }
+}

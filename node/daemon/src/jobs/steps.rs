@@ -1,0 +1,89 @@
+//! Stores and reads the steps of a job. Requests name no job, so only its own running attempt can reach them.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use snakepit_machine::{
+    AttemptRow, Body, JobRows as _, OPEN_EPOCH, PACING_SINCE, Payload, PutStep, Rejection,
+    attempt_of,
+};
+use snakepit_proto::session::{PutStepRequest, StepResult};
+
+use super::Jobs;
+use crate::failure::{Failure, invalid_data};
+use crate::replica::RequestContext;
+use crate::replica::sealing::{open_with, step_place};
+use crate::replica::versions::event_at;
+
+impl Jobs {
+    /// The stored result of a step. This needs no barrier: the node has applied the claim, and the steps of this attempt.
+    pub(crate) async fn get_step(
+        &self,
+        context: &RequestContext,
+        digest: Vec<u8>,
+    ) -> Result<Option<StepResult>, Failure> {
+        let attempt = self.own_attempt(context)?;
+        let sealer = self.replica.sealer();
+        let key = sealer.session_key(context, &attempt.session_id).await?;
+        let digest = match &key {
+            Some(key) => key.digest(&digest),
+            None => digest,
+        };
+        let place = step_place(&attempt.session_id, &digest);
+        let read = self.replica.read_blocking(move |state| {
+            let steps = state
+                .rows()
+                .job_steps(&attempt.session_id, OPEN_EPOCH, &attempt.name);
+            let steps = steps.map_err(invalid_data)?.unwrap_or_default();
+            let Some(&position) = steps.get(&digest) else {
+                return Ok(None);
+            };
+            match event_at(state, position)?.payload {
+                Payload::JobStepStored(step) => Ok(Some(step.result)),
+                _ => Err(invalid_data(format!("event {position} stores no step"))),
+            }
+        });
+        let Some(bytes) = read.await? else {
+            return Ok(None);
+        };
+        let bytes = open_with(key.as_deref(), &place, &bytes)?;
+        Ok(Some(StepResult::decode(&*bytes)?))
+    }
+
+    /// Store the result of a step. Returns the log index, and whether an earlier result was kept.
+    pub(crate) async fn put_step(
+        &self,
+        context: &RequestContext,
+        request: PutStepRequest,
+    ) -> Result<(u64, bool), Failure> {
+        let session_id = self.own_attempt(context)?.session_id.clone();
+        // The call of a job without a session does not name the one that keeps the job.
+        context.own_jobs.get_or_init(|| session_id.clone());
+        let body = Body::PutStep(PutStep {
+            session_id,
+            step: request.step,
+            digest: request.digest.into(),
+            result: request.result.unwrap_or_default().encode_to_vec(),
+        });
+        let (index, existed) = self.replica.propose_done(context, body).await?;
+        self.replica.wait_until_applied(context, index).await?;
+        Ok((index, existed))
+    }
+
+    fn own_attempt(&self, context: &RequestContext) -> Result<Arc<AttemptRow>, Failure> {
+        let call_id = context.origin.call_id.as_str();
+        if attempt_of(call_id) != Some(call_id) {
+            return Err(Failure::Refused(
+                "only a running job has steps; hint: send this request from its tool".into(),
+            ));
+        }
+        // This comes before the step runs, so that nobody pays for a result that cannot be stored.
+        if self.replica.machine_version() < PACING_SINCE {
+            return Err(Failure::Refused(format!(
+                "steps need version {PACING_SINCE} of the state machine; hint: upgrade all nodes"
+            )));
+        }
+        let attempt = self.replica.state.rows().attempt(call_id)?;
+        Ok(attempt.ok_or_else(|| Rejection::fenced(call_id))?)
+    }
+}

@@ -1,0 +1,93 @@
+//! Decrypts the values of sealed sessions. A value can be decrypted only in the place for which it was encrypted.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::io;
+use std::sync::Arc;
+
+use snakepit_keys::{Key, KeyId, KeyStore};
+use snakepit_machine::{ListItems, Sealed, Value};
+use snakepit_proto::events;
+
+use crate::failure::{Failure, invalid_data};
+
+/// Decrypts values with the keys that this node has.
+#[derive(Clone, Debug)]
+pub(crate) struct Decryptor(pub Arc<KeyStore>);
+
+impl Decryptor {
+    /// Decrypt a value. A value that is not sealed is returned as it is. `aad` is from [`variable_aad`] or
+    /// [`program_aad`].
+    pub(crate) fn open<'a>(&self, aad: &[u8], value: &'a Value) -> Result<Cow<'a, Value>, Failure> {
+        let Value::Sealed(sealed) = value else {
+            return Ok(Cow::Borrowed(value));
+        };
+        let plain = self.open_sealed(aad, sealed)?;
+        let value = events::decode_value(&plain).map_err(damaged)?;
+        Ok(Cow::Owned(value))
+    }
+
+    /// The JSON texts of items, decrypted if necessary.
+    pub(crate) fn open_items(
+        &self,
+        session_id: &str,
+        name: &str,
+        items: ListItems,
+    ) -> Result<Vec<String>, Failure> {
+        let aad = item_aad(session_id, name);
+        let mut texts = items.json;
+        for item in items.sealed {
+            let plain = self.open_sealed(&aad, &item)?;
+            texts.push(String::from_utf8(plain).map_err(invalid_data)?);
+        }
+        Ok(texts)
+    }
+
+    /// Decrypt bytes.
+    fn open_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
+        let plain = self.key(&sealed.key_id)?.open(aad, &sealed.data);
+        plain.map_err(damaged)
+    }
+
+    fn key(&self, key_id: &str) -> Result<Arc<Key>, Failure> {
+        let id: KeyId = key_id.parse().map_err(damaged)?;
+        self.0.get(&id).ok_or_else(|| {
+            Failure::Refused(format!(
+                "the value is sealed with key {id}, which is not on this node: the key was destroyed, or has not arrived yet; hint: retry, unless the subject was erased"
+            ))
+        })
+    }
+}
+
+/// The error for data that a key does not open.
+pub(crate) fn damaged(error: impl Display) -> Failure {
+    Failure::Storage(io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("a sealed value cannot be decrypted: {error}"),
+    ))
+}
+
+/// Additional authenticated data for the values of a variable. A sealed value can only be decrypted as a value of the
+/// same variable.
+pub(crate) fn variable_aad(session_id: &str, name: &str) -> Vec<u8> {
+    aad("variable", session_id, name)
+}
+
+/// Additional authenticated data for the items of a list.
+pub(crate) fn item_aad(session_id: &str, name: &str) -> Vec<u8> {
+    aad("item", session_id, name)
+}
+
+/// Additional authenticated data for the content of a program.
+pub(crate) fn program_aad(session_id: &str, program_id: &str) -> Vec<u8> {
+    aad("program", session_id, program_id)
+}
+
+fn aad(kind: &str, session_id: &str, name: &str) -> Vec<u8> {
+    let mut aad = kind.as_bytes().to_vec();
+    for part in [session_id, name] {
+        aad.extend_from_slice(&(part.len() as u64).to_le_bytes());
+        aad.extend_from_slice(part.as_bytes());
+    }
+    aad
+}

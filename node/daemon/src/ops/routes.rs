@@ -1,0 +1,104 @@
+//! The HTTP endpoints.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+
+use crate::ops::health::{Check, ReadyChecks, Verdict, report};
+use crate::telemetry::{HTTP_REQUESTS, Metrics};
+
+/// The list of endpoints that `/` prints.
+const ENDPOINTS: &str = "\
+/livez           200 while the process runs
+/readyz          200 if the node can serve, otherwise 503; ?verbose lists the checks,
+                 ?pools or ?pools=a,b also requires a ready worker in all pools, or in these
+/metrics         metrics in the Prometheus text format
+";
+
+/// The content type of the Prometheus text format.
+const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+pub(super) fn router(checks: Arc<dyn ReadyChecks>, metrics: Metrics) -> Router {
+    Router::new()
+        .route("/", get(index))
+        .route("/livez", get(livez))
+        .route("/readyz", get(readyz).with_state(checks))
+        .route("/metrics", get(scrape).with_state(metrics))
+        .fallback(unknown)
+}
+
+async fn index() -> Response {
+    let version = env!("CARGO_PKG_VERSION");
+    counted(
+        "/",
+        StatusCode::OK,
+        format!("snakepit {version}\n\n{ENDPOINTS}"),
+    )
+}
+
+async fn livez() -> Response {
+    counted("/livez", StatusCode::OK, "ok".to_owned())
+}
+
+async fn readyz(
+    State(checks): State<Arc<dyn ReadyChecks>>,
+    Query(query): Query<HashMap<String, String>>,
+) -> Response {
+    let mut results = checks.checks();
+    if let Some(names) = query.get("pools") {
+        let names: Vec<_> = names.split(',').filter(|name| !name.is_empty()).collect();
+        let detail = checks.unready_pools(&names);
+        results.push(Check {
+            name: "pools",
+            verdict: Verdict::of(detail.is_empty()),
+            detail,
+        });
+    }
+    let (ready, page) = report(&results);
+    let status = if ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    // If the node is not ready, always list the checks, to show which one failed.
+    let page = if ready && !query.contains_key("verbose") {
+        "ok".to_owned()
+    } else {
+        page
+    };
+    counted("/readyz", status, page)
+}
+
+async fn scrape(State(metrics): State<Metrics>) -> Response {
+    let response = counted("/metrics", StatusCode::OK, metrics.render());
+    ([(header::CONTENT_TYPE, METRICS_TYPE)], response).into_response()
+}
+
+async fn unknown(uri: Uri) -> Response {
+    let hint = match uri.path() {
+        "/healthz" | "/health" | "/live" | "/ping" => "did you mean /livez?",
+        "/ready" => "did you mean /readyz?",
+        path if path.starts_with("/v1") => {
+            "the HTTP API is served on listen.web, in a local cluster 100 ports higher; this address has:"
+        }
+        _ => "gRPC is served on the client address; this address has:",
+    };
+    let page = format!("not found\nhint: {hint}\n\n{ENDPOINTS}");
+    counted("other", StatusCode::NOT_FOUND, page)
+}
+
+/// A plain-text response. Counts the request by endpoint and status.
+fn counted(path: &'static str, status: StatusCode, page: String) -> Response {
+    let code = status.as_str().to_owned();
+    metrics::counter!(HTTP_REQUESTS, "path" => path, "status" => code).increment(1);
+    let type_and_cache = [
+        (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (status, type_and_cache, page).into_response()
+}

@@ -1,0 +1,377 @@
+//! Moves old events to segment files. The node that gets the request writes the segments and then logs their positions.
+//! After that, every node moves its own events. A node that has neither events nor segment copies the segment.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use snakepit_machine::{Answer, ArchiveEvents, Body, SegmentRow};
+use snakepit_proto::cluster::{self, archive_events_request::Through};
+use snakepit_raft::{CopyClient, CopyError};
+use snakepit_storage::StateStore;
+use snakepit_storage::state_store::{SEGMENT_BYTES_MAX, SegmentStanding};
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::{Failure, request_id_reused};
+use crate::replica::completeness::Lack;
+use crate::replica::disk_space::{free_space, free_space_if_full};
+use crate::replica::{DiskSpace, Replica, RequestContext};
+
+/// Time after which this node looks again whether its segments are there, and asks for those that no member had.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Result of a repair of archived segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ArchiveRepair {
+    /// No segment is damaged.
+    NotNeeded,
+    /// All damaged segments were replaced.
+    Complete,
+    /// No other node has an intact copy of some segments now.
+    Incomplete,
+}
+
+/// This node's archived segments.
+#[derive(Debug)]
+pub(crate) struct Archive {
+    replica: Arc<Replica>,
+    /// Locked while events move out of the state.
+    moving: tokio::sync::Mutex<()>,
+}
+
+impl Archive {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        let moving = tokio::sync::Mutex::default();
+        Self { replica, moving }
+    }
+
+    /// Archive events up to a position or a time. Returns the new segments.
+    pub(crate) async fn archive_events(
+        &self,
+        context: &RequestContext,
+        through: Option<Through>,
+    ) -> Result<(u64, cluster::ArchiveEventsResponse), Failure> {
+        let mut index = self.replica.barrier(context).await?.index;
+        let (archived, through) = self
+            .replica
+            .read_blocking(move |state| {
+                let archived = state.head().archived;
+                let through = match through {
+                    Some(Through::Position(position)) => position,
+                    Some(Through::TimeMs(time_ms)) => state.position_after(archived, time_ms)?,
+                    None => 0,
+                };
+                Ok((archived, through))
+            })
+            .await?;
+        let position = self.replica.state.head().position;
+        if through == 0 || through > position {
+            return Err(Failure::Invalid(format!(
+                "events up to {through} cannot be archived, the log has {position} events; hint: use a position or a time that exists"
+            )));
+        }
+        let dropped = self.replica.state.dropped();
+        if dropped > archived && through > archived {
+            return Err(Failure::Refused(format!(
+                "this node has dropped the events up to {dropped}, which archive.url has; hint: lower archive.local_bytes_max instead"
+            )));
+        }
+        let mut first = archived + 1;
+        while first <= through {
+            if self.is_short_of_space().await? {
+                // Get back the space of the previous segment before the next one takes more.
+                self.move_events().await?;
+            }
+            let seal = move |state: &StateStore| state.seal_next(first, through, SEGMENT_BYTES_MAX);
+            let segment = match self.replica.read_blocking(seal).await {
+                Err(failure) if is_full(&failure) => return Err(self.no_room(archived, first)),
+                segment => segment?,
+            };
+            let last = segment.last;
+            let body = Body::ArchiveEvents(ArchiveEvents {
+                first,
+                last,
+                root: segment.root.to_vec(),
+                hash: segment.hash.to_vec(),
+            });
+            // Without the request id, because one request can propose several segments. A retry skips archived events.
+            let mut origin = context.origin.as_ref().clone();
+            origin.request_id.clear();
+            match self
+                .replica
+                .propose_with_origin(context, origin, body)
+                .await?
+            {
+                (proposed_index, Answer::Done { .. }) => index = proposed_index,
+                _ => return Err(request_id_reused()),
+            }
+            self.replica.wait_until_applied(context, index).await?;
+            // Another request may have archived more meanwhile.
+            first = self.replica.state.head().archived.max(last) + 1;
+        }
+        let segments = self.read_segments(archived).await?;
+        Ok((index, cluster::ArchiveEventsResponse { segments }))
+    }
+
+    /// Whether a few more segments could fill the disk.
+    async fn is_short_of_space(&self) -> Result<bool, Failure> {
+        let room = self.replica.read_blocking(|state| Ok(state.archive_room()));
+        Ok(room.await? < 4 * SEGMENT_BYTES_MAX || self.replica.space().0 >= DiskSpace::Low)
+    }
+
+    /// The error of a request that began after the position `archived`, and has no room for the events from `first` on.
+    fn no_room(&self, archived: u64, first: u64) -> Failure {
+        let failure = Failure::Refused(format!(
+            "node {} has too little disk space to archive the events from {first} on; hint: add space, or set \
+             audit.archive_dir to a folder on another disk and restart the node",
+            self.replica.id()
+        ));
+        match first - 1 {
+            last if last == archived => failure,
+            last => {
+                failure.partly_done(|rest| format!("events up to {last} are archived, but {rest}"))
+            }
+        }
+    }
+
+    /// The segments with events after a position.
+    async fn read_segments(&self, after: u64) -> Result<Vec<cluster::Segment>, Failure> {
+        let read = self.replica.read_blocking(move |state| {
+            let mut rows = state.segments()?;
+            rows.retain(|row| row.first > after);
+            rows.iter().map(|row| to_message(state, row)).collect()
+        });
+        read.await
+    }
+
+    /// The segments of the log, and where this node stores the events of each.
+    pub(crate) async fn list_segments(&self) -> Result<cluster::ListSegmentsResponse, Failure> {
+        Ok(cluster::ListSegmentsResponse {
+            node_id: self.replica.id(),
+            segments: self.read_segments(0).await?,
+        })
+    }
+
+    /// Move archived events to segment files, copy missing segments, and free disk space, until `stop`.
+    pub(crate) async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
+        // The last archived position that was checked, and until when this check is enough.
+        let mut settled: Option<(u64, Instant)> = None;
+        let (mut freed, mut reread_for) = (None, Vec::new());
+        while let Some(index) = self.replica.completeness.next_check(&stop).await {
+            let leaving = self.replica.completeness.leaving_members();
+            if leaving.iter().any(|id| !reread_for.contains(id)) {
+                if let Err(failure) = self.find_damaged_segments().await {
+                    tracing::error!(?failure, "the archive cannot be read");
+                    continue;
+                }
+                reread_for = leaving;
+            }
+            let archived = self.replica.state.head().archived;
+            let is_settled =
+                settled.is_some_and(|(at, until)| at == archived && Instant::now() < until);
+            if is_settled && !self.replica.completeness.members_change() {
+                self.replica
+                    .completeness
+                    .update(|completeness| completeness.segments.index = index);
+            } else {
+                let is_done = self.sync_segments(index).await;
+                let is_done = is_done
+                    .inspect_err(|failure| tracing::error!(?failure, "the archive cannot be read"));
+                settled = is_done
+                    .unwrap_or(false)
+                    .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
+            }
+            free_space_if_full(&self.replica, &mut freed).await;
+        }
+    }
+
+    /// Read all segments, and remember those that are damaged.
+    async fn find_damaged_segments(&self) -> Result<Vec<SegmentRow>, Failure> {
+        let damaged = self
+            .replica
+            .read_blocking(|state| state.damaged_segments())
+            .await?;
+        self.replica.completeness.current().damaged = damaged.iter().map(|row| row.first).collect();
+        Ok(damaged)
+    }
+
+    /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
+    async fn sync_segments(&self, index: u64) -> Result<bool, Failure> {
+        let read = self.replica.read_blocking(|state| {
+            let rows = state.segments()?.into_iter();
+            rows.map(|row| match state.standing(&row)? {
+                SegmentStanding::Moved if !state.opens(&row) => Ok((SegmentStanding::Missing, row)),
+                standing => Ok((standing, row)),
+            })
+            .collect()
+        });
+        let segments: Vec<(SegmentStanding, SegmentRow)> = read.await?;
+        // An operator may have brought an intact file.
+        if !self.replica.completeness.current().damaged.is_empty()
+            && !self.replica.completeness.members_change()
+        {
+            let known = self.replica.completeness.current().damaged.clone();
+            let mut rows: Vec<SegmentRow> = segments.iter().map(|(_, row)| row.clone()).collect();
+            rows.retain(|row| known.contains(&row.first));
+            let damaged = self
+                .replica
+                .read_blocking(|state| state.damaged_among(rows))
+                .await?;
+            self.replica.completeness.current().damaged =
+                damaged.iter().map(|row| row.first).collect();
+        }
+        let damaged = self.replica.completeness.current().damaged.clone();
+        let missing = segments.iter().filter(|(standing, row)| {
+            let is_damaged = *standing != SegmentStanding::Dropped && damaged.contains(&row.first);
+            *standing == SegmentStanding::Missing || is_damaged
+        });
+        let mut lack = Lack {
+            missing: missing.clone().count() as u64,
+            ..Lack::default()
+        };
+        for (_, row) in missing {
+            self.replica.completeness.update(|completeness| {
+                completeness.segments.missing = lack.missing;
+                completeness.segments.lost = completeness.segments.lost.min(lack.missing);
+            });
+            match self.copy_segment(row, &mut lack.unasked).await {
+                Ok(true) => lack.missing -= 1,
+                Ok(false) => lack.lost += 1,
+                Err(error) => {
+                    tracing::error!(first = row.first, %error, "a segment cannot be stored")
+                }
+            }
+        }
+        let is_done = self
+            .replica
+            .completeness
+            .update(|completeness| completeness.segments.settle(lack, index));
+        Ok(self.move_events().await? && is_done)
+    }
+
+    /// Move all archived events out of the state, and free their space. Returns false if it is worth trying again soon.
+    async fn move_events(&self) -> Result<bool, Failure> {
+        let _moving = self.moving.lock().await;
+        let held = self.replica.read_blocking(|state| {
+            let mut rows = state.segments()?;
+            rows.retain(|row| row.last > state.dropped() && state.holds(row.first, row.last));
+            Ok(rows)
+        });
+        let (mut is_done, mut has_moved) = (true, false);
+        for row in held.await? {
+            if has_moved && self.is_short_of_space().await? {
+                free_space(&self.replica).await;
+                has_moved = false;
+            }
+            let (first, last) = (row.first, row.last);
+            let moved = self
+                .replica
+                .read_blocking(move |state| state.move_out(&row));
+            match moved.await {
+                Ok(()) => {
+                    tracing::info!(first, last, "events were moved to the archive");
+                    has_moved = true;
+                }
+                Err(failure) if is_full(&failure) => {
+                    tracing::warn!(
+                        first,
+                        last,
+                        "the disk has no room for a segment, so its events stay in the store; hint: add space, or set audit.archive_dir to a folder on another disk"
+                    );
+                    break;
+                }
+                Err(failure) => {
+                    tracing::error!(first, last, ?failure, "events cannot be archived");
+                    is_done = false;
+                }
+            }
+        }
+        if has_moved {
+            free_space(&self.replica).await;
+        }
+        Ok(is_done)
+    }
+
+    /// Replace damaged segments with copies from other nodes.
+    pub(crate) async fn repair_archive(&self) -> Result<ArchiveRepair, Failure> {
+        let damaged = self.find_damaged_segments().await?;
+        let mut repair = ArchiveRepair::NotNeeded;
+        for row in &damaged {
+            if !self.copy_segment(row, &mut BTreeSet::new()).await? {
+                tracing::error!(
+                    first = row.first,
+                    last = row.last,
+                    "no other node has an intact copy of a damaged segment; hint: start all nodes"
+                );
+                repair = ArchiveRepair::Incomplete;
+            } else if repair == ArchiveRepair::NotNeeded {
+                repair = ArchiveRepair::Complete;
+            }
+        }
+        Ok(repair)
+    }
+
+    /// Copy a segment from the first node that has it. Returns whether there was one. Nodes that do not respond are added
+    /// to `unasked`, and those that are already there are skipped.
+    async fn copy_segment(
+        &self,
+        row: &SegmentRow,
+        unasked: &mut BTreeSet<u64>,
+    ) -> io::Result<bool> {
+        let (first, last) = (row.first, row.last);
+        for member in self.replica.group.status().members {
+            let from = member.id;
+            if from == self.replica.id() || unasked.contains(&from) {
+                continue;
+            }
+            let client = CopyClient::new(self.replica.group.local(), from, &member.address);
+            match client.pull_segment(&self.replica.state, row).await {
+                Ok(()) => {
+                    tracing::info!(first, last, from, "a segment was copied into the archive");
+                    self.replica.completeness.current().damaged.remove(&first);
+                    return Ok(true);
+                }
+                Err(error) if error.is_not_found() => {}
+                Err(CopyError::Disk(error)) if error.kind() != io::ErrorKind::InvalidData => {
+                    return Err(error);
+                }
+                Err(error) => {
+                    tracing::warn!(first, from, %error, "a segment cannot be copied");
+                    if let CopyError::Peer(_) = error {
+                        unasked.insert(from);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn is_full(failure: &Failure) -> bool {
+    let kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+    matches!(failure, Failure::Storage(error) if kinds.contains(&error.kind()))
+}
+
+fn to_message(state: &StateStore, row: &SegmentRow) -> std::io::Result<cluster::Segment> {
+    let standing = match state.standing(row)? {
+        SegmentStanding::Held => "held",
+        SegmentStanding::Moved => "moved",
+        SegmentStanding::Missing => "missing",
+        SegmentStanding::Dropped => "dropped",
+    };
+    let file = state.segment_file(row.first, row.last);
+    let bytes = file.as_ref().and_then(|file| std::fs::metadata(file).ok());
+    Ok(cluster::Segment {
+        first: row.first,
+        last: row.last,
+        root: row.root.clone().into(),
+        hash: row.hash.clone().into(),
+        archived_ms: row.archived_ms,
+        standing: standing.into(),
+        file: file
+            .map(|file| file.display().to_string())
+            .unwrap_or_default(),
+        bytes: bytes.map_or(0, |metadata| metadata.len()),
+    })
+}

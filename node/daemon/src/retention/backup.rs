@@ -1,0 +1,136 @@
+//! The last backups. Clients copy the events, and then record it in the log.
+//!
+//! The log doesn't say where a backup went, or whether it had keys. The node that gets the report keeps this in a file, so
+//! monitoring takes the best value of all nodes. If that file is lost, the next backup replaces it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use snakepit_machine::{BackupRow, RowsExt as _};
+use snakepit_proto::cluster::LogBackupRequest;
+use snakepit_proto::files::{Readers, replace};
+use snakepit_storage::StateStore;
+use tokio::time::sleep;
+
+use crate::failure::invalid_data;
+use crate::locks::Locked as _;
+use crate::replica::Replica;
+
+/// Time between two updates of the metrics.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Subjects are read at most once in this many times the duration of that read.
+const SCAN_PAUSE_FACTOR: u32 = 20;
+/// Number of subjects that are read at once.
+const ROWS_PER_READ: usize = 1_024;
+
+impl Replica {
+    /// The last backup. All fields are 0 if there is none, or if the rows cannot be read: a damaged node must still give
+    /// its status.
+    pub(crate) async fn last_backup(&self) -> BackupRow {
+        let read = self.read_blocking(|state| state.rows().backup().map_err(invalid_data));
+        read.await.ok().flatten().unwrap_or_default()
+    }
+}
+
+/// What backups have reported to this node. Times are milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Reported {
+    /// The keys of the subjects that were created up to this time have a backup.
+    pub keys_copied_ms: u64,
+    /// The last backup to another place than `archive.url`.
+    pub second_backup_ms: u64,
+}
+
+/// Remembers the backups of keys and those outside the archive, and exports their metrics.
+#[derive(Debug)]
+pub(crate) struct BackupReports {
+    replica: Arc<Replica>,
+    path: PathBuf,
+    reported: Mutex<Reported>,
+    /// Held while the file is written.
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl BackupReports {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        let path = replica.settings.node.data_dir.join("backups.json");
+        let stored = std::fs::read(&path).unwrap_or_default();
+        Self {
+            reported: Mutex::new(serde_json::from_slice(&stored).unwrap_or_default()),
+            writing: tokio::sync::Mutex::default(),
+            replica,
+            path,
+        }
+    }
+
+    pub(crate) fn reported(&self) -> Reported {
+        *self.reported.locked()
+    }
+
+    /// Store what a backup has copied.
+    pub(crate) async fn record(&self, request: LogBackupRequest) -> io::Result<()> {
+        let _writing = self.writing.lock().await;
+        let (before, now_ms) = (self.reported(), self.now_ms());
+        let mut new = before;
+        new.keys_copied_ms = new.keys_copied_ms.max(request.keys_copied_ms.min(now_ms));
+        if request.is_second && request.position > 0 {
+            new.second_backup_ms = now_ms;
+        }
+        if new != before {
+            let (path, bytes) = (self.path.clone(), serde_json::to_vec(&new)?);
+            tokio::task::spawn_blocking(move || replace(&path, &bytes, Readers::Owner)).await??;
+            *self.reported.locked() = new;
+        }
+        Ok(())
+    }
+
+    /// The cluster's time.
+    pub(crate) fn now_ms(&self) -> u64 {
+        let now_ms = jiff::Timestamp::now().as_millisecond();
+        (now_ms - self.replica.group.status().clock_offset_ms).unsigned_abs()
+    }
+
+    /// Update the metrics.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (state, settings) = (&self.replica.state, &self.replica.settings.archive);
+        let (mut scanned, mut oldest_ms) = (None, None);
+        loop {
+            let (reported, began) = (self.reported(), std::time::Instant::now());
+            let inputs = Some((state.head().subjects_position, reported.keys_copied_ms));
+            if scanned != inputs {
+                let scan = move |state: &StateStore| oldest_key(state, reported.keys_copied_ms);
+                if let Ok(oldest) = self.replica.read_blocking(scan).await {
+                    (scanned, oldest_ms) = (inputs, oldest);
+                }
+            }
+            let lag_ms = oldest_ms.map_or(0, |ms: u64| self.now_ms().saturating_sub(ms).max(1));
+            metrics::gauge!("snakepit_key_backup_lag_seconds").set(lag_ms as f64 / 1_000.0);
+            if settings.local_bytes_max > 0 || state.dropped() > 0 {
+                let time_s = (reported.second_backup_ms / 1_000) as f64;
+                metrics::gauge!("snakepit_second_backup_timestamp_seconds").set(time_s);
+            }
+            sleep(POLL_INTERVAL.max(SCAN_PAUSE_FACTOR * began.elapsed())).await;
+        }
+    }
+}
+
+/// When the oldest subject was created whose key has no backup.
+fn oldest_key(state: &StateStore, copied_ms: u64) -> io::Result<Option<u64>> {
+    let (mut after, mut oldest) = (None, None);
+    loop {
+        let mut rows =
+            state.with_view(|view| view.list_subjects(after.as_deref(), ROWS_PER_READ))?;
+        let new = rows
+            .iter()
+            .filter(|row| row.erased_ms == 0 && row.created_ms > copied_ms);
+        oldest = new.map(|row| row.created_ms).chain(oldest).min();
+        match rows.pop() {
+            Some(last) => after = Some(last.name),
+            None => return Ok(oldest),
+        }
+    }
+}

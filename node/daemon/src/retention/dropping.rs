@@ -1,0 +1,159 @@
+//! Keeps this node's history below `archive.local_bytes_max`, and checks that the archive has what was dropped. Nothing
+//! else waits for this.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use snakepit_proto::cluster::LostEvents;
+use snakepit_storage::StateStore;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::locks::Locked as _;
+use crate::replica::Replica;
+use crate::replica::disk_space::free_space;
+
+/// Time between two measurements of the history, which need no request.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After a round that has dropped nothing, the next one waits for `archive.interval_s`, but at most this long.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The limit of the backoff after damaged files. Each round reads them again.
+const BACKOFF_MAX: Duration = Duration::from_secs(900);
+/// While there is nothing to drop, the archive is listed after this many upload intervals. One dropped segment is read
+/// again just as often, because the archive has its only copy.
+const CHECK_INTERVALS: u32 = 60;
+/// Maximum number of ranges of lost events in a status.
+const LOSSES_MAX: usize = 100;
+
+/// Drops events, and reports why it cannot.
+#[derive(Debug)]
+pub(crate) struct Dropper {
+    replica: Arc<Replica>,
+    /// Why the last round has failed; empty if it has not, and `None` before the first one.
+    problem: Mutex<Option<String>>,
+}
+
+impl Dropper {
+    pub(crate) fn new(replica: Arc<Replica>) -> Self {
+        let problem = Mutex::default();
+        Self { replica, problem }
+    }
+
+    /// Why the archive is not known to have all dropped events, or no more can be dropped; empty if all is well.
+    pub(crate) fn problem(&self) -> String {
+        let (state, problem) = (&self.replica.state, self.problem.locked().clone());
+        match (problem, state.earlier_archive().ok().flatten()) {
+            (Some(problem), _) if !problem.is_empty() => problem,
+            (_, Some(old)) => format!(
+                "it has not yet read all dropped events from archive.url; hint: keep {old} until this warning is gone"
+            ),
+            (None, _) if state.dropped() > 0 => {
+                "it has not yet checked the archive; hint: look again in a moment".into()
+            }
+            _ => String::new(),
+        }
+    }
+
+    /// The first ranges of dropped events that no archive has, beginning with those that nobody has accepted.
+    pub(crate) fn lost_events(&self) -> Vec<LostEvents> {
+        let mut lost = self.replica.state.lost_events();
+        lost.sort_by_key(|loss| loss.is_accepted);
+        let lost = lost.into_iter().map(|loss| LostEvents {
+            first: loss.first,
+            last: loss.last,
+            is_damaged: loss.is_damaged,
+            is_accepted: loss.is_accepted,
+        });
+        lost.take(LOSSES_MAX).collect()
+    }
+
+    /// Drop events until `stop`. This also runs without the settings, because a snapshot may lack events.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let state = &self.replica.state;
+        let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
+        let retry = interval.min(RETRY_INTERVAL);
+        // The last dropped event at the last successful check, and the time of that.
+        let mut checked: Option<(u64, Instant)> = None;
+        let (mut pause, mut backoff) = (Duration::ZERO, retry);
+        // The end of the segment that was last read again, and the time of that.
+        let (mut reread, mut reread_at) = (None, Instant::now());
+        while stop.run_until_cancelled(sleep(pause)).await.is_some() {
+            pause = POLL_INTERVAL;
+            let dropped = state.dropped();
+            let is_checked = checked.is_some_and(|(through, at)| {
+                through == dropped && (dropped == 0 || at.elapsed() < interval * CHECK_INTERVALS)
+            });
+            if self.replica.check_in_service().is_err() {
+                continue;
+            }
+            if dropped > 0 && reread_at.elapsed() >= interval * CHECK_INTERVALS {
+                // Nodes begin at different segments, and so do restarts.
+                let after = reread.unwrap_or_else(|| rand::random_range(0..dropped));
+                let doubt = move |state: &StateStore| state.doubt_segment_after(after);
+                reread = self.replica.read_blocking(doubt).await.ok();
+                reread_at = Instant::now();
+            }
+            let is_due = !is_checked || state.doubts_archive();
+            let Some(result) = self.round(is_due, stop.clone()).await else {
+                continue;
+            };
+            if stop.is_cancelled() {
+                return;
+            }
+            checked = result.is_ok().then(|| (state.dropped(), Instant::now()));
+            let is_damage = |error: &io::Error| error.kind() == io::ErrorKind::InvalidData;
+            backoff = match result.as_ref().is_err_and(is_damage) {
+                true => (backoff * 2).min(BACKOFF_MAX),
+                false => retry,
+            };
+            self.report(result);
+            if state.dropped() > dropped {
+                let through = state.dropped();
+                tracing::info!(through, "events that the archive has were dropped");
+                free_space(&self.replica).await;
+            } else {
+                pause = backoff;
+            }
+        }
+    }
+
+    /// Check the archive and drop events, if one of these is due.
+    async fn round(&self, is_due: bool, stop: CancellationToken) -> Option<io::Result<()>> {
+        let bytes_max = self.replica.settings.archive.local_bytes_max;
+        if bytes_max == 0 && !is_due {
+            return None;
+        }
+        let state = self.replica.state.clone();
+        // The other nodes may have dropped a segment before this one could copy it.
+        let has_lost = self.replica.completeness.missing().lost_segments > 0;
+        let work = tokio::task::spawn_blocking(move || {
+            let target = match bytes_max {
+                0 => 0,
+                _ if has_lost => state.drop_target(bytes_max)?.max(state.last_missing()?),
+                _ => state.drop_target(bytes_max)?,
+            };
+            let is_due = is_due || target > state.dropped();
+            let drop = || state.drop_through(target, &|| stop.is_cancelled());
+            is_due.then(drop).transpose()
+        });
+        let result = work.await.unwrap_or_else(|error| Err(error.into()));
+        result.transpose()
+    }
+
+    fn report(&self, result: io::Result<()>) {
+        let problem = result.err().map(|error| error.to_string());
+        let is_failing = f64::from(u8::from(problem.is_some()));
+        metrics::gauge!("snakepit_dropping_failing").set(is_failing);
+        let mut known = self.problem.locked();
+        let known = known.get_or_insert_default();
+        match &problem {
+            Some(problem) if *problem != *known => {
+                tracing::error!(problem, "dropping events has stopped");
+            }
+            None if !known.is_empty() => tracing::info!("dropping events has resumed"),
+            _ => {}
+        }
+        *known = problem.unwrap_or_default();
+    }
+}

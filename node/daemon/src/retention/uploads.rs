@@ -1,0 +1,522 @@
+//! Continuous backup: while this node leads, it uploads new events to `archive.url`. Writes never wait for that, and a
+//! shutdown waits only briefly for the last upload.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{io, iter, mem};
+
+use snakepit_evidence::checkpoint::{Checkpoint, origin};
+use snakepit_machine::{Body, LogBackup, Payload, Principal};
+use snakepit_proto::cluster::{ArchiveStatus, LogBackupRequest};
+use snakepit_raft::{Consistency, Role};
+use snakepit_report::format::time;
+use snakepit_storage::StateStore;
+use snakepit_storage::backup::{
+    BackupRun, Events, Leader, Loss, Original, Points, Round, Uploader,
+};
+use snakepit_storage::file_store::{Store, is_outage};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::invalid_data;
+use crate::locks::Locked as _;
+use crate::replica::Replica;
+use crate::retention::backup::BackupReports;
+use crate::retention::bases::Bases;
+
+/// Time between two looks at this node's role, and between two updates of the metrics.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time until a failed round is repeated, unless it has wasted a file.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The limit of the backoff after rounds that have. Each may cost the transfer of a whole segment.
+const BACKOFF_MAX: Duration = Duration::from_secs(900);
+/// Without new events, the leader only lists the files after this many intervals, to notice if some are gone.
+const IDLE_CHECK_INTERVALS: u32 = 10;
+/// Time in which a quorum must confirm that this node leads.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for which a stopping node waits for its last upload.
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limits of one read from the store.
+const READ_EVENTS: usize = 1_024;
+const READ_BYTES: usize = 1 << 20;
+
+/// Uploads events, and reports how far that has come.
+#[derive(Debug)]
+pub(crate) struct Uploads {
+    replica: Arc<Replica>,
+    /// What the rounds have found since this node has become the leader.
+    found: Mutex<ArchiveStatus>,
+    reports: Arc<BackupReports>,
+    /// Cancelled when the node has written its last event.
+    is_stopping: CancellationToken,
+    /// Cancelled when it no longer waits for the last upload.
+    has_stopped: CancellationToken,
+}
+
+impl Uploads {
+    pub(crate) fn new(replica: Arc<Replica>, reports: Arc<BackupReports>) -> Self {
+        Self {
+            replica,
+            found: Mutex::default(),
+            reports,
+            is_stopping: CancellationToken::new(),
+            has_stopped: CancellationToken::new(),
+        }
+    }
+
+    /// `None` without `archive.url`.
+    pub(crate) async fn status(&self) -> Option<ArchiveStatus> {
+        let settings = &self.replica.settings.archive;
+        if settings.url.is_empty() {
+            return None;
+        }
+        let mut status = ArchiveStatus::default();
+        if leading_term(&self.replica).is_some() {
+            status = self.found.locked().clone();
+            // Until the archive has responded, the last recorded backup is the best guess.
+            let held = match status.position {
+                Some(position) => position,
+                None => self.replica.last_backup().await.position,
+            };
+            let oldest = self
+                .replica
+                .read_blocking(move |state| oldest_news(state, held));
+            let now_ms = self.reports.now_ms();
+            let oldest_ms = oldest.await.unwrap_or_else(|_| {
+                if status.problem.is_empty() {
+                    status.problem =
+                        "the leader cannot read the next event; hint: run `snakepit log verify`"
+                            .into();
+                }
+                // It is at least as old as the last one.
+                Some(self.replica.state.head().time_ms)
+            });
+            status.lag_ms =
+                oldest_ms.map_or(0, |oldest_ms| now_ms.saturating_sub(oldest_ms).max(1));
+        }
+        (status.url, status.interval_s) = (settings.url.clone(), settings.interval_s);
+        Some(status)
+    }
+
+    /// Upload the remaining events, and end the task of [`Self::run`].
+    pub(crate) async fn finish(&self, task: JoinHandle<()>) {
+        self.is_stopping.cancel();
+        let is_idle = |status: ArchiveStatus| status.position.is_some() && status.lag_ms == 0;
+        let last = async {
+            if !self.status().await.is_none_or(is_idle) {
+                let _ = task.await;
+            }
+        };
+        if timeout(LAST_UPLOAD_TIMEOUT, last).await.is_err() {
+            tracing::warn!("the last upload did not finish within {LAST_UPLOAD_TIMEOUT:?}");
+        }
+        self.has_stopped.cancel();
+    }
+
+    /// Upload and update the metrics until [`Self::finish`].
+    pub(crate) async fn run(self: Arc<Self>) {
+        let report = async {
+            while let Some(status) = self.status().await {
+                let lag_s = status.lag_ms as f64 / 1_000.0;
+                metrics::gauge!("snakepit_archive_lag_seconds").set(lag_s);
+                metrics::gauge!("snakepit_archive_interval_seconds").set(status.interval_s as f64);
+                let is_failing = !status.problem.is_empty();
+                metrics::gauge!("snakepit_archive_failing").set(f64::from(u8::from(is_failing)));
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let bytes_max = self.replica.settings.archive.local_bytes_max;
+        let upload = async {
+            let mut session = UploadSession::new(bytes_max);
+            while !self.is_stopping.is_cancelled() {
+                session = UploadSession::new(bytes_max);
+                *self.found.locked() = ArchiveStatus::default();
+                match leading_term(&self.replica) {
+                    Some(term) => self.lead(term, &mut session).await,
+                    None => self.wait_until(Instant::now() + POLL_INTERVAL).await,
+                }
+            }
+            self.upload_rest(&mut session).await;
+        };
+        if !self.replica.settings.archive.url.is_empty() {
+            tokio::select! {
+                () = report => {}
+                () = upload => {}
+                () = self.has_stopped.cancelled() => {}
+            }
+        }
+    }
+
+    async fn wait_until(&self, time: Instant) {
+        self.is_stopping
+            .run_until_cancelled(sleep_until(time))
+            .await;
+    }
+
+    /// Upload the events that no other leader will. This needs no quorum, because all nodes may be stopping.
+    async fn upload_rest(&self, session: &mut UploadSession) {
+        let leader = self.replica.group.status().leader;
+        if leader.is_some_and(|leader| leader != self.replica.id()) {
+            return;
+        }
+        if session.is_down {
+            return tracing::warn!("the last events are not uploaded, because the archive is down");
+        }
+        session.uploader.wind_down();
+        loop {
+            match self.round(None, session).await {
+                (round, Ok(())) if round.is_behind => {}
+                (_, Ok(())) => return,
+                (_, Err(error)) => return tracing::warn!(%error, "the last upload has failed"),
+            }
+        }
+    }
+
+    async fn round(
+        &self,
+        term: Option<u64>,
+        session: &mut UploadSession,
+    ) -> (Round, io::Result<()>) {
+        let source = LeadingNode {
+            replica: self.replica.clone(),
+            term,
+            runtime: Handle::current(),
+            is_stopping: self.is_stopping.clone(),
+            has_stopped: self.has_stopped.clone(),
+        };
+        let fresh = UploadSession::new(self.replica.settings.archive.local_bytes_max);
+        let mut moved = mem::replace(session, fresh);
+        let work = tokio::task::spawn_blocking(move || {
+            let mut round = Round::default();
+            let result = moved.upload(&source, &mut round);
+            moved.is_down = result.as_ref().is_err_and(is_outage);
+            (moved, round, result)
+        });
+        match work.await {
+            Ok((moved, round, result)) => {
+                *session = moved;
+                (round, result)
+            }
+            Err(error) => (Round::default(), Err(io::Error::other(error))),
+        }
+    }
+
+    /// Upload until the term is over, or the node stops.
+    async fn lead(&self, term: u64, session: &mut UploadSession) {
+        let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
+        // The last event before the last round that has left nothing to do, and when it began.
+        let mut settled: Option<(u64, Instant)> = None;
+        let mut next = Instant::now();
+        let mut backoff = Backoff::default();
+        let leads =
+            || leading_term(&self.replica) == Some(term) && !self.is_stopping.is_cancelled();
+        while leads() {
+            // Only a round notices that lost files are back.
+            let lost = self.replica.state.lost_events();
+            if session.bases.has_ended() || lost.iter().any(|loss| !loss.is_accepted) {
+                settled = None;
+            }
+            let (position, now) = (self.replica.state.head().position, Instant::now());
+            let is_idle = settled.is_some_and(|(last, began)| {
+                last == position && now < began + interval * IDLE_CHECK_INTERVALS
+            });
+            if now < next || is_idle {
+                let poll = now + POLL_INTERVAL;
+                self.wait_until(if is_idle { poll } else { next.min(poll) })
+                    .await;
+                continue;
+            }
+            let (round, result) = self.round(Some(term), session).await;
+            let is_done = result.is_ok() && !round.is_behind && round.gap.is_none();
+            settled = is_done.then_some((position, now));
+            next = match &result {
+                Ok(()) if round.is_behind => now,
+                Ok(()) => now + interval,
+                Err(_) => Instant::now() + backoff.after_failure(&round, interval),
+            };
+            if result.is_ok() {
+                backoff = Backoff::default();
+            }
+            if leads() {
+                self.record(round, result, session.bases.problem.clone())
+                    .await;
+            }
+        }
+    }
+
+    async fn record(&self, round: Round, result: io::Result<()>, of_bases: Option<String>) {
+        let problem = result.err().map(|error| error.to_string());
+        {
+            let mut found = self.found.locked();
+            match &problem {
+                Some(problem) if *problem != found.problem => {
+                    tracing::warn!(problem, "an upload to archive.url has failed");
+                }
+                None if !found.problem.is_empty() && !found.is_uploading => {
+                    tracing::info!("uploads have resumed")
+                }
+                _ => {}
+            }
+            if let Some(gap) = round.gap.as_ref().filter(|gap| **gap != found.problem) {
+                tracing::error!(problem = gap, "the archive has a gap");
+            }
+            found.is_uploading = problem.is_none();
+            found.problem = problem.or(round.gap).or(of_bases).unwrap_or_default();
+            if round.position.is_some() {
+                (found.position, found.keys_copied_ms) = (round.position, round.keys_copied_ms);
+            }
+        }
+        // The leader may be the only one to see a backup of keys that an earlier release has made.
+        let keys = LogBackupRequest {
+            keys_copied_ms: round.keys_copied_ms,
+            ..LogBackupRequest::default()
+        };
+        let _ = self.reports.record(keys).await;
+        if let Some(position) = round.position.filter(|_| round.has_final_segment) {
+            let (nobody, body) = (
+                Principal::default(),
+                Body::LogBackup(LogBackup { position }),
+            );
+            if let Err(failure) = self.replica.propose_for(&nobody, "", body).await {
+                tracing::debug!(?failure, "cannot record the upload in the log");
+            }
+        }
+    }
+}
+
+/// The delays after the failed rounds since the last successful one.
+#[derive(Default)]
+struct Backoff {
+    last: Duration,
+}
+
+impl Backoff {
+    fn after_failure(&mut self, round: &Round, interval: Duration) -> Duration {
+        let shortest = interval.min(RETRY_INTERVAL);
+        if !round.has_wasted_file {
+            return shortest;
+        }
+        self.last = (self.last * 2).clamp(shortest, BACKOFF_MAX);
+        self.last
+    }
+}
+
+/// The term in which this node leads, if it does.
+fn leading_term(replica: &Replica) -> Option<u64> {
+    let status = replica.group.status();
+    (status.role == Role::Leader).then_some(status.term)
+}
+
+/// The time of the first event after a position that is a reason for an upload. The record of a backup is none, or each
+/// upload would cause the next.
+fn oldest_news(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
+    // After a change of the URL, this is not the oldest one, but it needs no request.
+    for position in after.max(state.dropped()) + 1..=state.head().position {
+        let event = snakepit_proto::events::decode(&state.event(position)?.bytes);
+        let event = event.map_err(invalid_data)?;
+        if !matches!(event.payload, Payload::BackupMade(_)) {
+            return Ok(Some(event.time_ms));
+        }
+    }
+    Ok(None)
+}
+
+/// What the rounds of one term share.
+#[derive(Default)]
+struct UploadSession {
+    uploader: Uploader,
+    bases: Bases,
+    /// Opened again after each failure, so that renewed credentials take effect.
+    store: Option<Store>,
+    /// Whether the archive has failed to respond in the last round.
+    is_down: bool,
+}
+
+impl UploadSession {
+    fn new(local_bytes_max: u64) -> Self {
+        Self {
+            uploader: Uploader::new(local_bytes_max),
+            ..Self::default()
+        }
+    }
+
+    fn upload(&mut self, source: &LeadingNode, round: &mut Round) -> io::Result<()> {
+        let (replica, settings) = (&source.replica, &source.replica.settings);
+        let url = Path::new(&settings.archive.url);
+        // If it were created, a share that is not mounted would leave the backup on this node's own disk.
+        if !snakepit_bucket::is_url(url) && !url.is_dir() {
+            return Err(io::Error::other(format!(
+                "{} is not a directory; hint: create it, and check that its share is mounted on every node",
+                url.display()
+            )));
+        }
+        let store = self
+            .store
+            .take()
+            .map_or_else(|| snakepit_bucket::open(url), Ok)?;
+        let Some(history) = replica.state.history()? else {
+            return Ok(());
+        };
+        let mut history = history.clone();
+        for beginning in &mut history.beginnings {
+            // Manifests name only the ids, whoever writes them.
+            (beginning.position, beginning.index) = (0, 0);
+        }
+        let members = replica.group.status().members.into_iter();
+        let origin = BackupRun {
+            cluster_id: settings.node.cluster_id.clone(),
+            history: Some(history),
+            nodes: members.map(|member| member.address.client).collect(),
+            interval_s: settings.archive.interval_s,
+            ..BackupRun::default()
+        };
+        let result = self.uploader.upload(&store, source, origin, round);
+        self.store = result.is_ok().then_some(store);
+        let allows_base = round.allows_base && source.term.is_some();
+        if let Some(folder) = self.uploader.folder().filter(|_| allows_base)
+            && let Err(error) = self.bases.begin_if_due(replica, folder)
+        {
+            self.bases.note(Err(error));
+        }
+        result
+    }
+}
+
+/// This node during one term, for a thread that may block.
+struct LeadingNode {
+    replica: Arc<Replica>,
+    /// `None` for the last upload.
+    term: Option<u64>,
+    runtime: Handle,
+    is_stopping: CancellationToken,
+    has_stopped: CancellationToken,
+}
+
+impl LeadingNode {
+    /// The store, unless the node is stopping or has found its own data damaged.
+    fn state(&self) -> io::Result<&StateStore> {
+        match self.has_stopped.is_cancelled() || self.replica.check_in_service().is_err() {
+            true => Err(io::Error::other("the node is out of service")),
+            false => Ok(&self.replica.state),
+        }
+    }
+
+    fn confirm(&self) -> io::Result<()> {
+        if self.term.is_none() {
+            return Ok(());
+        }
+        let barrier = self
+            .runtime
+            .block_on(self.is_stopping.run_until_cancelled(async {
+                let (group, deadline) = (&self.replica.group, Instant::now() + CONFIRM_TIMEOUT);
+                group.barrier(Consistency::Linearizable, deadline).await
+            }));
+        match matches!(barrier, Some(Ok(_))) && leading_term(&self.replica) == self.term {
+            true => Ok(()),
+            false => Err(io::Error::other(
+                "no quorum has confirmed the leader; hint: see `snakepit cluster status`",
+            )),
+        }
+    }
+}
+
+impl Leader for LeadingNode {
+    fn confirmed_end(&self) -> io::Result<u64> {
+        // The first barrier waits for all acknowledged writes. The second shows that none of a later leader is among them.
+        self.confirm()?;
+        let position = self.state()?.head().position;
+        self.confirm()?;
+        Ok(position)
+    }
+
+    fn has_news(&self, after: u64) -> io::Result<bool> {
+        let state = self.state()?;
+        Ok(after < state.dropped() || oldest_news(state, after)?.is_some())
+    }
+
+    fn dropped(&self) -> u64 {
+        self.replica.state.dropped()
+    }
+
+    fn points(&self, session_id: &str, first: u64, last: u64) -> io::Result<Points> {
+        self.state()?.points(session_id, first, last)
+    }
+}
+
+impl Original for LeadingNode {
+    fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
+        Ok(self.state()?.chain_hash(position)?.to_vec())
+    }
+
+    fn checkpoint(&self, size: u64) -> io::Result<(Vec<u8>, String)> {
+        let checkpoint = Checkpoint {
+            origin: origin(&self.replica.settings.node.cluster_id),
+            size,
+            root: self.state()?.tree_root(size)?,
+        };
+        let key = self.replica.signing_key.as_ref();
+        let note = key.map(|key| checkpoint.sign(key)).unwrap_or_default();
+        Ok((checkpoint.root.to_vec(), note))
+    }
+
+    fn events(&self, mut from: u64, to: u64) -> Events<'_> {
+        let mut batch = Vec::new().into_iter();
+        Box::new(iter::from_fn(move || {
+            if from > to {
+                return None;
+            }
+            if batch.len() == 0 {
+                match self
+                    .state()
+                    .and_then(|state| state.events(from, READ_EVENTS, READ_BYTES))
+                {
+                    Ok(events) => batch = events.into_iter(),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            from += 1;
+            batch.next().map(Ok)
+        }))
+    }
+
+    fn time(&self, time_ms: u64) -> String {
+        time(time_ms)
+    }
+
+    fn peaks(&self, size: u64) -> io::Result<Vec<[u8; 32]>> {
+        Ok(self.state()?.log_head(size)?.peaks)
+    }
+
+    fn lost(&self) -> Vec<Loss> {
+        self.replica.state.lost_events()
+    }
+
+    fn end_of_loss(&self, from: u64, to: u64) -> io::Result<u64> {
+        self.state()?.end_of_loss(from, to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rounds_that_waste_a_file_back_off() {
+        let mut backoff = Backoff::default();
+        let mut delay_s = |has_wasted_file| {
+            let round = Round {
+                has_wasted_file,
+                ..Round::default()
+            };
+            backoff
+                .after_failure(&round, Duration::from_secs(60))
+                .as_secs()
+        };
+        let delays = [true; 9].map(&mut delay_s);
+        assert_eq!(delays, [10, 20, 40, 80, 160, 320, 640, 900, 900]);
+        assert_eq!([false, true].map(delay_s), [10, 900]);
+    }
+}

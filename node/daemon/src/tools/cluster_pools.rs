@@ -1,0 +1,260 @@
+//! The pools that this node runs: those in its settings, and those of the cluster. A pool of the cluster replaces the
+//! pool with the same name in the settings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use snakepit_config::parse_pool;
+use snakepit_machine::{Answer, Body, PoolRow, PutPool, ReleasesRow, RowsExt as _, json};
+use snakepit_pool::{Control, PoolSettings, Pools, labels};
+use snakepit_proto::cluster;
+use snakepit_storage::StateStore;
+use tokio_util::sync::CancellationToken;
+
+use crate::failure::{Failure, invalid_data, request_id_reused};
+use crate::replica::{Replica, RequestContext};
+use crate::tools::releases::NodeReleases;
+
+/// Minimum time between two checks for changed pools.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// The pools that a node must run, from its settings and its state. If it cannot read a definition in the state, for
+/// example from a newer release, it uses the pool with the same name in the settings, if any.
+fn merge(
+    own_pools: &[PoolSettings],
+    rows: Vec<PoolRow>,
+    labels: &BTreeMap<String, String>,
+) -> Vec<PoolSettings> {
+    let mut pools: BTreeMap<String, PoolSettings> = own_pools
+        .iter()
+        .map(|pool| (pool.name.clone(), pool.clone()))
+        .collect();
+    for row in rows {
+        match parse_pool(&row.name, &row.definition_json) {
+            Ok(pool) => {
+                pools.insert(row.name, pool);
+            }
+            Err(problem) => tracing::error!(pool = row.name, "cannot run the pool: {problem}"),
+        }
+    }
+    pools.retain(|pool, settings| {
+        let lacks = labels::missing(labels, &settings.placement).join(", ");
+        if !lacks.is_empty() {
+            tracing::info!(pool, lacks, "the pool is not placed on this node");
+        }
+        lacks.is_empty()
+    });
+    pools.into_values().collect()
+}
+
+/// The settings in the definition of a pool, and the form in which the log stores it.
+pub(crate) fn check_definition(
+    name: &str,
+    definition: &str,
+) -> Result<(PoolSettings, String), Failure> {
+    let pool = parse_pool(name, definition)
+        .map_err(|problem| Failure::Invalid(format!("pool {name}: {problem}")))?;
+    let normalized = normalize(definition, &pool)?;
+    Ok((pool, normalized))
+}
+
+/// Defines and controls the pools of this node.
+pub(crate) struct ClusterPools {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) pools: Pools,
+    pub(crate) releases: Arc<NodeReleases>,
+    /// Position of the last change that `pools` has got.
+    pub(crate) applied: AtomicU64,
+}
+
+impl ClusterPools {
+    /// Whether the state has a change that the running pools do not reflect yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.applied.load(Ordering::Acquire) != self.replica.state.head().pools_position
+    }
+
+    /// Runs the pools from the settings and the state of this node. Returns the releases in that state.
+    pub(crate) async fn apply(&self) -> Result<Arc<ReleasesRow>, Failure> {
+        let read = self.replica.read_blocking(|state| {
+            state.with_view(|view| Ok((view.list_pools()?, view.releases().map_err(invalid_data)?)))
+        });
+        let (rows, releases) = read.await?;
+        let names = rows.iter().map(|row| row.name.clone()).collect();
+        self.pools.reserve(names);
+        let settings = &self.replica.settings;
+        let labels = &settings.node.labels;
+        let place = |name: &str, definition: &str| {
+            let pool = parse_pool(name, definition)?;
+            Ok(labels::missing(labels, &pool.placement)
+                .is_empty()
+                .then_some(pool))
+        };
+        let wanted = merge(&settings.pools, rows, labels);
+        self.releases.apply(wanted, &releases, place);
+        Ok(releases)
+    }
+
+    /// Applies changes of the pools and their releases until `stop`.
+    pub async fn run_pool_updates(self: Arc<Self>, stop: CancellationToken) {
+        let mut applied_index = self.replica.group.applied_index();
+        let mut last_position = None;
+        loop {
+            let position = self.replica.state.head().pools_position;
+            if last_position != Some(position) {
+                match self.apply().await {
+                    Ok(releases) => {
+                        self.applied.store(position, Ordering::Release);
+                        self.releases.trim_cache(&releases).await;
+                        last_position = Some(position);
+                    }
+                    Err(failure) => tracing::error!(?failure, "cannot read the pools"),
+                }
+            }
+            let change = async {
+                tokio::time::sleep(CHECK_INTERVAL_MIN).await;
+                applied_index.changed().await
+            };
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = self.releases.changed.notified() => last_position = None,
+                result = change => if result.is_err() { return },
+            }
+        }
+    }
+
+    pub(crate) async fn pool_rows(&self) -> Result<Vec<PoolRow>, Failure> {
+        let read = |state: &StateStore| state.with_view(|view| view.list_pools());
+        self.replica.read_blocking(read).await
+    }
+
+    /// Adds or changes a pool of the cluster.
+    pub(crate) async fn put_pool(
+        &self,
+        context: &RequestContext,
+        request: cluster::PutPoolRequest,
+    ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
+        let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
+        self.check_keeps_release(&pool).await?;
+        let body = Body::PutPool(PutPool {
+            definition_json,
+            name: pool.name,
+            expected_version: request.expected_version,
+            create_only: request.create_only,
+        });
+        let (index, Answer::PoolPut { version }) = self.replica.propose(context, body).await?
+        else {
+            return Err(request_id_reused());
+        };
+        Ok((index, cluster::PutPoolResponse { version }))
+    }
+
+    /// Refuse settings with which the workers of a deployed pool would run something else under the id of its release.
+    async fn check_keeps_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
+        let row = self
+            .replica
+            .read_blocking(|state| state.rows().releases().map_err(invalid_data));
+        let row = row.await?;
+        let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
+        let deployed = current.and_then(|it| parse_pool(&pool.name, &it.definition_json).ok());
+        let origin = |it: &PoolSettings| {
+            let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
+            (code, it.interpreter(), it.cwd.clone(), it.command.clone())
+        };
+        if deployed.is_some_and(|deployed| origin(&deployed) != origin(pool)) {
+            return Err(Failure::Refused(format!(
+                "pool {} is deployed, so its release decides adapter, python, venv, cwd, command and env.PYTHONPATH; hint: change them in pyproject.toml, and deploy",
+                pool.name
+            )));
+        }
+        Ok(())
+    }
+
+    /// The pools of the cluster and of this node, with their status on this node.
+    pub(crate) async fn list_pools(&self) -> Result<Vec<cluster::Pool>, Failure> {
+        let rows = self.pool_rows().await?;
+        let pending = self.is_pending();
+        let stats = self.pools.stats().into_iter();
+        let mut pools: BTreeMap<String, cluster::Pool> =
+            stats.map(|pool| (pool.name.clone(), pool)).collect();
+        for row in rows {
+            let pool = pools
+                .entry(row.name.clone())
+                .or_insert_with(|| cluster::Pool {
+                    name: row.name,
+                    node_id: self.replica.id(),
+                    ..cluster::Pool::default()
+                });
+            pool.origin = "cluster".into();
+            (pool.version, pool.pending) = (row.version, pending);
+            pool.definition_json = row.definition_json;
+        }
+        Ok(pools.into_values().collect())
+    }
+
+    /// Restarts, drains or kills workers of this node. Returns their ids.
+    pub(crate) fn control_workers(
+        &self,
+        request: &cluster::ControlWorkersRequest,
+    ) -> Result<Vec<String>, Failure> {
+        let action = match request.action.as_str() {
+            "restart" => Control::Restart,
+            "drain" => Control::Drain,
+            "kill" => Control::Kill,
+            other => {
+                return Err(Failure::Invalid(format!(
+                    "action is {other:?}; hint: use restart, drain or kill"
+                )));
+            }
+        };
+        let worker_ids = self
+            .pools
+            .control(action, &request.worker_id, &request.pool);
+        if worker_ids.is_empty() && !request.worker_id.is_empty() {
+            return Err(Failure::Invalid(format!(
+                "no worker {} is on this node, or it has already received this request; hint: see snakepit worker ls",
+                request.worker_id
+            )));
+        }
+        Ok(worker_ids)
+    }
+}
+
+/// The same JSON document without whitespace, and with sorted keys. It names an inferred `concurrency`, because nodes of
+/// release 0.3 would not run the pool without it.
+fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
+    let mut value = json::read(definition)
+        .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;
+    if pool.slots > 1 {
+        value["concurrency"] = pool.concurrency.name().into();
+    }
+    Ok(value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_pool_replaces_the_pool_in_the_settings() {
+        let own_pools = [PoolSettings {
+            adapter: "a".into(),
+            size: 1,
+            ..PoolSettings::default()
+        }];
+        let row = |definition: &str| PoolRow {
+            name: "default".into(),
+            definition_json: definition.into(),
+            version: 1,
+            created_ms: 0,
+            updated_ms: 0,
+        };
+        let labels = BTreeMap::new();
+        let rows = vec![row(r#"{"adapter": "b", "size": 3}"#)];
+        let pools = merge(&own_pools, rows, &labels);
+        assert_eq!((pools[0].adapter.as_str(), pools[0].size), ("b", 3));
+        let pools = merge(&own_pools, vec![row(r#"{"later": 1}"#)], &labels);
+        assert_eq!(pools[0].adapter, "a", "an invalid definition is ignored");
+    }
+}

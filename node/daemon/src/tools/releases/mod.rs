@@ -1,0 +1,330 @@
+//! Runs the releases of deployed pools.
+//!
+//! The log holds each pool's current release and its candidate. Every node prepares both on its own (`installer`), and
+//! reports its progress to whoever asks. The leader ends a rollout when all nodes are ready, or when one has failed
+//! (`rollouts`). So a rollout needs neither its client nor a particular leader.
+
+mod installer;
+mod open_jobs;
+mod rollouts;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use snakepit_machine::{JobRows as _, PoolReleases, Release, ReleasesRow, ToolJobsRow};
+use snakepit_pool::{PoolSettings, Pools, StartFailure, Supply};
+use snakepit_proto::cluster::RolloutProgress;
+use snakepit_proto::{ROLLBACK_PREFIX, release_id};
+use snakepit_release::{Digest, Installed};
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
+
+pub(crate) use self::installer::interpreter;
+use self::installer::{Installer, Stage};
+pub(crate) use self::rollouts::Rollouts;
+use crate::jobs::Jobs;
+use crate::locks::Locked as _;
+use crate::replica::Replica;
+
+/// The environment variable with the id of a worker's release.
+const RELEASE_VARIABLE: &str = "SNAKEPIT_RELEASE";
+/// Number of earlier failed rollouts of a pool whose causes a node remembers.
+const FAILURES_KEPT: usize = 16;
+
+/// This node's work on one rollout. Dropping it ends the installation and the standby workers.
+struct Preparation {
+    rollout: String,
+    desired: u32,
+    stage: Arc<Mutex<Stage>>,
+    /// The last that were reported before the switch. The deployer may not have asked in time.
+    orphaned_tools: Mutex<Vec<String>>,
+    _task: Option<AbortOnDropHandle<()>>,
+}
+
+/// What this node has of one pool's releases.
+#[derive(Default)]
+struct Preparations {
+    current: Option<Preparation>,
+    /// That of the last candidate. If it has failed, it stays, so that the deployer can ask why.
+    candidate: Option<Preparation>,
+    /// Earlier candidates that have failed, the newest one first.
+    failed: Vec<Preparation>,
+    /// The last rollout of which this node runs no workers.
+    not_placed: String,
+}
+
+/// The releases on this node.
+pub(crate) struct NodeReleases {
+    replica: Arc<Replica>,
+    pools: Pools,
+    installer: Arc<Installer>,
+    preparations: Mutex<BTreeMap<String, Preparations>>,
+    /// The releases in the cache, by id.
+    cached: Mutex<HashMap<String, Digest>>,
+    /// Set when the node stops. It then takes no part in rollouts.
+    pub(crate) is_stopping: AtomicBool,
+    /// Notified when a preparation has made progress.
+    pub(crate) changed: Arc<Notify>,
+}
+
+impl NodeReleases {
+    pub(crate) fn new(replica: Arc<Replica>, jobs: Arc<Jobs>, pools: Pools) -> Self {
+        let changed = Arc::new(Notify::new());
+        Self {
+            installer: Arc::new(Installer::new(&replica, jobs, &pools, &changed)),
+            replica,
+            pools,
+            preparations: Mutex::default(),
+            cached: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            changed,
+        }
+    }
+
+    /// Run the wanted pools, each deployed one with its current release. Then prepare the candidates. `place` returns the
+    /// settings of a pool's definition if this node must run it.
+    pub(crate) fn apply(
+        &self,
+        mut wanted: Vec<PoolSettings>,
+        row: &ReleasesRow,
+        place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
+    ) {
+        let mut all = self.preparations.locked();
+        let mut supplies = BTreeMap::new();
+        for settings in &mut wanted {
+            // Only the workers of a release may have its id.
+            settings.env.remove(RELEASE_VARIABLE);
+        }
+        for name in row.pools.keys() {
+            all.entry(name.clone()).or_default();
+        }
+        let none = PoolReleases::default();
+        for (name, local) in all.iter_mut() {
+            let current = row.pools.get(name).unwrap_or(&none).current.as_ref();
+            let settings = wanted.iter_mut().find(|pool| pool.name == *name);
+            match current.zip(settings) {
+                Some((release, settings)) => {
+                    let supply = self.run_current(local, release, settings);
+                    supplies.extend(supply.map(|supply| (name.clone(), supply)));
+                }
+                None => local.current = None,
+            }
+        }
+        self.pools.apply_with(wanted, supplies);
+        all.retain(|name, local| {
+            let releases = row.pools.get(name).unwrap_or(&none);
+            self.prepare_candidate(name, local, releases, &place);
+            row.pools.contains_key(name) || local.candidate.is_some()
+        });
+    }
+
+    /// Point the settings at the current release. Until that is installed, the pool has no workers.
+    fn run_current(
+        &self,
+        local: &mut Preparations,
+        release: &Release,
+        settings: &mut PoolSettings,
+    ) -> Option<Supply> {
+        let is_for = |it: &Preparation| it.rollout == release.rollout;
+        let is_ready = |it: &Preparation| matches!(*it.stage.locked(), Stage::Installed(..));
+        let promoted = local.candidate.take_if(|it| is_for(it));
+        let current = promoted.filter(is_ready);
+        let current = current.or_else(|| local.current.take().filter(is_for));
+        let current = current.unwrap_or_else(|| self.installer.catch_up(release, settings));
+        match &mut *local.current.insert(current).stage.locked() {
+            Stage::Installed(installed, standby, _) => {
+                point_at(settings, release, installed);
+                standby.take().map(Supply::Standby)
+            }
+            Stage::Failed(failure) => Some(Supply::Withheld(Some(format!(
+                "release {} is not installed: {}",
+                release_id(&release.digest),
+                failure.reason
+            )))),
+            _ => Some(Supply::Withheld(None)),
+        }
+    }
+
+    fn prepare_candidate(
+        &self,
+        name: &str,
+        local: &mut Preparations,
+        releases: &PoolReleases,
+        place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
+    ) {
+        let has_failed = |it: &Preparation| matches!(*it.stage.locked(), Stage::Failed(_));
+        let Some(release) = releases.candidate.as_ref().filter(|it| it.is_complete()) else {
+            local.candidate.take_if(|it| !has_failed(it));
+            return;
+        };
+        if (local.candidate.as_ref()).is_some_and(|it| it.rollout == release.rollout) {
+            return;
+        }
+        if let Some(failed) = local.candidate.take().filter(has_failed) {
+            local.failed.insert(0, failed);
+            local.failed.truncate(FAILURES_KEPT);
+        }
+        let failed = |reason| Preparation {
+            rollout: release.rollout.clone(),
+            desired: 0,
+            stage: Arc::new(Mutex::new(Stage::Failed(StartFailure {
+                reason,
+                log: String::new(),
+            }))),
+            orphaned_tools: Mutex::default(),
+            _task: None,
+        };
+        let is_foreign = releases.current.is_none() && self.pools.affinity(name).is_some();
+        local.candidate = match place(name, &release.definition_json) {
+            _ if self.is_stopping.load(Ordering::Relaxed) => None,
+            Err(problem) => Some(failed(problem)),
+            Ok(None) => {
+                local.not_placed.clone_from(&release.rollout);
+                None
+            }
+            Ok(Some(_)) if is_foreign => Some(failed(format!(
+                "pool {name} exists on this node, and was not deployed; hint: rename the project"
+            ))),
+            Ok(Some(settings)) => Some(self.installer.stage(release, settings)),
+        };
+    }
+
+    /// Delete the cached releases that neither the row nor a worker needs.
+    pub(crate) async fn trim_cache(&self, row: &ReleasesRow) {
+        let listed = row.pools.values().flat_map(PoolReleases::all);
+        let listed = listed.filter_map(|release| {
+            let digest = Digest::try_from(release.digest.as_slice()).ok()?;
+            Some((release_id(&digest), digest))
+        });
+        let listed: HashMap<_, _> = listed.collect();
+        let used = self.pools.variable_values(RELEASE_VARIABLE);
+        let keep: Vec<_> = {
+            let mut cached = self.cached.locked();
+            let count = cached.len();
+            cached.retain(|id, _| listed.contains_key(id) || used.contains(id));
+            let has_removed = cached.len() < count;
+            cached.extend(listed);
+            if !has_removed && count > 0 || row.last_ended == 0 {
+                return;
+            }
+            cached.values().copied().collect()
+        };
+        self.installer.retain(keep).await;
+    }
+
+    /// How far this node is with a rollout.
+    pub(crate) fn progress(&self, pool: &str, rollout: &str) -> RolloutProgress {
+        let mut progress = RolloutProgress {
+            node_id: self.replica.id(),
+            ..RolloutProgress::default()
+        };
+        let all = self.preparations.locked();
+        let local = all.get(pool);
+        let both = local.iter().flat_map(|it| [&it.current, &it.candidate]);
+        let failed = local.iter().flat_map(|it| &it.failed);
+        let state = match both
+            .flatten()
+            .chain(failed)
+            .find(|it| it.rollout == rollout)
+        {
+            _ if self.is_stopping.load(Ordering::Relaxed) => "stopping",
+            Some(preparation) => {
+                progress.desired = preparation.desired;
+                let is_current = local.and_then(|it| it.current.as_ref());
+                let is_current = is_current.is_some_and(|it| it.rollout == rollout);
+                let mut stage = preparation.stage.locked();
+                let state = self.describe(pool, rollout, &mut stage, is_current, &mut progress);
+                if let Stage::Installed(_, _, unfit) = &*stage {
+                    progress.warnings.clone_from(unfit);
+                }
+                let mut orphaned_tools = preparation.orphaned_tools.locked();
+                match is_current {
+                    true => progress.orphaned_tools.clone_from(&orphaned_tools),
+                    false => orphaned_tools.clone_from(&progress.orphaned_tools),
+                }
+                state
+            }
+            None if local.is_some_and(|it| it.not_placed == rollout) => "not_placed",
+            None => "waiting",
+        };
+        progress.state = state.into();
+        progress
+    }
+
+    /// Fill in the details of a stage, and return its state.
+    fn describe(
+        &self,
+        pool: &str,
+        rollout: &str,
+        stage: &mut Stage,
+        is_current: bool,
+        progress: &mut RolloutProgress,
+    ) -> &'static str {
+        if let Stage::Installed(_, Some(standby), _) = stage
+            && let Some(failure) = standby.failure()
+        {
+            *stage = Stage::Failed(failure);
+        }
+        match stage {
+            Stage::Installing => "installing",
+            Stage::Starting { ready } => {
+                progress.ready = *ready;
+                "starting"
+            }
+            Stage::Failed(failure) => {
+                progress.problem.clone_from(&failure.reason);
+                progress.problem_log.clone_from(&failure.log);
+                "failed"
+            }
+            Stage::Installed(..) if is_current => {
+                let stats = self.pools.stats().into_iter().find(|it| it.name == pool);
+                let (stats, ready) = (stats.unwrap_or_default(), self.pools.up_to_date(pool));
+                progress.desired = stats.desired;
+                progress.ready = ready.unwrap_or(0) as u32;
+                (progress.problem, progress.problem_log) = (stats.problem, stats.problem_log);
+                match ready == Some(stats.desired as usize) {
+                    true => "serving",
+                    false => "ready",
+                }
+            }
+            Stage::Installed(_, standby, _) => {
+                progress.ready = progress.desired;
+                let mut tools = self.tools_with_jobs(pool);
+                tools.retain(|tool| standby.as_ref().is_some_and(|it| !it.offers(tool)));
+                progress.orphaned_tools = tools.into_iter().collect();
+                match self
+                    .pools
+                    .can_replace(pool, rollout.starts_with(ROLLBACK_PREFIX))
+                {
+                    true => "ready",
+                    false => "blocked",
+                }
+            }
+        }
+    }
+
+    /// The tools of a pool that have unfinished jobs.
+    fn tools_with_jobs(&self, pool: &str) -> BTreeSet<String> {
+        let names = self.pools.tool_names().into_iter();
+        let tools = names.filter(|(name, _)| name == pool);
+        let rows = self.replica.state.rows();
+        let has_jobs = |tool: &String| {
+            let jobs = rows.tool_jobs(tool);
+            jobs.is_ok_and(|jobs| jobs != ToolJobsRow::default())
+        };
+        let tools = tools.filter_map(|(_, tools)| tools).flatten();
+        tools.filter(has_jobs).collect()
+    }
+}
+
+/// Make workers with these settings run an installed release.
+fn point_at(settings: &mut PoolSettings, release: &Release, installed: &Installed) {
+    settings.venv = installed.venv.display().to_string();
+    settings.cwd = installed.source.join(&settings.cwd).display().to_string();
+    // The node's own value would hide the locked dependencies.
+    settings.env.entry("PYTHONPATH".into()).or_default();
+    settings.env.extend(installed.env.clone());
+    let id = release_id(&release.digest);
+    settings.env.insert(RELEASE_VARIABLE.into(), id);
+}

@@ -1,0 +1,62 @@
+//! Finds unfinished jobs whose arguments a release would reject.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use snakepit_machine::{JobRow, JobRows as _, ToolJobsRow};
+use snakepit_pool::{Pools, Provider};
+use snakepit_proto::bridge::ToolSpec;
+use snakepit_storage::StateStore;
+
+use crate::jobs::{Jobs, Parameters};
+use crate::replica::Replica;
+
+const PAGE_JOBS: usize = 1_000;
+
+/// A sentence for each of a pool's new tools that has such a job. Jobs are only read if a tool takes less than before.
+pub(super) async fn unfit(
+    (replica, jobs, pools): (&Replica, &Jobs, &Pools),
+    pool: &str,
+    tools: &[ToolSpec],
+) -> Vec<String> {
+    let narrowed = tools.iter().filter_map(|spec| {
+        let counts = replica.state.rows().tool_jobs(&spec.name).ok()?;
+        let new = Parameters::of(spec).filter(|_| counts != ToolJobsRow::default())?;
+        let read = |provider: Provider<'_>| Parameters::of(provider.spec?);
+        let old = pools.providers(&spec.name, pool, read).pop().flatten();
+        (!old.is_some_and(|old| new.include(&old))).then_some((spec.name.as_str(), new))
+    });
+    let mut narrowed: BTreeMap<_, _> = narrowed.collect();
+    let (mut found, mut last) = (Vec::new(), None);
+    while !narrowed.is_empty() {
+        let read = replica.read_blocking(move |state| page(state, last));
+        let page = read.await.unwrap_or_default();
+        for job in &page {
+            // A running job ends on its old worker.
+            let will_start = job.attempt_id().is_none() || !job.cron.is_empty();
+            if will_start
+                && ["", pool].contains(&job.pool.as_str())
+                && let Some(parameters) = narrowed.get(job.tool.as_str())
+                && let Ok(arguments) = jobs.arguments_of(job).await
+                && let Some((problem, _)) = parameters.problem(&arguments, !job.without_session)
+            {
+                let (tool, id) = (job.tool.as_str(), job.id());
+                found.push(format!(
+                    "in this release, the tool {tool} {problem}, so unfinished jobs such as {id} will fail"
+                ));
+                narrowed.remove(tool);
+            }
+        }
+        last = page.get(PAGE_JOBS - 1).cloned();
+        if last.is_none() {
+            break;
+        }
+    }
+    found
+}
+
+fn page(state: &StateStore, after: Option<Arc<JobRow>>) -> io::Result<Vec<Arc<JobRow>>> {
+    let after = after.as_ref().map(|job| (&*job.session_id, &*job.name));
+    state.with_view(|rows| rows.open_jobs(None, after)?.take(PAGE_JOBS).collect())
+}

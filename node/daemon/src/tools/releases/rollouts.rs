@@ -1,0 +1,238 @@
+//! The leader's part of a rollout: it asks all nodes for their progress, and then ends the rollout.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use snakepit_client::{STRICT_ROLLOUT, rollout_warnings};
+use snakepit_machine::{
+    Body, EndRollout, Principal, Release, ReleasesRow, RolloutOutcome, RowsExt as _, json,
+};
+use snakepit_pool::PoolSettings;
+use snakepit_proto::cluster::RolloutProgress;
+use snakepit_raft::Role;
+use snakepit_report::format::cut;
+
+use super::NodeReleases;
+use crate::peers::Peers;
+use crate::replica::Replica;
+
+/// Pause between two checks while a rollout is in progress.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A member that the leader has not heard from for this long is down, and catches up later.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// An upload without a new part for this long has lost its client.
+const UPLOAD_IDLE_MAX_MS: u64 = 30_000;
+/// Time for a rollout after its upload, in addition to the pool's `start_timeout_ms`.
+const INSTALL_MAX_MS: u64 = 30 * 60_000;
+
+/// Limits the reason that the log records.
+const WARNINGS_CHARS_MAX: usize = 1_000;
+/// Follows the rollouts of the cluster.
+pub(crate) struct Rollouts {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) peers: Peers,
+    pub(crate) local: Arc<NodeReleases>,
+}
+
+impl Rollouts {
+    /// The progress of each member.
+    pub(crate) async fn progress(&self, pool: &str, rollout: &str) -> Vec<RolloutProgress> {
+        let members = self.replica.group.status().members;
+        let ask = async |node_id| {
+            if node_id == self.replica.id() {
+                return self.local.progress(pool, rollout);
+            }
+            let progress = self.peers.rollout_progress(node_id, pool, rollout).await;
+            progress.unwrap_or_else(|| RolloutProgress {
+                node_id,
+                state: "unreachable".into(),
+                ..RolloutProgress::default()
+            })
+        };
+        join_all(members.iter().map(|member| ask(member.id))).await
+    }
+
+    /// End the rollouts that can be decided, whenever this node leads.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut applied = self.replica.group.applied_index();
+        let (mut position, mut row) = (0, Arc::<ReleasesRow>::default());
+        let (mut term, mut leading_since) = (0, Instant::now());
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let latest = self.replica.state.head().pools_position;
+            if latest != position
+                && let Ok(releases) = self.replica.state.rows().releases()
+            {
+                (position, row) = (latest, releases);
+            }
+            let candidates = row
+                .pools
+                .iter()
+                .filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
+            let candidates: Vec<_> = candidates.collect();
+            let status = self.replica.group.status();
+            if status.term != term || status.role != Role::Leader {
+                (term, leading_since) = (status.term, Instant::now());
+            }
+            for (pool, candidate) in candidates.iter().filter(|_| status.role == Role::Leader) {
+                self.check(pool, candidate, leading_since.elapsed()).await;
+            }
+            if candidates.is_empty() && applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// This node has led for `led`, so it knows nothing about silence before that.
+    async fn check(&self, pool: &str, candidate: &Release, led: Duration) {
+        let mut nodes = self.progress(pool, &candidate.rollout).await;
+        let mut absent: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
+        // Nobody waits for a member that is down, or that still copies the cluster's data.
+        for member in self.replica.group.status().members {
+            let is_silent = member
+                .silence
+                .is_some_and(|time| time.min(led) > SILENCE_MAX);
+            if is_silent || !(member.voter || member.change.is_empty()) {
+                let lags =
+                    |node: &RolloutProgress| matches!(&*node.state, "unreachable" | "waiting");
+                nodes.retain(|node| node.node_id != member.id || !lags(node));
+            }
+        }
+        absent.retain(|id| {
+            nodes
+                .iter()
+                .all(|it| it.node_id != *id || it.state == "stopping")
+        });
+        let idle_ms = self
+            .replica
+            .group
+            .now_ms()
+            .saturating_sub(candidate.updated_ms);
+        let Some((outcome, reason)) = decide(candidate, &nodes, &absent, idle_ms) else {
+            return;
+        };
+        let end = Body::EndRollout(EndRollout {
+            pool: pool.to_owned(),
+            rollout: candidate.rollout.clone(),
+            outcome,
+            reason,
+        });
+        // After an error, the next check decides again.
+        let _ = self
+            .replica
+            .propose_for(&Principal::default(), "", end)
+            .await;
+    }
+}
+
+/// How a rollout ends, and why. `None` while it must go on. `idle_ms` is the time since its last upload.
+/// `absent` are the members that will only catch up later.
+fn decide(
+    candidate: &Release,
+    nodes: &[RolloutProgress],
+    absent: &[u64],
+    idle_ms: u64,
+) -> Option<(RolloutOutcome, String)> {
+    let failed = |reason: String| Some((RolloutOutcome::Failed, reason));
+    if !candidate.is_complete() {
+        return failed("the upload was abandoned".into()).filter(|_| idle_ms > UPLOAD_IDLE_MAX_MS);
+    }
+    if let Some(node) = nodes.iter().find(|node| node.state == "failed") {
+        return failed(format!("the release does not run on node {}", node.node_id));
+    }
+    let is_done =
+        |node: &&RolloutProgress| matches!(&*node.state, "ready" | "not_placed" | "stopping");
+    match nodes.iter().find(|node| !is_done(node)) {
+        None if nodes.iter().any(|node| node.state == "ready") => {
+            let mut warnings: BTreeSet<_> = nodes.iter().flat_map(rollout_warnings).collect();
+            warnings.extend(
+                absent
+                    .iter()
+                    .map(|id| format!("node {id} cannot test the release")),
+            );
+            if warnings.is_empty() || !candidate.rollout.ends_with(STRICT_ROLLOUT) {
+                return Some((RolloutOutcome::Deployed, String::new()));
+            }
+            let text = Vec::from_iter(warnings).join("; ");
+            failed(format!(
+                "stopped by --strict: {}",
+                cut(&text, WARNINGS_CHARS_MAX)
+            ))
+        }
+        None => {
+            failed("no available node has the labels that the pool's placement requires".into())
+        }
+        Some(node) if idle_ms > INSTALL_MAX_MS + start_timeout_ms(candidate) => failed(format!(
+            "the rollout timed out while node {} was {}",
+            node.node_id, node.state
+        )),
+        Some(_) => None,
+    }
+}
+
+fn start_timeout_ms(release: &Release) -> u64 {
+    let settings = json::read(&release.definition_json).unwrap_or_default();
+    let given = settings["start_timeout_ms"].as_u64();
+    given.unwrap_or_else(|| PoolSettings::default().start_timeout_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use RolloutOutcome::{Deployed, Failed};
+
+    use super::*;
+
+    #[test]
+    fn a_rollout_ends_when_all_nodes_are_ready_or_one_has_failed() {
+        let hour_ms = 3_600_000;
+        for (parts, states, idle_ms, expected) in [
+            (0, "waiting", 29_000, None),
+            (0, "waiting", 31_000, Some(Failed)),
+            (1, "ready not_placed stopping", 0, Some(Deployed)),
+            (1, "ready installing", 31_000, None),
+            (1, "ready blocked", 0, None),
+            (1, "ready unreachable", 0, None),
+            (1, "ready starting", hour_ms, Some(Failed)),
+            (1, "installing failed", 0, Some(Failed)),
+            (1, "not_placed", 0, Some(Failed)),
+        ] {
+            let candidate = Release {
+                size: 1,
+                parts: vec![1; parts],
+                ..Release::default()
+            };
+            let node = |state: &str| RolloutProgress {
+                state: state.into(),
+                ..RolloutProgress::default()
+            };
+            let nodes: Vec<_> = states.split(' ').map(node).collect();
+            let outcome = decide(&candidate, &nodes, &[], idle_ms).map(|(outcome, _)| outcome);
+            assert_eq!(outcome, expected, "{states} after {idle_ms} ms");
+        }
+    }
+
+    #[test]
+    fn warnings_fail_only_a_strict_rollout() {
+        for (rollout, tools, absent, expected) in [
+            ("a", &["mail"][..], &[3][..], Deployed),
+            ("a-strict", &[], &[], Deployed),
+            ("a-strict", &["mail"], &[], Failed),
+            ("a-strict", &[], &[3], Failed),
+        ] {
+            let candidate = Release {
+                rollout: rollout.into(),
+                size: 1,
+                parts: vec![1],
+                ..Release::default()
+            };
+            let node = RolloutProgress {
+                state: "ready".into(),
+                orphaned_tools: tools.iter().map(|it| (*it).into()).collect(),
+                ..RolloutProgress::default()
+            };
+            assert_eq!(decide(&candidate, &[node], absent, 0).unwrap().0, expected);
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Reads queries and bodies. The limits of a body are checked in its text, before anything is built from it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use jsonschema::JsonType;
+use percent_encoding::percent_decode_str;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use snakepit_json::text::Text;
+use snakepit_machine::json::DEPTH_MAX;
+use snakepit_machine::{Reason, Rejection};
+
+use super::Result;
+use super::problem::Problem;
+use crate::failure::Failure;
+
+/// Maximum number of fields and items in a body, apart from those within values. Each needs up to 300 bytes of memory.
+const PARTS_MAX: usize = 100_000;
+/// Maximum size of a string outside of values and metadata, in bytes. No valid name comes close, even with escapes.
+const NAME_BYTES_MAX: usize = 4 << 10;
+/// The fields whose values stay text, and those whose items do.
+const VALUE_FIELDS: [&str; 5] = ["value", "set", "add", "constraints", "access"];
+const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
+
+/// A query without parameters.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Nothing {}
+
+/// The optional parameters of a query, and whether each is a boolean.
+pub(super) struct Options(BTreeMap<String, bool>);
+
+impl Options {
+    pub(super) fn of<T: JsonSchema>() -> Self {
+        let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
+        let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
+        let properties = schema["properties"].as_object().into_iter().flatten();
+        // An empty session is an error, see `query`.
+        let options = properties
+            .filter(|(name, _)| *name != "session" && !required.iter().any(|other| other == *name))
+            .map(|(name, schema)| {
+                let kind = schema["type"].get(0).unwrap_or(&schema["type"]);
+                (name.clone(), kind == "boolean")
+            });
+        Self(options.collect())
+    }
+
+    /// The query as its parser expects it. httpx sends `None` as an empty value, and `requests` sends `True`.
+    pub(super) fn normalize(&self, query: &str) -> String {
+        let pairs = query.split('&').filter_map(|pair| {
+            let Some((name, value)) = pair.split_once('=') else {
+                return Some(pair.to_owned());
+            };
+            match (self.0.get(name), truth(value)) {
+                (Some(_), _) if value.is_empty() => None,
+                (Some(true), Some(truth)) => Some(format!("{name}={truth}")),
+                _ => Some(pair.to_owned()),
+            }
+        });
+        pairs.collect::<Vec<_>>().join("&")
+    }
+}
+
+/// A boolean in a query.
+pub(super) fn truth(text: &str) -> Option<bool> {
+    let is_among = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+    let is_true = is_among(&["true", "1", "on"]);
+    (is_true || is_among(&["false", "0"])).then_some(is_true)
+}
+
+pub(super) fn query<T: DeserializeOwned>(text: &str) -> Result<T> {
+    // The parser would replace such bytes, and two names would become one.
+    if percent_decode_str(text).decode_utf8().is_err() {
+        return Err(Problem::invalid(
+            "the query is not UTF-8; hint: encode names as encodeURIComponent does",
+        ));
+    }
+    // For the services, an empty id means no session or all of them. Here it comes from a variable that was not set.
+    if text
+        .split('&')
+        .any(|pair| matches!(pair, "session" | "session="))
+    {
+        return Err(Problem::invalid(
+            "the session parameter is empty; hint: pass a session id, or omit the parameter",
+        ));
+    }
+    let parser = serde_html_form::Deserializer::from_bytes(text.as_bytes());
+    serde_path_to_error::deserialize(parser).map_err(|error| misfit("query", error))
+}
+
+fn misfit(part: &str, error: impl std::fmt::Display) -> Problem {
+    Problem::invalid(format!(
+        "the {part} is not valid: {error}; hint: /v1/openapi.json describes each request"
+    ))
+}
+
+/// The body that a route takes.
+pub(super) trait Input: Sized {
+    fn read(body: Bytes) -> Result<Self>;
+    fn schema(generator: &mut SchemaGenerator) -> Option<Schema>;
+}
+
+impl Input for () {
+    fn read(body: Bytes) -> Result<Self> {
+        match body.trim_ascii() {
+            b"" | b"{}" => Ok(()),
+            _ => Err(Problem::invalid(
+                "this route takes no body; hint: pass its parameters in the query string",
+            )),
+        }
+    }
+
+    fn schema(_: &mut SchemaGenerator) -> Option<Schema> {
+        None
+    }
+}
+
+/// A JSON object with known fields.
+pub(super) struct Body<T>(pub(super) T);
+
+impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
+    fn read(body: Bytes) -> Result<Self> {
+        let text = object(&body)?;
+        if count_parts(text, 4) > PARTS_MAX {
+            let rejection = Rejection::invalid(format!(
+                "the body has more than {PARTS_MAX} fields and items; hint: send several requests"
+            ));
+            return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
+        }
+        if let Some(name) = long_name(text, 4) {
+            let start: String = name.as_str().chars().take(20).collect();
+            let rejection = Rejection::invalid(format!(
+                "the name {start}…\" has {} bytes, which is too long; hint: shorten it",
+                name.as_str().len() - 2
+            ));
+            return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
+        }
+        let mut parser = serde_json::Deserializer::from_str(text.as_str());
+        serde_path_to_error::deserialize(&mut parser)
+            .map(Self)
+            .map_err(|error| misfit("body", error))
+    }
+
+    fn schema(generator: &mut SchemaGenerator) -> Option<Schema> {
+        Some(generator.subschema_for::<T>())
+    }
+}
+
+/// The text of any JSON object: the arguments of a tool.
+pub(super) struct Object(pub(super) Bytes);
+
+impl Input for Object {
+    fn read(body: Bytes) -> Result<Self> {
+        // Generated Java clients send null for a body that is left out.
+        let given = if *body == *b"null" { &[][..] } else { &body };
+        Ok(Self(match object(given)?.as_str() {
+            "{}" => Bytes::from_static(b"{}"),
+            text => body.slice_ref(text.as_bytes()),
+        }))
+    }
+
+    fn schema(_: &mut SchemaGenerator) -> Option<Schema> {
+        Some(json_schema!({"type": "object", "additionalProperties": true}))
+    }
+}
+
+/// An empty body counts as an empty object. Any `Content-Type` is accepted, because `curl -d` names a wrong one.
+fn object(body: &[u8]) -> Result<Text<'_>> {
+    let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
+    if body.trim_ascii().is_empty() {
+        return Ok(Text::trusted("{}"));
+    }
+    let problem = if body.starts_with(b"--") {
+        "is a multipart form; hint: send JSON, with file contents as Base64 strings".to_owned()
+    } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
+        "is not UTF-8; hint: send JSON in UTF-8, without compression".to_owned()
+    } else if depth(body) > DEPTH_MAX {
+        format!("is nested more than {DEPTH_MAX} levels deep; hint: flatten it")
+    } else {
+        match Text::parse(body) {
+            Ok(text) if text.kind() == JsonType::Object => return Ok(text),
+            Ok(_) => {
+                "is not a JSON object; hint: send an object, such as {\"value\": 1}".to_owned()
+            }
+            Err(error) => format!("is not JSON: {error}; hint: {}", syntax_hint(body, &error)),
+        }
+    };
+    Err(Problem::invalid(format!("the body {problem}")))
+}
+
+/// What to do about the mistake at the position of an error.
+fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
+    let lines = body.split_inclusive(|byte| *byte == b'\n');
+    let earlier = lines.take(error.line().saturating_sub(1));
+    let offset = earlier.map(<[u8]>::len).sum::<usize>() + error.column().saturating_sub(1);
+    let (before, rest) = body.split_at(offset.min(body.len()));
+    let starts = |words: &[&str]| words.iter().any(|word| rest.starts_with(word.as_bytes()));
+    if error.is_eof() {
+        "the body ends too early, so check its brackets and quotes"
+    } else if starts(&["NaN", "Infinity"]) {
+        "JSON has no NaN or Infinity; send null, or for a variable a string with \"type\": \"float\""
+    } else if starts(&["//", "/*", "#"]) {
+        "JSON has no comments, so remove them"
+    } else if starts(&["]", "}"]) && before.trim_ascii_end().ends_with(b",") {
+        "remove the comma before the closing bracket"
+    } else if starts(&["True", "False", "None"]) {
+        "JSON spells these true, false and null"
+    } else {
+        "send an object, with keys and strings in double quotes"
+    }
+}
+
+/// The deepest nesting of brackets outside of strings.
+fn depth(text: &[u8]) -> usize {
+    let (mut bytes, mut is_string, mut level, mut deepest) = (text.iter(), false, 0_usize, 0);
+    while let Some(byte) = bytes.next() {
+        match (byte, is_string) {
+            (b'"', _) => is_string = !is_string,
+            (b'\\', true) => _ = bytes.next(),
+            (b'[' | b'{', false) => {
+                level += 1;
+                deepest = deepest.max(level);
+            }
+            (b']' | b'}', false) => level = level.saturating_sub(1),
+            _ => {}
+        }
+    }
+    deepest
+}
+
+/// The number of fields and items in the first levels. No request has fields below the fourth one.
+fn count_parts(text: Text<'_>, levels: usize) -> usize {
+    let Some(below) = levels.checked_sub(1) else {
+        return 0;
+    };
+    let fields = text.members().map(|(key, value)| match &*key.name() {
+        name if VALUE_FIELDS.contains(&name) => (value, 0),
+        name if VALUES_FIELDS.contains(&name) => (value, 1),
+        _ => (value, below),
+    });
+    let parts = fields
+        .chain(text.items().map(|item| (item, below)))
+        .take(PARTS_MAX + 1);
+    parts
+        .map(|(part, levels)| 1 + count_parts(part, levels.min(below)))
+        .sum()
+}
+
+/// A key, or a string outside of values and metadata, that is too long for any field. Later checks would copy it often.
+fn long_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
+    if text.kind() == JsonType::String {
+        return (text.as_str().len() > NAME_BYTES_MAX).then_some(text);
+    }
+    let below = levels.checked_sub(1)?;
+    let is_data = |name: &str| {
+        name == "metadata" || VALUE_FIELDS.contains(&name) || VALUES_FIELDS.contains(&name)
+    };
+    let fields = text.members().filter(|(key, _)| !is_data(&key.name()));
+    let mut parts = fields.flat_map(<[_; 2]>::from).chain(text.items());
+    parts.find_map(|part| long_name(part, below))
+}
+
+#[cfg(test)]
+mod tests {
+    use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_syntax_error_names_its_cause() {
+        for (body, hint) in [
+            (r#"{"é": NaN}"#, "no NaN"),
+            ("{\r\n\"a\": [\n-Infinity]}", "no NaN"),
+            ("{\n  // why\n}", "no comments"),
+            (r#"{"a": 1 /* why */}"#, "no comments"),
+            (r#"{"a": 1} # why"#, "no comments"),
+            ("{\"a\": 1,\n}", "comma"),
+            (r#"{"a": [1,]}"#, "comma"),
+            (r#"{"a": None}"#, "null"),
+            (r#"{"a": "b}"#, "too early"),
+            ("{'a': 1}", "double quotes"),
+        ] {
+            let problem = serde_json::to_value(object(body.as_bytes()).unwrap_err()).unwrap();
+            assert!(problem["hint"].to_string().contains(hint), "{problem}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(crate::random_tests::seeded(256))]
+
+        #[test]
+        fn brackets_in_strings_are_no_levels(text in r#"[\[\]{}"\\aé]{0,12}"#, levels in 0_usize..200) {
+            let string = serde_json::json!(text);
+            let body = format!("{}{string}{}", format!("{{{string}:").repeat(levels), "}".repeat(levels));
+            prop_assert_eq!(depth(body.as_bytes()), levels);
+            prop_assert_eq!(object(body.as_bytes()).is_ok(), (1..=DEPTH_MAX).contains(&levels));
+        }
+
+        #[test]
+        fn exactly_objects_are_accepted(text in r#"\{("a":|[\[\]{}",1 \\]){0,8}\}"#) {
+            let is_json = serde_json::from_str::<serde_json::Value>(&text).is_ok();
+            prop_assert_eq!(Body::<serde_json::Value>::read(text.into()).is_ok(), is_json);
+        }
+
+        #[test]
+        fn any_name_passes_a_query(name in ".*") {
+            let text = format!("name={}", utf8_percent_encode(&name, NON_ALPHANUMERIC));
+            prop_assert_eq!(&query::<BTreeMap<String, String>>(&text).unwrap()["name"], &name);
+        }
+    }
+}

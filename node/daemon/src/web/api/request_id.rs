@@ -1,0 +1,113 @@
+//! The request id of a write with an `Idempotency-Key`. It also names the content of the write. Otherwise, another write
+//! with the same key would get the answer of the first one.
+
+use prost_types::Any;
+use snakepit_json::canonical;
+use snakepit_machine::{Rejection, RowsExt as _};
+use snakepit_proto::bridge::RegisterVariableRequest;
+use snakepit_proto::hex;
+use snakepit_proto::session::CommitRequest;
+use snakepit_proto::session::change::Change;
+
+use crate::failure::{Failure, invalid_data};
+use crate::replica::{is_sealed, stores_value_digests};
+use crate::services::Scope;
+
+/// These methods have no values, and their session exists only before or only after them.
+const WITHOUT_VALUES: [&str; 2] = ["InitializeSession", "CleanupSession"];
+
+/// A write with hashes of canonical JSON in place of its values. The log keeps its digest, so it must stay the same in all
+/// releases.
+pub(super) fn by_value<M: Clone + 'static>(message: &M, value_bytes_max: u64) -> M {
+    let mut copy = message.clone();
+    let message: &mut dyn std::any::Any = &mut copy;
+    // A far larger value is rejected anyway, and sorting its keys would take much memory.
+    let may_fit = |bytes: usize| bytes as u64 <= 2 * value_bytes_max;
+    let rewrite = |values: &mut dyn Iterator<Item = &mut Any>| {
+        for any in values {
+            let hash = match may_fit(any.value.len()) {
+                true => blake3::hash(&canonical::content(any)),
+                false => blake3::hash(&any.value),
+            };
+            any.value = hash.as_bytes().to_vec();
+            // No real value must look like the hash of another one.
+            any.type_url.push('#');
+        }
+    };
+    if let Some(commit) = message.downcast_mut::<CommitRequest>() {
+        for change in commit.changes.iter_mut().flat_map(|it| &mut it.change) {
+            match change {
+                Change::Set(value) => rewrite(&mut std::iter::once(value)),
+                Change::List(list) => rewrite(&mut list.items.iter_mut()),
+                Change::TrimmedList(it) => {
+                    rewrite(&mut it.list.iter_mut().flat_map(|list| &mut list.items));
+                }
+                Change::Add(_) | Change::Delete(_) => {}
+            }
+        }
+        let submits = commit.submits.iter_mut();
+        rewrite(&mut submits.flat_map(|submit| submit.parameters.values_mut()));
+    } else if let Some(new) = message.downcast_mut::<RegisterVariableRequest>() {
+        rewrite(&mut new.initial_value.iter_mut());
+        for document in [&mut new.constraints_json, &mut new.access_control_json] {
+            if may_fit(document.len())
+                && let Some(text) = canonical::text(document.as_bytes())
+            {
+                *document = String::from_utf8_lossy(&text).into_owned();
+            }
+        }
+    }
+    copy
+}
+
+/// `prefix` stands for the key and its sender. `contents` are the digests of the write as it was sent, and of
+/// [`by_value`]. Fails if the session remembers this prefix only with other contents.
+pub(super) async fn with_content(
+    scope: &Scope,
+    session_id: &str,
+    prefix: &str,
+    contents: &[String; 2],
+) -> Result<String, Failure> {
+    let (replica, context) = (&scope.node.replica, &scope.context);
+    replica.barrier(context).await?;
+    let mut ids = contents
+        .each_ref()
+        .map(|content| format!("{prefix}:{content}"));
+    if is_sealed(session_id) && !WITHOUT_VALUES.contains(&context.name) {
+        // The log keeps the id for ever. With a plain digest, anybody could try out values.
+        context.check_session(session_id)?;
+        let key = replica.sealer().session_key(context, session_id).await?;
+        let key = key.ok_or_else(|| Rejection::no_session(session_id))?;
+        ids = ids.map(|id| format!("{prefix}:{:.32}", hex(&key.digest(id.as_bytes()))));
+    }
+    let session_id = match session_id {
+        "" => scope.node.jobs.enter_jobs(context, "").await?,
+        id => id.to_owned(),
+    };
+    let prefix = prefix.to_owned();
+    let read = replica.read_blocking(move |state| {
+        state.with_view(|state| {
+            let session = state.session(&session_id).map_err(invalid_data)?;
+            session.map_or(Ok(Vec::new()), |session| {
+                state.answered_ids(&session, &prefix)
+            })
+        })
+    });
+    let known = read.await?;
+    let [by_text, by_value] = ids;
+    let is_known = |id: &str| known.iter().any(|known| known.starts_with(id));
+    if is_known(&by_text) {
+        return Ok(by_text);
+    }
+    if is_known(&by_value) {
+        return Ok(by_value);
+    }
+    if known.is_empty() {
+        let is_by_value = by_text != by_value && stores_value_digests(replica, context).await;
+        return Ok(if is_by_value { by_value } else { by_text });
+    }
+    Err(Failure::key_reused(
+        "this Idempotency-Key was already used for a different request, which took effect; hint: retry requests \
+         unchanged, and use a new key for each new request",
+    ))
+}

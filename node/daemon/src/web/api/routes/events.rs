@@ -1,0 +1,225 @@
+//! The event log.
+
+use std::borrow::Cow;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Serialize, Serializer};
+use snakepit_evidence::event::EventJson;
+use snakepit_evidence::filter;
+use snakepit_proto::cluster::{EventFilter, ReadEventsRequest, StoredEvent};
+use snakepit_proto::{events, hex};
+
+use crate::failure::{Failure, invalid_data, unavailable};
+use crate::services::Scope;
+use crate::services::audit::read_events;
+use crate::web::api::Result;
+use crate::web::api::caller::Caller;
+use crate::web::api::output::{Limit, Paged, page};
+use crate::web::api::problem::Problem;
+use crate::web::api::sse::{Event, Events, parse_id};
+use crate::web::api::value::Time;
+
+/// Total size of stored events after which a page ends.
+const PAGE_BYTES: usize = 8 << 20;
+/// Time between two checks whether this node still gets new events.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct LogEvent(snakepit_machine::Event, bytes::Bytes);
+
+impl LogEvent {
+    fn of(stored: StoredEvent) -> Result<Self> {
+        let event =
+            events::decode(&stored.event).map_err(|error| Failure::from(invalid_data(error)))?;
+        Ok(Self(event, stored.hash))
+    }
+}
+
+impl Serialize for LogEvent {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(event, hash) = self;
+        EventJson { event, hash }.serialize(serializer)
+    }
+}
+
+impl JsonSchema for LogEvent {
+    fn schema_name() -> Cow<'static, str> {
+        "LogEvent".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let text = json_schema!({"type": "string"});
+        let map = json_schema!({"type": "object", "additionalProperties": true});
+        json_schema!({
+            "description": "An event in the evidence format, with additional fields that are not listed here.",
+            "type": "object",
+            "properties": {
+                "position": {"type": "integer"}, "time": text, "session": text, "event": text,
+                "change": map, "principal": map, "cause": map, "hash": text,
+            },
+            "required": ["position", "time", "session", "event", "change", "principal", "cause", "hash"],
+            "additionalProperties": true,
+        })
+    }
+}
+
+/// Defines a query with its own parameters and those that select events.
+macro_rules! with_filter {
+    ($name:ident { $($fields:tt)* }) => {
+        #[derive(Default, Deserialize, JsonSchema)]
+        #[serde(default, deny_unknown_fields)]
+        pub(super) struct $name {
+            session: String,
+            /// Event kinds, such as `VariableSet`.
+            event: Vec<String>,
+            variable: String,
+            principal: String,
+            tool: String,
+            call_id: String,
+            /// Code identity of the worker.
+            code: String,
+            $($fields)*
+        }
+
+        impl $name {
+            fn request(&self, since_ms: u64, until_ms: u64) -> Result<ReadEventsRequest> {
+                let filter = EventFilter {
+                    events: self.event.clone(),
+                    variable: self.variable.clone(),
+                    principal: self.principal.clone(),
+                    tool: self.tool.clone(),
+                    call_id: self.call_id.clone(),
+                    code: self.code.clone(),
+                    since_ms,
+                    until_ms,
+                    ..EventFilter::default()
+                };
+                filter::check(&filter).map_err(Problem::invalid)?;
+                Ok(ReadEventsRequest {
+                    session_id: self.session.clone(),
+                    filter: Some(filter),
+                    ..ReadEventsRequest::default()
+                })
+            }
+        }
+    };
+}
+
+with_filter!(ListQuery {
+    /// Only events after this position.
+    after: u64,
+    since: Option<Time>,
+    until: Option<Time>,
+    newest_first: bool,
+    limit: Limit,
+    /// `next_page` of the previous page.
+    #[schemars(with = "Option<String>")]
+    page: Option<NonZeroU64>,
+});
+
+pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<LogEvent> {
+    let (since_ms, until_ms) = (Time::ms(query.since.take())?, Time::ms(query.until.take())?);
+    let mut request = query.request(since_ms, until_ms)?;
+    request.from_position = query.after.saturating_add(1);
+    request.newest_first = query.newest_first;
+    // One more event shows where the next page begins.
+    request.limit = u64::from(query.limit.0) + 1;
+    match query.page {
+        Some(first) if query.newest_first => request.to_position = first.get(),
+        Some(first) => request.from_position = first.get(),
+        None => {}
+    }
+    let read = |scope: Scope, request| async move {
+        // The service would also answer without a leader, and the last page would look complete.
+        scope.node.replica.barrier(&scope.context).await?;
+        read_events(scope, request).await
+    };
+    let mut stored = caller.read(request, read).await?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while let Some(next) = stored.next().await.transpose()? {
+        if next.event.is_empty() || found.len() == usize::from(query.limit.0) || bytes >= PAGE_BYTES
+        {
+            return page(found, next.position.to_string());
+        }
+        bytes += next.event.len();
+        found.push(LogEvent::of(next));
+    }
+    page(found, String::new())
+}
+
+with_filter!(FollowQuery {
+    /// Begin after this position, instead of with new events.
+    after: Option<u64>,
+    /// In place of the header `Last-Event-ID`.
+    last_event_id: Option<String>,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects.
+    event_source: bool,
+});
+
+/// After a restore, a position can belong to another event. So an id has a part of the hash.
+fn event_id(position: u64, hash: &[u8]) -> String {
+    format!("{position}.{:.16}", hex(hash))
+}
+
+/// The position after which a stream begins, and its id. Fails if the log lacks the event that the client names.
+async fn find_start(
+    scope: &Scope,
+    after: Option<u64>,
+    last_id: Option<&str>,
+) -> Result<(u64, String), Failure> {
+    let replica = &scope.node.replica;
+    replica.barrier(&scope.context).await?;
+    let read = replica.read_blocking(move |state| {
+        let (end, hash) = state.with_view(|state| state.chain_head())?;
+        Ok(match after {
+            Some(0) => (0, [0; 32]),
+            Some(position) if position < end => (position, state.event(position)?.hash),
+            _ => (end, hash),
+        })
+    });
+    let (position, hash) = read.await?;
+    let id = event_id(position, &hash);
+    if after.is_some_and(|after| after != position) || last_id.is_some_and(|last| last != id) {
+        return Err(Failure::Refused(
+            "the event to resume after is not in the log; hint: if the cluster was restored, read the log again".into(),
+        ));
+    }
+    Ok((position, id))
+}
+
+pub(super) async fn follow(
+    caller: Caller,
+    mut query: FollowQuery,
+    (): (),
+) -> Result<Events<LogEvent>> {
+    let last_id = caller.last_event_id(query.last_event_id.take())?;
+    let last_id = last_id.as_deref();
+    let last = last_id.map(parse_id::<String>).transpose()?;
+    let after = last.map(|(position, _)| position).or(query.after);
+    let start = move |scope: Scope, mut request: ReadEventsRequest| async move {
+        let (position, id) = find_start(&scope, after, last_id).await?;
+        (request.from_position, request.follow) = (position + 1, true);
+        Ok((0, (id, read_events(scope, request).await?.1)))
+    };
+    let (id, stored) = caller.read(query.request(0, 0)?, start).await?;
+    let events = stored.map(|stored| {
+        let stored = stored?;
+        let id = event_id(stored.position, &stored.hash);
+        Ok(Event::Message(Some(id), LogEvent::of(stored)?))
+    });
+    let api = caller.api;
+    let cut_off = async move {
+        while tokio::time::timeout(LEADER_CHECK_INTERVAL, api.stop.cancelled())
+            .await
+            .is_err()
+            && api.node.replica.leader_confirmed()
+        {}
+    };
+    let end = unavailable("this node is stopping, or has no contact with a leader");
+    let events = stream::iter([Ok(Event::Ready(id))])
+        .chain(events.take_until(cut_off))
+        .chain(stream::iter([Err(end.into())]));
+    Ok(Events::of_read(events.boxed(), query.event_source))
+}

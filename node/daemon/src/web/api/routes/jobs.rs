@@ -1,0 +1,365 @@
+//! Reads, follows, stops, cancels and retries jobs.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use futures_util::stream::{self, StreamExt as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_machine::{JobState, Rejection, RejectionKind};
+use snakepit_proto::session::{
+    self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest, StopJobRequest,
+};
+
+use super::calls::CallResult;
+use super::submits::{Submitted, accepted};
+use crate::failure::{ErrorKind, Failure, unavailable};
+use crate::jobs::response_of;
+use crate::services::jobs;
+use crate::web::api::Result;
+use crate::web::api::caller::Caller;
+use crate::web::api::output::{Accepted, Limit, Paged, page};
+use crate::web::api::problem::Problem;
+use crate::web::api::sse::{Event, Events, parse_id};
+use crate::web::api::value::{Time, Value, some};
+
+/// Time between two looks at the progress of a running job, and at a job that waits. The end is noticed at once.
+const RUNNING_POLL_MS: u64 = 250;
+const WAITING_POLL_MS: u64 = 1_000;
+/// A node that needs longer for one look sends its client to another one.
+const LOOK_LIMIT_MS: u32 = 5_000;
+
+/// A job id: `NAME@SESSION`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(try_from = "String")]
+#[schemars(inline)]
+pub(super) struct JobId {
+    pub(super) name: String,
+    pub(super) session: String,
+}
+
+impl TryFrom<String> for JobId {
+    type Error = &'static str;
+
+    fn try_from(id: String) -> Result<Self, Self::Error> {
+        let parts = id
+            .split_once('@')
+            .filter(|(_, session)| !session.is_empty());
+        let (name, session) = parts.ok_or("it must have the form NAME@SESSION")?;
+        Ok(Self {
+            name: name.to_owned(),
+            session: session.to_owned(),
+        })
+    }
+}
+
+impl JobId {
+    async fn read(&self, caller: &Caller, wait_ms: u64, with_submit: bool) -> Result<session::Job> {
+        let request = GetJobRequest {
+            session_id: self.session.clone(),
+            name: self.name.clone(),
+            wait_ms,
+            with_submit,
+            ..Default::default()
+        };
+        caller.read(request, jobs::progress::get_job).await
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct JobQuery {
+    id: JobId,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Job {
+    id: String,
+    tool: String,
+    #[schemars(extend("enum" = ["waiting", "ready", "running", "succeeded", "failed", "cancelled"]))]
+    state: String,
+    /// Why the job is not running yet, or why it failed or was cancelled.
+    reason: Option<String>,
+    /// A finished job has either a result or an error. Listings include neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Problem>,
+    /// The latest value yielded by the running attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    progress: Option<Value>,
+    principal: String,
+    /// Number of the latest attempt; 0 before the first one.
+    attempt: u32,
+    node: Option<u64>,
+    cron: Option<String>,
+    submitted_at: Option<Time>,
+    due_at: Option<Time>,
+    started_at: Option<Time>,
+    ended_at: Option<Time>,
+    /// Whether the job was asked to stop while it was running.
+    stopped: bool,
+    /// Log position of the submit. Sort by it to get the order in which jobs were submitted.
+    position: u64,
+    /// Id of the latest attempt. The changes that it makes have this as the `call_id` of their author.
+    call_id: Option<String>,
+    /// Included in watches and on request, if you may see them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    arguments: Option<BTreeMap<String, Value>>,
+}
+
+fn arguments(submit: &session::Submit) -> Result<BTreeMap<String, Value>> {
+    let mut arguments = BTreeMap::new();
+    for (name, value) in &submit.parameters {
+        let payload = submit
+            .binary_parameters
+            .get(name)
+            .cloned()
+            .unwrap_or_default();
+        arguments.insert(name.clone(), Value::of_tool(Some(value), &payload)?);
+    }
+    Ok(arguments)
+}
+
+fn is_open(job: &session::Job) -> bool {
+    JobState::from_name(&job.state).is_some_and(JobState::is_open)
+}
+
+impl Job {
+    fn without_values(job: &session::Job) -> Self {
+        let submit = job.submit.as_ref().filter(|_| job.refusal.is_empty());
+        Self {
+            id: format!("{}@{}", job.name, job.session_id),
+            tool: job.tool.clone(),
+            state: job.state.clone(),
+            reason: some(job.reason.clone()),
+            result: None,
+            error: None,
+            progress: None,
+            principal: job.principal.clone(),
+            attempt: job.attempt,
+            node: some(job.node),
+            cron: some(job.cron.clone()),
+            submitted_at: Time::of_ms(job.submitted_ms),
+            due_at: Time::of_ms(job.due_ms),
+            started_at: Time::of_ms(job.started_ms),
+            ended_at: Time::of_ms(job.ended_ms),
+            stopped: job.stopped,
+            position: job.position,
+            call_id: some(job.call_id.clone()),
+            arguments: submit.and_then(|submit| arguments(submit).ok()),
+        }
+    }
+
+    pub(super) fn with_values(job: session::Job) -> Self {
+        let mut shown = Self::without_values(&job);
+        if is_open(&job) {
+            let progress = job
+                .progress
+                .map(|value| Value::of_tool(Some(&value), &job.binary_progress));
+            shown.progress = progress.and_then(Result::ok);
+            return shown;
+        }
+        match response_of(job)
+            .map_err(Problem::from)
+            .and_then(CallResult::try_from)
+        {
+            Ok(call) => shown.result = Some(call.result),
+            Err(problem) => shown.error = Some(problem),
+        }
+        shown
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GetQuery {
+    id: JobId,
+    /// How long to wait for the job to finish. The node responds within 30 s regardless, so check the state.
+    #[serde(default)]
+    wait_ms: u64,
+    /// Include the job's arguments.
+    #[serde(default)]
+    arguments: bool,
+}
+
+pub(super) async fn get(caller: Caller, query: GetQuery, (): ()) -> Result<Json<Job>> {
+    Ok(Json(Job::with_values(
+        query
+            .id
+            .read(&caller, query.wait_ms, query.arguments)
+            .await?,
+    )))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FollowQuery {
+    id: JobId,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects, and respond with 204 once it has seen `end`, so that it stops.
+    #[serde(default)]
+    event_source: bool,
+}
+
+/// Each message has the whole state, so a stream continues with the current one. Its id names the job's submit.
+pub(super) async fn follow(
+    mut caller: Caller,
+    FollowQuery { id, event_source }: FollowQuery,
+    (): (),
+) -> Result<Events<Job>> {
+    let last = caller.last_event_id(None)?;
+    let last = last.as_deref().map(parse_id::<u32>).transpose()?;
+    let first = id.read(&caller, 0, false).await?;
+    check_is_same(
+        &first,
+        last.map_or(first.position, |(position, _)| position),
+    )?;
+    caller.client.limit_time(LOOK_LIMIT_MS);
+    let later = stream::try_unfold(
+        (caller, id, first.clone()),
+        |(caller, id, last)| async move {
+            let next = next_state(&caller, &id, &last).await?;
+            Ok(next.map(|job| (job.clone(), (caller, id, job))))
+        },
+    );
+    let events = stream::iter([Ok(first)])
+        .chain(later)
+        .map(|job: Result<session::Job>| {
+            let job = job?;
+            let id = format!("{}.{}", job.position, job.attempt);
+            Ok(Event::Message(Some(id), Job::with_values(job)))
+        });
+    Ok(Events::of_read(events.boxed(), event_source))
+}
+
+/// `None` after the end of the job.
+async fn next_state(
+    caller: &Caller,
+    id: &JobId,
+    last: &session::Job,
+) -> Result<Option<session::Job>> {
+    let is_waiting = last.state == JobState::Waiting.name();
+    let wait_ms = if is_waiting {
+        WAITING_POLL_MS
+    } else {
+        RUNNING_POLL_MS
+    };
+    while is_open(last) {
+        let job = match id.read(caller, wait_ms, false).await {
+            Err(problem) if problem.0.kind == ErrorKind::Deadline.as_str() => {
+                return Err(unavailable("this node has no contact with a leader").into());
+            }
+            job => job?,
+        };
+        check_is_same(&job, last.position)?;
+        if job != *last {
+            return Ok(Some(job));
+        }
+    }
+    Ok(None)
+}
+
+fn check_is_same(job: &session::Job, position: u64) -> Result<(), Failure> {
+    let message = "the job has finished, and a new job was submitted under its name; hint: follow the new job without \
+        Last-Event-ID";
+    match job.position == position {
+        true => Ok(()),
+        false => Err(Rejection::new(RejectionKind::Conflict, message).into()),
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    session: Option<String>,
+    #[serde(default)]
+    state: Vec<String>,
+    #[serde(default)]
+    tool: String,
+    #[serde(default)]
+    limit: Limit,
+    /// The `next_page` value from the previous page.
+    #[serde(default)]
+    page: String,
+    /// Include the jobs' arguments. Pages may then be shorter.
+    #[serde(default)]
+    arguments: bool,
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job> {
+    let request = ListJobsRequest {
+        session_id: query.session.unwrap_or_default(),
+        states: query.state,
+        tool: query.tool,
+        node: 0,
+        page_size: query.limit.0.into(),
+        page_token: query.page,
+        with_submit: query.arguments,
+    };
+    let found = caller.read(request, jobs::list::list_jobs).await?;
+    page(
+        found.jobs.iter().map(Job::without_values).map(Ok),
+        found.next_page_token,
+    )
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct JobCancelled {
+    /// False if the job had already finished.
+    cancelled: bool,
+}
+
+pub(super) async fn cancel(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Json<JobCancelled>> {
+    let request = CancelJobsRequest {
+        session_id: id.session.clone(),
+        names: vec![id.name],
+        position: 0,
+    };
+    let response = caller
+        .write(&id.session, request, jobs::control::cancel_jobs)
+        .await?;
+    Ok(Json(JobCancelled {
+        cancelled: !response.cancelled.is_empty(),
+    }))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct JobStopped {
+    /// False if the job had already finished.
+    stopped: bool,
+}
+
+pub(super) async fn stop(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Json<JobStopped>> {
+    let request = StopJobRequest {
+        session_id: id.session.clone(),
+        name: id.name,
+        position: 0,
+    };
+    let response = caller.write(&id.session, request, jobs::control::stop_job);
+    let stopped = response.await?.stopped;
+    Ok(Json(JobStopped { stopped }))
+}
+
+pub(super) async fn retry(
+    caller: Caller,
+    JobQuery { id }: JobQuery,
+    (): (),
+) -> Result<Accepted<Submitted>> {
+    let request = RetryJobRequest {
+        session_id: id.session.clone(),
+        name: id.name.clone(),
+        position: 0,
+    };
+    caller
+        .write(&id.session, request, jobs::control::retry_job)
+        .await?;
+    Ok(accepted(format!("{}@{}", id.name, id.session)))
+}

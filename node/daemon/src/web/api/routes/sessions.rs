@@ -1,0 +1,197 @@
+//! Sessions.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use axum::Json;
+use axum::http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_proto::bridge::{
+    CleanupSessionRequest, GetSessionRequest, GetSessionResponse, HeartbeatRequest,
+    InitializeSessionRequest, SessionConfig,
+};
+use snakepit_proto::cluster::ListSessionsRequest;
+
+use crate::failure::Failure;
+use crate::services::bridge::sessions::{
+    cleanup_session, get_session, heartbeat, initialize_session,
+};
+use crate::services::cluster::list_sessions;
+use crate::web::api::Result;
+use crate::web::api::caller::Caller;
+use crate::web::api::condition::only_creates;
+use crate::web::api::input::Body;
+use crate::web::api::output::{Limit, Paged, page};
+use crate::web::api::problem::Problem;
+use crate::web::api::value::{Time, some};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SessionQuery {
+    pub(super) session: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Session {
+    id: String,
+    metadata: BTreeMap<String, String>,
+    created_at: Option<Time>,
+    expires_at: Option<Time>,
+    /// The session expires after this many seconds of inactivity.
+    ttl_s: i64,
+    variable_count: i32,
+    /// The data subject whose key encrypts the session's values.
+    subject: Option<String>,
+}
+
+impl From<GetSessionResponse> for Session {
+    fn from(session: GetSessionResponse) -> Self {
+        Self {
+            id: session.session_id,
+            metadata: session.metadata,
+            created_at: Time::of(session.created_at),
+            expires_at: Time::of(session.expires_at),
+            ttl_s: session.ttl_seconds,
+            variable_count: session.variable_count,
+            subject: some(session.subject),
+        }
+    }
+}
+
+pub(super) async fn get(caller: Caller, query: SessionQuery, (): ()) -> Result<Json<Session>> {
+    let request = GetSessionRequest {
+        session_id: query.session,
+    };
+    Ok(Json(caller.read(request, get_session).await?.into()))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    /// Glob pattern for the whole id, with `*` and `?`.
+    #[serde(default)]
+    pattern: String,
+    #[serde(default)]
+    limit: Limit,
+    /// The `next_page` value from the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Session> {
+    let request = ListSessionsRequest {
+        pattern: query.pattern,
+        page_size: query.limit.0.into(),
+        page_token: query.page,
+        ..Default::default()
+    };
+    let found = caller.read(request, list_sessions).await?;
+    page(
+        found.sessions.into_iter().map(Session::from).map(Ok),
+        found.next_page_token,
+    )
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSession {
+    /// The session expires after this many seconds of inactivity.
+    ttl_s: Option<NonZeroU32>,
+    metadata: Option<BTreeMap<String, String>>,
+    /// The data subject whose key encrypts the session's values. If set, the session id must start with `sealed:`.
+    subject: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SessionCreated {
+    id: String,
+    /// False if the session already existed, in which case the request body was ignored.
+    created: bool,
+}
+
+pub(super) async fn create(
+    caller: Caller,
+    SessionQuery { session: id }: SessionQuery,
+    Body(new): Body<NewSession>,
+) -> Result<Json<SessionCreated>> {
+    let request = InitializeSessionRequest {
+        session_id: id.clone(),
+        metadata: new.metadata.unwrap_or_default(),
+        config: Some(SessionConfig {
+            ttl_seconds: new.ttl_s.map_or(0, |ttl| ttl.get().into()),
+            ..Default::default()
+        }),
+        subject: new.subject.unwrap_or_default(),
+        ttl_is_minimum: false,
+    };
+    let must_be_new = only_creates(&caller)?;
+    let created = caller
+        .write(&id, request, initialize_session)
+        .await?
+        .created;
+    if must_be_new && !created {
+        let message = format!("session {id} exists; hint: use it, or choose another id");
+        let problem = Problem::from(Failure::from(Rejection::new(
+            RejectionKind::Conflict,
+            message,
+        )));
+        return Err(problem.with_status(StatusCode::PRECONDITION_FAILED));
+    }
+    Ok(Json(SessionCreated { id, created }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SessionChange {
+    ttl_s: NonZeroU32,
+}
+
+pub(super) async fn change(
+    caller: Caller,
+    SessionQuery { session }: SessionQuery,
+    Body(change): Body<SessionChange>,
+) -> Result<()> {
+    let request = HeartbeatRequest {
+        session_id: session.clone(),
+        ttl_seconds: change.ttl_s.get().into(),
+        client_time: None,
+    };
+    let response = caller.write(&session, request, heartbeat).await?;
+    match response.session_valid {
+        true => Ok(()),
+        false => Err(Failure::from(Rejection::no_session(&session)).into()),
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DeleteQuery {
+    session: String,
+    /// Delete the session even if an optimization has locked one of its variables.
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SessionDeleted {
+    existed: bool,
+}
+
+pub(super) async fn delete(
+    caller: Caller,
+    query: DeleteQuery,
+    (): (),
+) -> Result<Json<SessionDeleted>> {
+    let request = CleanupSessionRequest {
+        session_id: query.session.clone(),
+        force: query.force,
+    };
+    let response = caller
+        .write(&query.session, request, cleanup_session)
+        .await?;
+    Ok(Json(SessionDeleted {
+        existed: response.resources_cleaned > 0,
+    }))
+}

@@ -1,0 +1,155 @@
+//! The items of tools and jobs, as server-sent events.
+
+use futures_util::stream::{self, Stream, StreamExt as _};
+use prost::Message as _;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use snakepit_json::results::chunk_text;
+use snakepit_proto::bridge::{ExecuteToolRequest, ToolChunk};
+use snakepit_proto::session::{JobUpdate, StreamJobRequest};
+use tonic::Status;
+
+use super::calls::{CallQuery, CallResult};
+use super::jobs::{Job, JobId};
+use crate::failure::Failure;
+use crate::services::bridge::tools::execute_streaming_tool;
+use crate::services::jobs;
+use crate::web::api::Result;
+use crate::web::api::caller::Caller;
+use crate::web::api::input::Object;
+use crate::web::api::problem::Problem;
+use crate::web::api::sse::{Event, Events, parse_id};
+use crate::web::api::value::{Value, some};
+
+pub(super) async fn tool(
+    mut caller: Caller,
+    query: CallQuery,
+    arguments: Object,
+) -> Result<Events<Value>> {
+    let last = caller.last_event_id(None)?;
+    if let Some((name, offset)) = last.as_deref().and_then(|id| id.split_once('@')) {
+        let request = StreamJobRequest {
+            session_id: query.session.unwrap_or_default(),
+            name: name.to_owned(),
+            offset: offset.to_owned(),
+        };
+        let updates = caller.read(request, jobs::progress::stream_job).await;
+        let updates = updates.map_err(|problem| problem.maybe_done_if(true))?;
+        let prefix = format!("{name}@");
+        let events = updates.flat_map(move |update| job_events(update, &prefix));
+        return Ok(Events::of_call(events.boxed()));
+    }
+    let mut request = match last.as_deref().map(parse_id).transpose()? {
+        None => query.request(&mut caller, arguments).await?,
+        // The log has the arguments.
+        Some((resume_from, resume_call_id)) => {
+            let request = ExecuteToolRequest {
+                tool_name: query.tool.clone(),
+                session_id: query.session.clone().unwrap_or_default(),
+                resume_call_id,
+                resume_from,
+                ..Default::default()
+            };
+            query.with_options(&mut caller, request)
+        }
+    };
+    (request.with_result, request.with_job) = (true, true);
+    let chunks = caller.client.call(
+        caller.user.as_ref(),
+        caller.method,
+        request,
+        execute_streaming_tool,
+    );
+    let chunks = chunks
+        .await
+        .map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
+    // The ids of a job's events name the job, so that a client that connects again does not submit another one.
+    let mut prefix = String::new();
+    let events = chunks.flat_map(move |chunk| {
+        let event = match chunk {
+            Ok(chunk) if !chunk.job_update.is_empty() => {
+                let update = JobUpdate::decode(chunk.job_update);
+                if let Ok(update) = &update
+                    && let Some((name, _)) = update.job_id.split_once('@')
+                {
+                    prefix = format!("{name}@");
+                }
+                let update = update.map_err(|error| Failure::from(error).into_status());
+                return job_events(update, &prefix).left_stream();
+            }
+            Ok(ToolChunk {
+                result: Some(returned),
+                ..
+            }) => Some(CallResult::try_from(*returned).map(|call| Event::End(call.result))),
+            Ok(chunk) => event(&chunk),
+            Err(status) => Some(Err(status.into())),
+        };
+        stream::iter(event).right_stream()
+    });
+    Ok(Events::of_call(events.boxed()))
+}
+
+/// Each value has an id, also if its stream cannot continue. Without one, a client that connects again would start the
+/// tool again.
+fn event(chunk: &ToolChunk) -> Option<Result<Event<Value>>> {
+    let call_id = some(chunk.call_id.as_str())
+        .unwrap_or("unrecorded")
+        .escape_default();
+    let id = format!("{}.{call_id}", chunk.number.saturating_add(1));
+    Some(Value::plain(&chunk_text(chunk)?).map(|value| Event::Message(Some(id), value)))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StreamQuery {
+    id: JobId,
+    /// Continue after the event with this id. `Last-Event-ID` takes precedence.
+    offset: Option<String>,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects, and respond with 204 once it has seen `end`, so that it stops.
+    #[serde(default)]
+    event_source: bool,
+}
+
+pub(super) async fn job(caller: Caller, query: StreamQuery, (): ()) -> Result<Events<Value>> {
+    let last = caller.last_event_id(query.offset)?.unwrap_or_default();
+    let request = StreamJobRequest {
+        session_id: query.id.session,
+        name: query.id.name,
+        // The stream of a serial tool puts the job's name before it.
+        offset: last.rsplit('@').next().unwrap_or_default().to_owned(),
+    };
+    let updates = caller.read(request, jobs::progress::stream_job).await?;
+    let events = updates.flat_map(|update| job_events(update, ""));
+    Ok(Events::of_read(events.boxed(), query.event_source))
+}
+
+/// The events of an update. Their ids are their offsets, after `prefix`.
+fn job_events(
+    update: Result<JobUpdate, Status>,
+    prefix: &str,
+) -> impl Stream<Item = Result<Event<Value>>> + use<> {
+    let id = |offset: &str| format!("{prefix}{offset}");
+    let events = match update {
+        Err(status) => vec![Err(status.into())],
+        Ok(update) if update.items.is_empty() => {
+            let id = id(&update.offset);
+            vec![match update.end {
+                Some(job) => named("end", id, &Job::with_values(*job)),
+                None if update.restart => named("restart", id, &json!({})),
+                None if update.gap => named("gap", id, &json!({})),
+                None => named("job", id, &json!({"id": update.job_id})),
+            }]
+        }
+        Ok(update) => Vec::from_iter(update.items.iter().map(|item| {
+            let value = Value::of_tool(item.value.as_ref(), &item.binary_value)?;
+            Ok::<_, Problem>(Event::Message(Some(id(&item.offset)), value))
+        })),
+    };
+    stream::iter(events)
+}
+
+fn named(name: &'static str, id: String, data: &impl Serialize) -> Result<Event<Value>> {
+    let data = Value::of_text(serde_json::to_string(data).unwrap_or_default())?;
+    Ok(Event::Named(name, id, data))
+}

@@ -1,0 +1,146 @@
+//! The tools of the cluster, and the check of their arguments.
+
+use std::time::Instant;
+
+use axum::Json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_json::arguments::Arguments;
+use snakepit_json::schema::Checker;
+use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse};
+use snakepit_proto::cluster::{ListToolsRequest, ListToolsResponse};
+use tonic::Status;
+
+use super::ROUTES;
+use crate::services::cluster::list_tools;
+use crate::web::api::caller::Caller;
+use crate::web::api::input::{Nothing, Object};
+use crate::web::api::output::{Paged, page};
+use crate::web::api::problem::Problem;
+use crate::web::api::value::Value;
+use crate::web::api::{Result, openapi};
+
+/// Where a call or a job goes. The session and the pool may be empty.
+pub(super) struct Target<'a> {
+    pub(super) tool: &'a str,
+    pub(super) session: &'a str,
+    pub(super) pool: &'a str,
+}
+
+impl Target<'_> {
+    /// The request with these arguments, if they fit the schema of the tool.
+    pub(super) async fn request(
+        &self,
+        caller: &Caller,
+        Object(arguments): Object,
+        deadline: Option<Instant>,
+    ) -> Result<ExecuteToolRequest> {
+        let (tool, router) = (self.tool, &caller.api.node.router);
+        let spec = router
+            .job_tools
+            .spec_for_json(tool, self.pool, deadline)
+            .await?;
+        if caller.method.name == "ExecuteTool" && spec.only_streams() && spec.durable.is_none() {
+            return Err(Problem::invalid(format!(
+                "tool {tool} yields values; hint: use /v1/stream instead of /v1/call"
+            )));
+        }
+        if self.session.is_empty() && spec.session_use() == SessionUse::Required {
+            return Err(Problem::invalid(format!(
+                "tool {tool} needs a session; hint: create one with PUT /v1/session?session=ID, and add session=ID to this query"
+            )));
+        }
+        let bytes = arguments.len();
+        let check = move |checker: &Checker| {
+            let mut arguments = Arguments(arguments);
+            let has_markers = arguments.tidy()?;
+            match checker.accepts(arguments.text()) {
+                true => arguments.into_request(checker, has_markers),
+                false => Err(checker.problems(arguments.text()).join("; ")),
+            }
+        };
+        let checked = caller.api.checkers.run(&spec, bytes, check).await?;
+        let mut request = checked.map_err(|problems| {
+            Problem::invalid(format!(
+                "the arguments do not match the schema of tool {tool}: {problems}; hint: GET \
+                /v1/tools shows its schema"
+            ))
+        })?;
+        (request.tool_name, request.session_id) = (tool.to_owned(), self.session.to_owned());
+        if !self.pool.is_empty() {
+            request.metadata.insert("pool".into(), self.pool.into());
+        }
+        Ok(request)
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListQuery {
+    /// The `next_page` value from the previous page.
+    #[serde(default)]
+    page: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Tool {
+    name: String,
+    description: String,
+    /// JSON Schema for the tool's arguments.
+    input_schema: Value,
+    /// Whether the tool takes a session: `required`, `optional` or `none`.
+    session: &'static str,
+    /// Whether the tool streams values.
+    streams: bool,
+    /// Whether calls to the tool run as jobs.
+    durable: bool,
+    /// The nodes that have a worker for the tool.
+    nodes: Vec<u64>,
+}
+
+async fn find(caller: &Caller, page_token: String) -> Result<ListToolsResponse> {
+    caller.client.wait_for_tools().await?;
+    caller
+        .read(ListToolsRequest { page_token }, list_tools)
+        .await
+}
+
+pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool> {
+    let found = find(&caller, query.page).await?;
+    let tools = found.tools.into_iter().map(|tool| {
+        let spec = tool.spec.unwrap_or_default();
+        Ok(Tool {
+            input_schema: Value::of_text(spec.input_schema().0.into_owned())?,
+            session: match spec.session_use() {
+                SessionUse::Required => "required",
+                SessionUse::Optional => "optional",
+                _ => "none",
+            },
+            name: spec.name,
+            description: spec.description,
+            streams: spec.supports_streaming,
+            durable: spec.durable.is_some(),
+            nodes: tool.nodes,
+        })
+    });
+    page(tools, found.next_page_token)
+}
+
+pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<Value>> {
+    let found = find(&caller, String::new()).await?;
+    let described = tokio::task::spawn_blocking(move || {
+        let mut document = openapi::describe(
+            &ROUTES,
+            found.tools.into_iter().filter_map(|tool| tool.spec),
+        );
+        if !found.next_page_token.is_empty() {
+            document["info"]["description"] =
+                "Some tools were omitted to limit the size of this document. GET /v1/tools lists them all.".into();
+        }
+        Value::of_text(document.to_string())
+    });
+    described
+        .await
+        .map_err(|error| Status::internal(error.to_string()))?
+        .map(Json)
+}

@@ -1,0 +1,273 @@
+//! The versions of variables: earlier ones, and new ones as they come.
+
+use std::num::NonZeroI32;
+
+use futures_util::stream::{self, StreamExt as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use snakepit_proto::bridge::{
+    self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, WatchVariablesRequest,
+};
+use snakepit_proto::session::{Seen, WatchUpdate};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::jobs::Job;
+use super::variables::{Variable, VariableQuery, Written};
+use crate::services;
+use crate::services::bridge::versions::{get_variable_history, rollback_variable};
+use crate::web::api::Result;
+use crate::web::api::caller::Caller;
+use crate::web::api::condition::Condition;
+use crate::web::api::etag::Tags;
+use crate::web::api::input::Body;
+use crate::web::api::output::{Limit, Paged, Tagged, page};
+use crate::web::api::sse::{Event, Events, parse_id};
+use crate::web::api::value::{Time, Value, some};
+
+/// Who made a change.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Author {
+    principal: String,
+    /// Whether a node authenticated this name.
+    verified: bool,
+    tool: Option<String>,
+    call_id: Option<String>,
+    /// Code identity of the worker that made the change.
+    code: Option<String>,
+    tool_version: Option<String>,
+}
+
+impl From<ChangeCause> for Author {
+    fn from(cause: ChangeCause) -> Self {
+        Self {
+            principal: cause.principal,
+            verified: cause.principal_verified,
+            tool: some(cause.tool),
+            call_id: some(cause.call_id),
+            code: some(cause.code),
+            tool_version: some(cause.tool_version),
+        }
+    }
+}
+
+/// A list operation, reported instead of the full value.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ListStep {
+    /// Number of items removed from the end, before appending.
+    removed: u64,
+    appended: Value,
+    /// Number of items then dropped from the start.
+    dropped: u64,
+    length: u64,
+}
+
+impl ListStep {
+    /// Takes the value if it has only the new items. Nobody can then mistake them for the list.
+    fn take(
+        step: Option<bridge::ListStep>,
+        value: &mut Option<prost_types::Any>,
+    ) -> Result<Option<Self>> {
+        let Some(bridge::ListStep {
+            removed,
+            dropped,
+            length,
+        }) = step
+        else {
+            return Ok(None);
+        };
+        let appended = Value::stored(value.take().as_ref(), &[])?;
+        Ok(Some(Self {
+            removed,
+            appended,
+            dropped,
+            length,
+        }))
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct HistoryQuery {
+    session: String,
+    name: String,
+    #[serde(default)]
+    limit: Limit,
+    /// The `next_page` value from the previous page.
+    #[schemars(with = "Option<String>")]
+    page: Option<i32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Version {
+    version: i32,
+    /// `registered`, `value_change`, `list_change` or `rollback`.
+    kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    list_change: Option<ListStep>,
+    time: Option<Time>,
+    author: Option<Author>,
+    /// Position of this version's event in the log.
+    position: u64,
+}
+
+pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Paged<Version> {
+    let request = GetVariableHistoryRequest {
+        session_id: query.session,
+        variable_identifier: query.name,
+        limit: query.limit.0.into(),
+        before_version: query.page.unwrap_or(0),
+    };
+    let found = caller.read(request, get_variable_history).await?;
+    let versions = found.entries.into_iter().map(|mut entry| {
+        let list_change = ListStep::take(entry.list_step, &mut entry.value)?;
+        let value = entry
+            .value
+            .map(|value| Value::stored(Some(&value), &entry.binary_value));
+        Ok(Version {
+            version: entry.version,
+            kind: entry.update_type,
+            value: value.transpose()?,
+            list_change,
+            time: Time::of(entry.timestamp),
+            author: entry.cause.map(Author::from),
+            position: entry.position,
+        })
+    });
+    let next = some(found.next_before_version).map(|version| version.to_string());
+    page(versions, next.unwrap_or_default())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rollback {
+    /// The version to restore.
+    #[schemars(with = "i32", range(min = 1))]
+    version: NonZeroI32,
+}
+
+pub(super) async fn roll_back(
+    caller: Caller,
+    query: VariableQuery,
+    Body(target): Body<Rollback>,
+) -> Result<Tagged<Written>> {
+    let (condition, tags) = (Condition::of(&caller, &query.name)?, caller.tags);
+    let request = RollbackVariableRequest {
+        session_id: query.session.clone(),
+        variable_identifier: query.name,
+        target_version: target.version.get(),
+        ..Default::default()
+    };
+    let only_from = |request: RollbackVariableRequest, seen: Seen| RollbackVariableRequest {
+        variable_identifier: seen.variable_id,
+        expected_version: seen.version,
+        ..request
+    };
+    let (session, handle) = (&query.session, rollback_variable);
+    let response = match condition {
+        Condition::None => caller.write(session, request, handle).await?,
+        Condition::Exact(seen) => {
+            caller
+                .write(session, only_from(request, seen), handle)
+                .await?
+        }
+        Condition::Choice(choice) => {
+            let handle = |scope, request, seen| handle(scope, only_from(request, seen));
+            choice.write(caller, session, request, handle).await?
+        }
+    };
+    let variable = response.variable.unwrap_or_default();
+    Ok(Written::new(&variable.id, variable.version, tags).tagged())
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WatchQuery {
+    session: String,
+    /// Watch only these variables, which must exist unless `jobs` is set.
+    #[serde(default)]
+    name: Vec<String>,
+    /// Send the current values first.
+    #[serde(default)]
+    initial: bool,
+    /// Also watch the session's jobs. Each change is an event named `job`, whose data is a Job with its arguments.
+    #[serde(default)]
+    jobs: bool,
+    /// Alternative to the `Last-Event-ID` header.
+    last_event_id: Option<String>,
+    /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects.
+    #[serde(default)]
+    event_source: bool,
+}
+
+/// A variable after a change.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Update {
+    /// `initial_value`, `registered`, `value_change`, `list_change`, `rollback`, `deleted`, or a change to the variable's rules.
+    kind: String,
+    #[serde(flatten)]
+    variable: Variable,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    list_change: Option<ListStep>,
+    author: Option<Author>,
+}
+
+/// An id has a position and a log index. By the index, a restored cluster notices that the client has seen undone changes.
+fn event(
+    WatchUpdate { update, job }: WatchUpdate,
+    index: u64,
+    tags: Tags,
+) -> Result<Event<Update>> {
+    let update = update.unwrap_or_default();
+    let id = some(update.position)
+        .map(|position| format!("{position}.{}", index.max(update.raft_index)));
+    if let Some(job) = job {
+        let text = serde_json::to_string(&Job::with_values(*job)).unwrap_or_default();
+        return Ok(Event::Job(id, Value::of_text(text)?));
+    }
+    let mut variable = update.variable.unwrap_or_default();
+    let update = Update {
+        kind: update.update_type,
+        list_change: ListStep::take(update.list_step, &mut variable.value)?,
+        variable: Variable::new(variable, tags)?,
+        author: update.cause.map(Author::from),
+    };
+    Ok(Event::Message(id, update))
+}
+
+pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Result<Events<Update>> {
+    caller.ask_for_raw_arrays();
+    let id = caller.last_event_id(query.last_event_id)?;
+    let (after_position, known_index) = id.as_deref().map_or(Ok((0, 0)), parse_id)?;
+    let request = WatchVariablesRequest {
+        session_id: query.session,
+        variable_identifiers: query.name,
+        include_initial_values: query.initial,
+        after_position,
+        known_index,
+        after_index: 0,
+        list_changes: true,
+    };
+    let jobs = query.jobs;
+    let start = |scope, request| async move {
+        Ok((0, services::watch::watch(scope, request, jobs).await?))
+    };
+    let (index, started) = caller.read(request, start).await?;
+    let (count, position, tags) = (started.initial_count, started.position, caller.tags);
+    let ready_after =
+        move |sent| (sent == count).then(|| Ok(Event::Ready(format!("{position}.{index}"))));
+    let updates =
+        ReceiverStream::new(started.updates)
+            .enumerate()
+            .flat_map(move |(number, update)| {
+                let event = update
+                    .map_err(Into::into)
+                    .and_then(|update| event(update, index, tags));
+                stream::iter([event].into_iter().chain(ready_after(number + 1)))
+            });
+    Ok(Events::of_read(
+        stream::iter(ready_after(0)).chain(updates).boxed(),
+        query.event_source,
+    ))
+}

@@ -1,0 +1,206 @@
+//! Checks the arguments of a model against the schema of its tool, corrects its habits, and finds its session.
+
+use bytes::Bytes;
+use snakepit_json::arguments::Arguments;
+use snakepit_json::checkers::Checkers;
+use snakepit_json::schema::Checker;
+use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
+use snakepit_proto::tools::{CREATE_SESSION, SESSION_ID};
+use tonic::Status;
+
+use super::mirrors::Mirrors;
+use super::response::Fault;
+use crate::replica::is_sealed;
+
+/// How often habits of models are corrected. One can hide another, such as a null in a map that is sent as text.
+const ROUNDS_MAX: usize = 4;
+
+/// The request that calls a tool. `arguments` is the text of a JSON object. The status names the wrong arguments, so that a
+/// model can correct them.
+pub(super) async fn request(
+    checkers: &Checkers,
+    spec: &ToolSpec,
+    arguments: Bytes,
+    mirrors: Mirrors,
+) -> Result<Result<ExecuteToolRequest, Status>, Fault> {
+    let (session, bytes) = (spec.session_use(), arguments.len());
+    let check = move |checker: &Checker| convert(checker, session, Arguments(arguments), &mirrors);
+    Ok(match checkers.run(spec, bytes, check).await {
+        Ok(Ok(request)) => Ok(ExecuteToolRequest {
+            tool_name: spec.name.clone(),
+            ..request
+        }),
+        Ok(Err(Refusal::Header(name))) => return Err(Fault::header(&name)),
+        Ok(Err(Refusal::Arguments(problems))) => Err(Status::invalid_argument(format!(
+            "the tool did not run: {problems}"
+        ))),
+        Err(status) => Err(status),
+    })
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Refusal {
+    Arguments(String),
+    /// This header differs from the argument that it repeats.
+    Header(String),
+}
+
+impl From<String> for Refusal {
+    fn from(problems: String) -> Self {
+        Self::Arguments(problems)
+    }
+}
+
+fn convert(
+    checker: &Checker,
+    session: SessionUse,
+    mut arguments: Arguments,
+    mirrors: &Mirrors,
+) -> Result<ExecuteToolRequest, Refusal> {
+    let mut has_markers = arguments.tidy()?;
+    let mut problems = Vec::new();
+    let session_id = take_session(checker, session, &mut arguments).unwrap_or_else(|| {
+        problems.push(format!("{SESSION_ID} must be a string"));
+        String::new()
+    });
+    let mut rounds = 0..ROUNDS_MAX;
+    while !checker.accepts(arguments.text()) {
+        let Some(meant) = rounds
+            .next()
+            .and_then(|_| checker.forgive(arguments.text()))
+        else {
+            problems.extend(checker.problems(arguments.text()));
+            break;
+        };
+        arguments.update(Some(meant));
+        has_markers = arguments.tidy()?;
+    }
+    if session_id.is_empty() && session == SessionUse::Required && problems.is_empty() {
+        problems.push(format!(
+            "{SESSION_ID} is missing; hint: {CREATE_SESSION} returns one"
+        ));
+    }
+    if !problems.is_empty() {
+        return Err(problems.join("; ").into());
+    }
+    let mirrored = mirrors.check(&checker.mirrored, arguments.text());
+    mirrored.map_err(Refusal::Header)?;
+    Ok(ExecuteToolRequest {
+        session_id,
+        ..arguments.into_request(checker, has_markers)?
+    })
+}
+
+/// The session of the call; empty if it has none. Returns `None` if its id is no text.
+fn take_session(
+    checker: &Checker,
+    session: SessionUse,
+    arguments: &mut Arguments,
+) -> Option<String> {
+    let Some(given) = arguments.text().get(SESSION_ID) else {
+        return Some(String::new());
+    };
+    let is_parameter = checker.has_parameter(SESSION_ID);
+    let id = match given.string() {
+        Some(id) if session != SessionUse::None => Some(id.into_owned()),
+        // Models also pass the session to tools that do not need it. Without it, the log would not seal the call.
+        Some(id) if is_sealed(&id) && !is_parameter => Some(id.into_owned()),
+        _ => (session == SessionUse::None || given.is_null()).then(String::new),
+    };
+    if !is_parameter {
+        arguments.remove(SESSION_ID);
+    }
+    id
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use snakepit_json::schema::budget::Budget;
+
+    const SCHEMA: &str = r#"{"type":"object","required":["n"],"additionalProperties":false,"properties":{
+        "n":{"type":"integer","minimum":1},"s":{"type":"string","maxLength":3},"map":{"type":"object"},
+        "data":{"type":"string","contentEncoding":"base64"},
+        "counts":{"type":"object","additionalProperties":{"type":"integer"}},
+        "list":{"anyOf":[{"type":"null"},{"type":"array","items":{"anyOf":[
+            {"type":"object","properties":{"a":{"type":"integer"},"b":{"type":"boolean"}},"required":["a"]},
+            {"type":"object","properties":{"a":{"type":"string"},"c":{"type":"number"}},"required":["c"]}]}}]}}}"#;
+
+    fn call_with(session: SessionUse, arguments: &str) -> Result<String, Refusal> {
+        let checker = Checker::new(&serde_json::from_str(SCHEMA).unwrap()).unwrap();
+        let arguments = Arguments(format!("{{{arguments}}}").into());
+        let (waiting, bytes) = (Arc::new(()), arguments.0.len());
+        let caller = Arc::downgrade(&waiting);
+        let check = || convert(&checker, session, arguments, &Mirrors::default());
+        let request = Budget::Full { bytes, caller }.run(0, check).unwrap()?;
+        let values = request.parameters.iter();
+        let values =
+            values.map(|(name, any)| format!(" {name}={}", String::from_utf8_lossy(&any.value)));
+        let payloads = request
+            .binary_parameters
+            .values()
+            .map(|payload| format!("{payload:?}"));
+        Ok(request.session_id.clone() + &values.chain(payloads).collect::<String>())
+    }
+
+    fn call(arguments: &str) -> Result<String, Refusal> {
+        call_with(SessionUse::Required, arguments)
+    }
+
+    #[test]
+    fn arguments_arrive_as_models_mean_them() {
+        #[rustfmt::skip]
+        let cases = [
+            (r#""map":{"b":1.10,"a":2}"#, r#"x map={"b":1.10,"a":2} n=1"#),
+            (r#""map":"{\"b\":1}""#, r#"x map={"b":1} n=1"#),
+            (r#""s":"1.1""#, r#"x n=1 s="1.1""#),
+            (r#""s":null"#, "x n=1"),
+            (r#""data":"aGk=""#, r#"x data= n=1b"hi""#),
+            (r#""list":[{"b":null,"a":"2"},{"a":1,"b":"true"}]"#, r#"x list=[{"a":2},{"a":1,"b":true}] n=1"#),
+            (r#""list":[{"a":"x","c":"0.5"}]"#, r#"x list=[{"a":"x","c":0.5}] n=1"#),
+            (r#""list":"[{\"a\":\"2\" , \"b\":null}]""#, r#"x list=[{"a":2 }] n=1"#),
+            (r#""map":{"a":1,"b":2,"\u0061":3},"s":"long","s":"a""#, r#"x map={"b":2,"\u0061":3} n=1 s="a""#),
+            (r#""map":"{\"__snakepit_bytes__\":\"\"}""#, r#"x map={"__snakepit_=bytes__":""} n=1"#),
+        ];
+        for (arguments, expected) in cases {
+            let arguments = format!(r#""session_id":"x","n":"1",{arguments}"#);
+            assert_eq!(call(&arguments).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn an_error_names_all_wrong_arguments() {
+        let deep = format!(r#""map":{}{}"#, "[".repeat(128), "]".repeat(128));
+        #[rustfmt::skip]
+        let cases = [
+            (r#""n":1"#, "session_id is missing; hint: create_session returns one"),
+            (r#""session_id":1,"n":"0""#, "session_id must be a string; n must be at least 1"),
+            (r#""s":"1234""#, "n is missing; s must have at most 3 characters"),
+            (r#""n":null,"x":1"#, "n must have the type integer; x is unknown; known names are counts, data, list, map, n, s"),
+            (r#""n":1,"counts":{"a":null}"#, "counts.a must have the type integer"),
+            (r#""n":1,"list":[{"a":"1.5"}]"#, "list[0].a must have the type integer"),
+            (r#""s":"\ud83d""#, "s has half of a surrogate pair"),
+            (&deep, "map has more than 127 levels"),
+        ];
+        for (arguments, expected) in cases {
+            assert_eq!(call(arguments), Err(expected.to_owned().into()));
+        }
+    }
+
+    #[test]
+    fn a_tool_without_a_session_keeps_only_a_sealed_one() {
+        for (id, expected) in [
+            ("\"sealed:a\"", "sealed:a n=1"),
+            ("\"a\"", " n=1"),
+            ("1", " n=1"),
+        ] {
+            let arguments = format!(r#""n":1,"session_id":{id}"#);
+            assert_eq!(
+                call_with(SessionUse::None, &arguments).as_deref(),
+                Ok(expected)
+            );
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! The result of a call in the form of MCP: blocks of content for the model, and the value for programs.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use jsonschema::JsonType;
+use snakepit_json::blocks;
+use snakepit_json::blocks::{Plain, SdkResult, block_of, blocks_of, text_block};
+use snakepit_json::results::{chunk_text, value_text};
+use snakepit_json::text::Text;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
+use tonic::Status;
+
+/// Maximum number of items of a list that become blocks of their own.
+const PARTS_MAX: usize = 1_000;
+/// The client of the MCP SDK for Python refuses larger events.
+const EVENT_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a message apart from its content.
+const FRAME_BYTES: usize = 2 << 10;
+/// Maximum size of the chunks in a result. Models cannot read more.
+const CHUNKS_BYTES_MAX: usize = 4 << 20;
+/// Maximum length of a message about progress, in characters.
+const PROGRESS_CHARS_MAX: usize = 1_000;
+
+/// The result of a call. It is displayed as JSON.
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    /// The JSON of each block.
+    blocks: Vec<String>,
+    /// The text of a JSON object.
+    structured: Option<String>,
+    /// Whether `structured` only repeats a text of the first block.
+    is_text: bool,
+    is_error: bool,
+}
+
+/// A value of a tool.
+enum Value {
+    /// JSON without markers, and the blocks that were in it.
+    Plain(String, Vec<String>),
+    /// A value that consists of blocks.
+    Whole(Content),
+}
+
+impl Value {
+    fn of(value: Text<'_>) -> Self {
+        if !blocks::may_be_special(value.as_str()) {
+            return Self::Plain(value.as_str().to_owned(), Vec::new());
+        }
+        Self::of_special(value).unwrap_or_else(|problem| {
+            Self::Whole(Content::error(&format!(
+                "the tool has run, but its result is not valid: {problem}; hint: make blocks with Content.image, Content.audio, Content.file or Content.resource"
+            )))
+        })
+    }
+
+    fn of_response(response: ExecuteToolResponse) -> Self {
+        let error = match response.error {
+            _ if response.success => {
+                match value_text(response.result.as_ref(), &response.binary_result) {
+                    Ok(text) => return Self::of(Text::trusted(&text)),
+                    Err(error) => {
+                        format!("the tool has run, but its result cannot be read: {error}")
+                    }
+                }
+            }
+            None => response.error_message,
+            Some(error) => match error.advice() {
+                "" => format!("{}: {}", error.r#type, error.message),
+                hint => format!("{}: {}; hint: {hint}", error.r#type, error.message),
+            },
+        };
+        Self::Whole(Content::error(&error))
+    }
+
+    fn into_content(self) -> Content {
+        match self {
+            Self::Whole(content) => content,
+            Self::Plain(text, attached) => Content::of_plain(text, attached),
+        }
+    }
+
+    fn of_special(value: Text<'_>) -> Result<Self, String> {
+        let mut content = Content::default();
+        if let Some(result) = SdkResult::of(value) {
+            content.blocks = result
+                .blocks
+                .items()
+                .map(blocks::block)
+                .collect::<Result<_, _>>()?;
+            content.structured = result.structured.map(blocks::without_markers);
+            content.is_error = result.is_error;
+        } else if let Some(blocks) = blocks_of(value) {
+            content.blocks = blocks?;
+        } else if value.items().nth(PARTS_MAX).is_none()
+            && value.items().any(|item| blocks_of(item).is_some())
+        {
+            // As in `return "A plot", Content.image(png)`.
+            for item in value.items() {
+                match blocks_of(item) {
+                    Some(blocks) => content.blocks.extend(blocks?),
+                    None => {
+                        let (text, attached) = plain(item)?;
+                        content.blocks.push(block_of(Text::trusted(&text)));
+                        content.blocks.extend(attached);
+                    }
+                }
+            }
+        } else {
+            return plain(value).map(|(text, attached)| Self::Plain(text, attached));
+        }
+        Ok(Self::Whole(content))
+    }
+
+    /// Its first characters, for a message about progress.
+    fn summary(&self) -> String {
+        let text = match self {
+            Self::Plain(text, _) => Text::trusted(text).string().unwrap_or(text.into()),
+            Self::Whole(content) => {
+                let texts = content
+                    .blocks
+                    .iter()
+                    .filter_map(|block| Text::trusted(block).get("text"));
+                texts.map(Text::name).collect::<String>().into()
+            }
+        };
+        format!("{text:.PROGRESS_CHARS_MAX$}")
+    }
+}
+
+fn plain(value: Text<'_>) -> Result<(String, Vec<String>), String> {
+    let mut attached = Vec::new();
+    let text = Plain::of(value, Some(&mut attached))?;
+    Ok((text.unwrap_or_else(|| value.as_str().to_owned()), attached))
+}
+
+impl Content {
+    /// The result with a value. `text` must be JSON.
+    pub(super) fn of_json(text: &str) -> Self {
+        Value::of(Text::trusted(text)).into_content()
+    }
+
+    fn of_plain(text: String, mut blocks: Vec<String>) -> Self {
+        let kind = Text::trusted(&text).kind();
+        blocks.insert(0, block_of(Text::trusted(&text)));
+        Self {
+            blocks,
+            structured: Some(match kind {
+                JsonType::Object => text,
+                _ => format!(r#"{{"result":{text}}}"#),
+            }),
+            is_text: kind == JsonType::String,
+            is_error: false,
+        }
+    }
+
+    fn error(text: &str) -> Self {
+        Self {
+            blocks: vec![text_block(text)],
+            is_error: true,
+            ..Self::default()
+        }
+    }
+
+    /// Leave out the copy of a text, if only this makes the result too large for an event.
+    pub(super) fn fit_into_event(&mut self) {
+        let bytes = FRAME_BYTES + self.blocks.iter().map(String::len).sum::<usize>();
+        let copy_bytes = self.structured.as_ref().map_or(0, String::len);
+        if self.is_text && bytes <= EVENT_BYTES_MAX && bytes + copy_bytes > EVENT_BYTES_MAX {
+            self.structured = None;
+        }
+    }
+
+    pub(super) fn of_status(status: &Status) -> Self {
+        Self::error(status.message())
+    }
+
+    pub(super) fn of_response(response: ExecuteToolResponse) -> Self {
+        Value::of_response(response).into_content()
+    }
+
+    /// Add what the generator of a stream has returned, after its chunks.
+    fn add_returned(&mut self, returned: Value) {
+        if let Value::Plain(text, _) = &returned {
+            let mut structured = self.structured.take().unwrap_or(r#"{"result":[]}"#.into());
+            structured.pop();
+            self.structured = Some(format!(r#"{structured},"returned":{text}}}"#));
+        }
+        let content = returned.into_content();
+        self.blocks.extend(content.blocks);
+        self.is_error |= content.is_error;
+    }
+}
+
+impl fmt::Display for Content {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(r#"{"content":["#)?;
+        for (index, block) in self.blocks.iter().enumerate() {
+            write!(formatter, "{}{block}", if index == 0 { "" } else { "," })?;
+        }
+        formatter.write_str("]")?;
+        if let Some(structured) = &self.structured {
+            write!(formatter, r#","structuredContent":{structured}"#)?;
+        }
+        write!(formatter, r#","isError":{}}}"#, self.is_error)
+    }
+}
+
+/// Collects the chunks of a stream for its result. If they are too large, the first ones are left out, because the last
+/// one is usually the outcome.
+#[derive(Default)]
+pub(super) struct Chunks {
+    /// The values and their sizes.
+    kept: VecDeque<(Value, usize)>,
+    bytes: usize,
+    count: usize,
+    returned: Option<Value>,
+}
+
+impl Chunks {
+    /// Add a chunk, and return a short text about it. Returns `None` if it only marks the end.
+    pub(super) fn push(&mut self, mut chunk: ToolChunk) -> Option<String> {
+        if let Some(result) = chunk.result.take() {
+            self.returned = Some(Value::of_response(*result));
+        }
+        let text = chunk_text(&chunk)?;
+        let (bytes, value) = (text.len(), Value::of(Text::trusted(&text)));
+        let message = value.summary();
+        self.count += 1;
+        self.bytes += bytes;
+        while self.bytes > CHUNKS_BYTES_MAX
+            && let Some((_, bytes)) = self.kept.pop_front()
+        {
+            self.bytes -= bytes;
+        }
+        self.kept.push_back((value, bytes));
+        Some(message)
+    }
+
+    /// Number of chunks so far.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The result of a stream that has failed. Its chunks say what it has done before.
+    pub(super) fn into_failure(self, status: &Status) -> Content {
+        let mut content = Content::of_status(status);
+        if self.count > 0 {
+            content
+                .blocks
+                .push(text_block("Output from the tool before this error:"));
+            content.blocks.extend(self.into_content().blocks);
+        }
+        content
+    }
+
+    pub(super) fn into_content(self) -> Content {
+        let left_out = self.count - self.kept.len();
+        let (mut values, mut blocks, mut is_error) = (Vec::new(), Vec::new(), false);
+        for (value, _) in self.kept {
+            match value {
+                Value::Plain(text, attached) => {
+                    values.push(text);
+                    blocks.extend(attached);
+                }
+                Value::Whole(content) => {
+                    blocks.extend(content.blocks);
+                    is_error |= content.is_error;
+                }
+            }
+        }
+        let mut content = match values.is_empty() && !blocks.is_empty() {
+            true => Content::default(),
+            false => Content::of_plain(format!("[{}]", values.join(",")), Vec::new()),
+        };
+        content.blocks.extend(blocks);
+        content.is_error = is_error;
+        if let Some(returned) = self.returned {
+            content.add_returned(returned);
+        }
+        if left_out > 0 {
+            let note = format!(
+                "The first {left_out} chunks were omitted because the result is too large."
+            );
+            content.blocks.insert(0, text_block(&note));
+        }
+        content
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn values_become_text_and_structured_content() {
+        #[rustfmt::skip]
+        let cases = [
+            (r#"{"b":1,"a":2}"#, r#"{"b":1,"a":2}"#, r#"{"b":1,"a":2}"#),
+            (r#""a\nb""#, "a\nb", r#"{"result":"a\nb"}"#),
+            (r#"[{"__snakepit_float__":"nan"},{"__snakepit_bytes__":"aGk="}]"#, r#"[null,"aGk="]"#, r#"{"result":[null,"aGk="]}"#),
+        ];
+        for (value, text, structured) in cases {
+            let block = text_block(text);
+            let expected = format!(
+                r#"{{"content":[{block}],"structuredContent":{structured},"isError":false}}"#
+            );
+            assert_eq!(Content::of_json(value).to_string(), expected);
+        }
+        let image = r#"{"type":"image","data":"aGk=","mimeType":"image/png"}"#;
+        let blocks = Content::of_json(&format!(r#"{{"__snakepit_content__":[{image}]}}"#));
+        assert_eq!(
+            blocks.to_string(),
+            format!(r#"{{"content":[{image}],"isError":false}}"#)
+        );
+    }
+
+    #[test]
+    fn only_the_copy_of_a_text_makes_room_in_an_event() {
+        let text = |length| json!("x".repeat(length)).to_string();
+        let list = format!("[{}]", text(600_000));
+        for (value, keeps) in [
+            (text(500_000), true),
+            (text(600_000), false),
+            (text(2 << 20), true),
+            (list, true),
+        ] {
+            let mut content = Content::of_json(&value);
+            content.fit_into_event();
+            assert_eq!(content.structured.is_some(), keeps, "{}", value.len());
+        }
+    }
+
+    #[test]
+    fn the_result_of_a_long_stream_says_what_it_lacks() {
+        let mut chunks = Chunks::default();
+        let large = json!("x".repeat(CHUNKS_BYTES_MAX)).to_string();
+        let messages = ["1", &large, "2", "not JSON"].map(|data| {
+            let chunk = ToolChunk {
+                data: data.to_owned().into(),
+                ..ToolChunk::default()
+            };
+            chunks.push(chunk).unwrap()
+        });
+        assert_eq!(
+            messages.map(|message| message.len()),
+            [1, PROGRESS_CHARS_MAX, 1, 8]
+        );
+        let content = chunks.into_content();
+        assert_eq!(content.structured.unwrap(), r#"{"result":[2,"not JSON"]}"#);
+        assert!(content.blocks[0].contains("The first 2 chunks were omitted"));
+    }
+}

@@ -1,0 +1,273 @@
+//! Writes JSON-RPC messages, and sends them as JSON or as a stream of events.
+
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::sse::Event;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use serde_json::{Value as Json, json};
+use tonic::{Code, Status};
+
+use super::content::Content;
+use crate::web::event_stream;
+
+/// The response to a longer call begins before its end, because clients and proxies close silent connections.
+pub(super) const JSON_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Maximum time without data on a stream.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+pub(super) fn server_info() -> Json {
+    json!({"name": "snakepit", "version": env!("CARGO_PKG_VERSION")})
+}
+
+/// Makes the result of one request.
+#[derive(Debug)]
+pub(super) struct Envelope {
+    /// The JSON of the request's id.
+    pub(super) id: String,
+    pub(super) is_modern: bool,
+}
+
+impl Envelope {
+    /// The message with a result, which is the text of a JSON object.
+    pub(super) fn message(&self, result: &impl Display) -> String {
+        self.typed_message(result, "complete")
+    }
+
+    /// Like [`Self::message`]. The modern revision says what kind of result it is.
+    pub(super) fn typed_message(&self, result: &impl Display, kind: &str) -> String {
+        let mut message = format!(r#"{{"jsonrpc":"2.0","id":{},"result":{result}"#, self.id);
+        if self.is_modern {
+            message.pop();
+            let comma = if message.ends_with('{') { "" } else { "," };
+            let meta = json!({"io.modelcontextprotocol/serverInfo": server_info()});
+            message += &format!(r#"{comma}"resultType":"{kind}","_meta":{meta}}}"#);
+        }
+        message + "}"
+    }
+}
+
+pub(super) fn json_response(status: StatusCode, message: String) -> Response {
+    (
+        status,
+        [(header::CONTENT_TYPE, "application/json")],
+        message,
+    )
+        .into_response()
+}
+
+/// A message about a running call.
+#[derive(Debug)]
+pub(super) enum Update {
+    Progress(String),
+    Result(Content),
+}
+
+/// The forms of a response that a client reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Accepted {
+    json: bool,
+    pub(super) events: bool,
+}
+
+impl Accepted {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let has = |name: &str| {
+            let mut values = headers.get_all(header::ACCEPT).iter();
+            values.any(|value| value.to_str().is_ok_and(|types| types.contains(name)))
+        };
+        Self {
+            json: has("application/json"),
+            events: has("text/event-stream"),
+        }
+    }
+}
+
+/// A call that runs while its updates are read. They end without a result if the client cancels it.
+pub(super) struct Running {
+    pub(super) envelope: Envelope,
+    pub(super) updates: BoxStream<'static, Update>,
+    pub(super) has_progress: bool,
+}
+
+impl Running {
+    /// The message with the result; `None` if the call is cancelled.
+    pub(super) async fn result(mut self) -> Option<String> {
+        while let Some(update) = self.updates.next().await {
+            if let Update::Result(content) = update {
+                return Some(self.envelope.message(&content));
+            }
+        }
+        None
+    }
+
+    /// The response: a stream of events if there is progress, otherwise JSON. The call ends when it is dropped.
+    pub(super) async fn response(mut self, accepted: Accepted) -> Response {
+        let first = match accepted.events {
+            true => tokio::time::timeout(JSON_WAIT_MAX, self.updates.next()).await,
+            false => Ok(self.updates.next().await),
+        };
+        let first = match first {
+            Ok(Some(Update::Result(content))) => {
+                return json_response(StatusCode::OK, self.envelope.message(&content));
+            }
+            // Clients limit the size of events, but not that of JSON.
+            Err(_) if accepted.json && !self.has_progress => {
+                let cancelled = Fault::cancelled().with_id(Some(self.envelope.id.clone()));
+                return late_json(async move {
+                    self.result().await.unwrap_or_else(|| cancelled.message())
+                });
+            }
+            first => first.ok().flatten(),
+        };
+        let envelope = self.envelope;
+        let event = move |update| {
+            let message = match update {
+                Update::Progress(message) => message,
+                Update::Result(mut content) => {
+                    content.fit_into_event();
+                    envelope.message(&content)
+                }
+            };
+            Event::default().data(event_stream::one_line(&message))
+        };
+        let events = stream::iter(first).chain(self.updates).map(event);
+        event_stream::response(events, SILENCE_MAX)
+    }
+}
+
+/// Otherwise, nginx collects the parts of a response.
+const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
+
+/// A response that begins now, and has white space until its JSON is there.
+pub(super) fn late_json(json: impl Future<Output = String> + Send + 'static) -> Response {
+    let later = stream::unfold(Some(Box::pin(json)), |json| async move {
+        let mut json = json?;
+        Some(match tokio::time::timeout(SILENCE_MAX, &mut json).await {
+            Ok(json) => (json, None),
+            Err(_) => (" ".to_owned(), Some(json)),
+        })
+    });
+    let parts = stream::iter([" ".to_owned()]).chain(later);
+    let body = Body::from_stream(parts.map(Ok::<_, Infallible>));
+    ([("content-type", "application/json"), UNBUFFERED], body).into_response()
+}
+
+/// An error of the protocol. Errors of tools are results, so that models can read them.
+#[derive(Debug)]
+pub(super) struct Fault {
+    status: StatusCode,
+    pub(super) code: i32,
+    message: String,
+    data: Option<Box<Json>>,
+    /// The JSON of the request's id, if it is known.
+    id: Option<String>,
+}
+
+impl Fault {
+    fn new(status: StatusCode, code: i32, message: impl Into<String>) -> Self {
+        Self {
+            status,
+            code,
+            message: message.into(),
+            data: None,
+            id: None,
+        }
+    }
+
+    pub(super) fn with_id(self, id: Option<String>) -> Self {
+        Self { id, ..self }
+    }
+
+    /// JSON cannot end without a message. Clients ignore this one.
+    fn cancelled() -> Self {
+        Self::new(StatusCode::OK, -32800, "the client has cancelled the call")
+    }
+
+    pub(super) fn not_json(error: serde_json::Error) -> Self {
+        let message = format!("the body is not JSON: {error}");
+        Self::new(StatusCode::BAD_REQUEST, -32700, message)
+    }
+
+    /// The request cannot be accepted.
+    pub(super) fn request(status: StatusCode, message: impl Into<String>) -> Self {
+        Self::new(status, -32600, message)
+    }
+
+    /// The parameters are wrong.
+    pub(super) fn params(status: StatusCode, message: impl Into<String>) -> Self {
+        Self::new(status, -32602, message)
+    }
+
+    pub(super) fn header(name: &str) -> Self {
+        let message = format!("the header {name} is missing, or differs from the body");
+        Self::new(StatusCode::BAD_REQUEST, -32020, message)
+    }
+
+    pub(super) fn unknown_version(versions: Json) -> Self {
+        let message = "this node does not support this protocol version";
+        Self {
+            data: Some(Box::new(versions)),
+            ..Self::new(StatusCode::BAD_REQUEST, -32022, message)
+        }
+    }
+
+    pub(super) fn missing_extension(name: &str) -> Self {
+        let message = format!(
+            "the request does not declare the extension {name}; hint: add it to the client's capabilities"
+        );
+        let data = json!({"requiredCapabilities": {"extensions": {name: {}}}});
+        Self {
+            data: Some(Box::new(data)),
+            ..Self::new(StatusCode::BAD_REQUEST, -32021, message)
+        }
+    }
+
+    pub(super) fn unknown_method(method: &str, is_modern: bool) -> Self {
+        // For legacy clients, 404 means that their session has ended.
+        let status = match is_modern {
+            true => StatusCode::NOT_FOUND,
+            false => StatusCode::OK,
+        };
+        let message =
+            format!("there is no method {method:.100}; hint: Snakepit provides only tools");
+        Self::new(status, -32601, message)
+    }
+
+    pub(super) fn message(&self) -> String {
+        let mut error = json!({"code": self.code, "message": self.message});
+        if let Some(data) = &self.data {
+            error["data"] = (**data).clone();
+        }
+        let id = (self.id.as_ref()).map_or(String::new(), |id| format!(r#""id":{id},"#));
+        format!(r#"{{"jsonrpc":"2.0",{id}"error":{error}}}"#)
+    }
+
+    pub(super) fn response(self) -> Response {
+        let mut response = json_response(self.status, self.message());
+        if matches!(self.status.as_u16(), 429 | 503) {
+            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            let scheme = HeaderValue::from_static("Bearer");
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, scheme);
+        }
+        response
+    }
+}
+
+impl From<Status> for Fault {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::Unauthenticated => Self::request(StatusCode::UNAUTHORIZED, status.message()),
+            Code::PermissionDenied => Self::request(StatusCode::FORBIDDEN, status.message()),
+            _ => Self::new(StatusCode::SERVICE_UNAVAILABLE, -32603, status.message()),
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! Calls of durable tools are jobs. A client that knows tasks gets the job as a task. Others wait for some time, and then
+//! continue with a tool that the node adds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use serde_json::{Value as Json, json};
+use snakepit_machine::RowsExt as _;
+use snakepit_machine::evolve::ENDED_JOBS_KEPT_MS;
+use snakepit_machine::wording::without_hint;
+use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
+use snakepit_proto::headers;
+use snakepit_proto::session::{CancelJobsRequest, CommitRequest, GetJobRequest, Job};
+use snakepit_proto::values::any_to_json;
+use snakepit_raft::wall_clock_ms;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::content::Content;
+use super::message::{Params, TASKS_EXTENSION};
+use super::response::{Envelope, Fault, JSON_WAIT_MAX};
+use super::{ANNOTATIONS, random_id};
+use crate::jobs::{response_of, submit_of};
+use crate::messages::convert::expires_ms;
+use crate::replica::VerifiedUser;
+use crate::services::serve::Method;
+use crate::services::{Node, jobs};
+use crate::web::client::{WebClient, jobs_method};
+
+pub(super) const WAIT_FOR_JOB: &str = "wait_for_job";
+const GET: Method = jobs_method("GetJob");
+const COMMIT: Method = jobs_method("CommitJobs");
+const CANCEL: Method = jobs_method("CancelJobs");
+/// Many clients give up a call after a minute.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(50);
+const POLL_INTERVAL_MS: u64 = 1_000;
+/// Maximum length of the progress in a message, in characters.
+const PROGRESS_CHARS_MAX: usize = 1_000;
+
+/// The description of the tool that waits. `None` if a pool has a tool with its name.
+pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
+    if node.router.catalog.tool_spec(WAIT_FOR_JOB, "").is_some() {
+        return None;
+    }
+    let wait_max_s = WAIT_MAX.as_secs();
+    let properties = json!({
+        "job_id": {"type": "string", "description": "The job_id returned by another tool."},
+        "wait_s": {
+            "type": "integer",
+            "minimum": 0,
+            "maximum": wait_max_s,
+            "default": wait_max_s,
+            "description": "Maximum time to wait, in seconds.",
+        },
+    });
+    let schema = json!({"type": "object", "properties": properties, "required": ["job_id"], "additionalProperties": false});
+    let annotations = json!({"readOnlyHint": true, "openWorldHint": false});
+    Some(ToolSpec {
+        name: WAIT_FOR_JOB.into(),
+        description: "Wait for a slow tool that returned a job_id instead of its result. Returns the result, or the job_id again if the tool is still running.".into(),
+        input_schema_json: schema.to_string(),
+        session: SessionUse::None.into(),
+        metadata: [(ANNOTATIONS.to_owned(), annotations.to_string())].into(),
+        ..ToolSpec::default()
+    })
+}
+
+/// The job of a call or a task, as a client with its rights sees it.
+pub(super) struct Task<'a> {
+    client: &'a WebClient,
+    user: Option<&'a Arc<VerifiedUser>>,
+    session_id: String,
+    name: String,
+}
+
+impl<'a> Task<'a> {
+    /// Submits a call. Nobody can guess the name of its job.
+    pub(super) async fn submit(
+        client: &'a WebClient,
+        user: Option<&'a Arc<VerifiedUser>>,
+        call: ExecuteToolRequest,
+    ) -> Result<Self, Status> {
+        let name = random_id();
+        let request = CommitRequest {
+            session_id: call.session_id.clone(),
+            submits: vec![submit_of(call, name.clone())],
+            ..CommitRequest::default()
+        };
+        let response = client.request(user, (COMMIT, true), request, jobs::control::commit_jobs);
+        let response = response.await;
+        let response = response.map_err(|status| with_job_hint(&client.node, status))?;
+        Ok(Self {
+            client,
+            user,
+            session_id: response.session_id,
+            name,
+        })
+    }
+
+    fn with_id(
+        client: &'a WebClient,
+        user: Option<&'a Arc<VerifiedUser>>,
+        id: &str,
+    ) -> Result<Self, Status> {
+        match id.split_once('@') {
+            Some((name, session_id)) if !name.is_empty() && !session_id.is_empty() => Ok(Self {
+                client,
+                user,
+                session_id: session_id.to_owned(),
+                name: name.to_owned(),
+            }),
+            _ => Err(Status::not_found(format!(
+                "there is no job {id:.100}; hint: pass the whole id, which has the form NAME@SESSION"
+            ))),
+        }
+    }
+
+    /// The job that a call of [`WAIT_FOR_JOB`] names, and how long to wait for it.
+    pub(super) fn of_wait(
+        client: &'a WebClient,
+        user: Option<&'a Arc<VerifiedUser>>,
+        call: &ExecuteToolRequest,
+    ) -> Result<(Self, Duration), Status> {
+        // The schema has checked both arguments.
+        let argument = |name: &str| any_to_json(call.parameters.get(name), &[]).unwrap_or_default();
+        let wait_s = argument("wait_s").as_f64();
+        let limit = wait_s.map_or(WAIT_MAX, |wait_s| Duration::from_secs(wait_s as u64));
+        let id = argument("job_id");
+        let task = Self::with_id(client, user, id.as_str().unwrap_or_default())?;
+        Ok((task, limit))
+    }
+
+    fn id(&self) -> String {
+        format!("{}@{}", self.name, self.session_id)
+    }
+
+    async fn get(&self, wait: Duration) -> Result<Job, Status> {
+        let request = GetJobRequest {
+            session_id: self.session_id.clone(),
+            name: self.name.clone(),
+            wait_ms: wait.as_millis() as u64,
+            ..GetJobRequest::default()
+        };
+        self.client
+            .request(self.user, (GET, true), request, jobs::progress::get_job)
+            .await
+    }
+
+    /// The result of the job, or after `limit` a result that says how to go on. `report` gets the seconds so far, and the
+    /// state of the job.
+    pub(super) async fn wait(
+        &self,
+        limit: Duration,
+        report: impl Fn(f64, &str),
+    ) -> Result<Content, Status> {
+        let began_at = Instant::now();
+        loop {
+            let left = limit.saturating_sub(began_at.elapsed());
+            let job = match self.get(left.min(JSON_WAIT_MAX)).await {
+                Ok(job) if !is_open(&job) => return Ok(self.result(job)),
+                Ok(job) => job,
+                // After a mere error, a model would call the tool again.
+                Err(status) if is_passing(&status) => {
+                    return Ok(self.unfinished("unknown", status.message()));
+                }
+                Err(status) => return Err(status),
+            };
+            if began_at.elapsed() >= limit {
+                return Ok(self.unfinished(&job.state, &status_message(&job)));
+            }
+            report(began_at.elapsed().as_secs_f64(), &status_message(&job));
+        }
+    }
+
+    fn unfinished(&self, state: &str, status: &str) -> Content {
+        let next = how_to_wait(&self.client.node);
+        let message = format!("The tool has not finished. Do not call it again. {next}");
+        let value =
+            json!({"job_id": self.id(), "state": state, "status": status, "message": message});
+        Content::of_json(&value.to_string())
+    }
+
+    fn result(&self, job: Job) -> Content {
+        match response_of(job) {
+            Ok(response) => Content::of_response(response),
+            Err(failure) => Content::of_status(&self.client.node.replica.status(failure)),
+        }
+    }
+
+    /// The task of a job that was just submitted. It cannot fail, because after an error the client would lack the id.
+    pub(super) fn created(&self) -> Json {
+        let now_ms = wall_clock_ms();
+        let mut task = describe(&self.id(), "working", now_ms, now_ms);
+        task["ttlMs"] = self.ttl_ms(now_ms, None).into();
+        task
+    }
+
+    /// How long after its creation the job is kept at least. `None` if this node does not have its session yet.
+    fn ttl_ms(&self, created_ms: u64, ended_ms: Option<u64>) -> Option<u64> {
+        let (rows, now_ms) = (self.client.node.replica.state.rows(), wall_clock_ms());
+        let session = rows.session(&self.session_id).ok()??;
+        let session_end_ms = match ended_ms {
+            Some(_) => expires_ms(&session, &rows, now_ms).ok()?,
+            // An open job keeps its session, and its end is a use.
+            None => now_ms.saturating_add(session.ttl_ms),
+        };
+        let end_ms = session_end_ms.min(ended_ms.unwrap_or(now_ms) + ENDED_JOBS_KEPT_MS);
+        Some(end_ms.max(now_ms).saturating_sub(created_ms))
+    }
+
+    /// The result of `tasks/get`. A failed job is a completed task, because `failed` is only for errors of the protocol.
+    async fn state(&self) -> Result<String, Status> {
+        let job = self.get(Duration::ZERO).await?;
+        let status = match job.state.as_str() {
+            _ if is_open(&job) => "working",
+            "cancelled" => "cancelled",
+            _ => "completed",
+        };
+        let updated_ms = job.submitted_ms.max(job.started_ms).max(job.ended_ms);
+        let mut task = describe(&self.id(), status, job.submitted_ms, updated_ms);
+        let ended_ms = (!is_open(&job)).then_some(job.ended_ms);
+        task["ttlMs"] = self.ttl_ms(job.submitted_ms, ended_ms).into();
+        if status != "completed" {
+            task["statusMessage"] = status_message(&job).into();
+            return Ok(task.to_string());
+        }
+        let mut text = task.to_string();
+        text.pop();
+        Ok(format!(r#"{text},"result":{}}}"#, self.result(job)))
+    }
+
+    async fn cancel(&self) -> Result<(), Status> {
+        let request = CancelJobsRequest {
+            session_id: self.session_id.clone(),
+            names: vec![self.name.clone()],
+            position: 0,
+        };
+        let cancel = jobs::control::cancel_jobs;
+        let response = self
+            .client
+            .request(self.user, (CANCEL, true), request, cancel);
+        response.await.map(drop)
+    }
+}
+
+/// The message that answers `tasks/get`, `tasks/update` or `tasks/cancel`.
+pub(super) async fn serve(
+    client: &WebClient,
+    method: &str,
+    params: &Params,
+    envelope: &Envelope,
+) -> Result<String, Fault> {
+    if !params.meta.knows_tasks {
+        return Err(Fault::missing_extension(TASKS_EXTENSION));
+    }
+    let needed = if method == "tasks/cancel" {
+        CANCEL
+    } else {
+        GET
+    };
+    let id = params.task_id.as_deref().unwrap_or_default();
+    let result = async {
+        let user = client.admit(needed).await?.user;
+        let task = Task::with_id(client, user.as_ref(), id)?;
+        match method {
+            "tasks/get" => return task.state().await,
+            "tasks/cancel" => task.cancel().await?,
+            // A job never asks for input, so there is nothing to do with any.
+            _ => drop(task.get(Duration::ZERO).await?),
+        }
+        Ok("{}".to_owned())
+    };
+    match result.await {
+        Ok(result) => Ok(envelope.message(&result)),
+        Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
+            Err(Fault::params(StatusCode::OK, status.message()))
+        }
+        Err(status) if method == "tasks/get" && is_passing(&status) => {
+            Ok(envelope.message(&unknown_state(id, &status)))
+        }
+        Err(status) => Err(status.into()),
+    }
+}
+
+/// The result of a `tasks/get` that this node cannot answer now. After an error, clients give up the task while its job
+/// goes on. It says nothing about the job, so it needs no rights.
+pub(super) fn unknown_state(id: &str, status: &Status) -> Json {
+    let now_ms = wall_clock_ms();
+    let mut task = describe(id, "working", now_ms, now_ms);
+    let reason = without_hint(status.message());
+    task["statusMessage"] = format!("its state is unknown for now: {reason}").into();
+    task
+}
+
+fn describe(id: &str, status: &str, created_ms: u64, updated_ms: u64) -> Json {
+    let time = |ms: u64| jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default();
+    json!({
+        "taskId": id,
+        "status": status,
+        "createdAt": time(created_ms).to_string(),
+        "lastUpdatedAt": time(updated_ms).to_string(),
+        "ttlMs": null,
+        "pollIntervalMs": POLL_INTERVAL_MS,
+    })
+}
+
+fn how_to_wait(node: &Node) -> String {
+    match wait_spec(node) {
+        Some(_) => format!("Call {WAIT_FOR_JOB} with this job_id to get its result."),
+        None => "Run `snakepit job wait` with this job_id to get its result.".into(),
+    }
+}
+
+/// If a submit may have taken effect, tell the model how to find out. Another call would be a second job.
+fn with_job_hint(node: &Node, status: Status) -> Status {
+    let Ok(Some(id)) = headers::text(status.metadata().as_ref(), headers::JOB) else {
+        return status;
+    };
+    let (reason, next) = (without_hint(status.message()), how_to_wait(node));
+    Status::unknown(format!(
+        "{reason}; hint: The tool may be running with the job_id {id}. {next} Call the tool again only if there is no such job."
+    ))
+}
+
+fn is_open(job: &Job) -> bool {
+    matches!(job.state.as_str(), "waiting" | "ready" | "running")
+}
+
+fn is_passing(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted
+    )
+}
+
+/// The progress of a job, or the reason for its state.
+fn status_message(job: &Job) -> String {
+    let text = match any_to_json(job.progress.as_ref(), &job.binary_progress) {
+        Ok(Json::String(text)) => text,
+        Ok(Json::Null) | Err(_) if job.reason.is_empty() => job.state.clone(),
+        Ok(Json::Null) | Err(_) => job.reason.clone(),
+        Ok(value) => value.to_string(),
+    };
+    format!("{text:.PROGRESS_CHARS_MAX$}")
+}

@@ -1,0 +1,240 @@
+//! Finds the blocks of content in the value of a tool: those of a `Content`, and those of the MCP SDK for Python.
+//!
+//! Objects of the SDK arrive as maps with all their fields. Some of these are null, and some have names that only Python
+//! uses, so they differ from ordinary maps.
+
+use jsonschema::JsonType;
+use serde_json::json;
+use snakepit_machine::json::DEPTH_MAX;
+
+use crate::text::{Edits, Text};
+use crate::{digits, markers};
+
+/// The fields of the blocks and of the results of the SDK, in its releases 1 and 2.
+const BLOCK_FIELDS: [&str; 14] = [
+    "type",
+    "text",
+    "data",
+    "mime_type",
+    "mimeType",
+    "resource",
+    "uri",
+    "name",
+    "title",
+    "description",
+    "size",
+    "icons",
+    "annotations",
+    "meta",
+];
+const RESULT_FIELDS: [&str; 7] = [
+    "content",
+    "structured_content",
+    "structuredContent",
+    "is_error",
+    "isError",
+    "result_type",
+    "meta",
+];
+
+/// Whether a value may have markers or blocks. Most have neither.
+pub fn may_be_special(value: &str) -> bool {
+    value.contains(markers::PREFIX) || value.contains("\"meta\":")
+}
+
+/// The JSON of a content block with this text.
+pub fn text_block(text: &str) -> String {
+    quoted_block(&json!(text).to_string())
+}
+
+/// The block with the content of a string, or with the JSON of any other value.
+pub fn block_of(value: Text<'_>) -> String {
+    match value.kind() {
+        JsonType::String => quoted_block(value.as_str()),
+        _ => text_block(value.as_str()),
+    }
+}
+
+fn quoted_block(string: &str) -> String {
+    format!(r#"{{"text":{string},"type":"text"}}"#)
+}
+
+/// A whole result of the SDK or of FastMCP.
+pub struct SdkResult<'a> {
+    /// The list of content blocks.
+    pub blocks: Text<'a>,
+    /// The value for programs.
+    pub structured: Option<Text<'a>>,
+    /// Whether the tool reports a failure.
+    pub is_error: bool,
+}
+
+impl<'a> SdkResult<'a> {
+    /// `None` if the value has another shape.
+    pub fn of(value: Text<'a>) -> Option<Self> {
+        has_fields(value, &RESULT_FIELDS, &["meta"]).then_some(())?;
+        let either = |one, other| value.get(one).or_else(|| value.get(other));
+        let structured = either("structured_content", "structuredContent")?;
+        Some(Self {
+            blocks: value.get("content").filter(|list| {
+                list.kind() == JsonType::Array
+                    && list.items().all(|item| item.get("type").is_some())
+            })?,
+            structured: (structured.kind() == JsonType::Object).then_some(structured),
+            is_error: either("is_error", "isError").is_some_and(|flag| flag.as_str() == "true"),
+        })
+    }
+}
+
+fn has_fields(map: Text<'_>, allowed: &[&str], required: &[&str]) -> bool {
+    map.members()
+        .all(|(key, _)| allowed.contains(&&*key.name()))
+        && required.iter().all(|name| map.get(name).is_some())
+}
+
+/// The blocks that a value itself stands for, if it does. The error says why one is not valid.
+pub fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
+    if let Some(list) = value
+        .get(markers::BLOCKS)
+        .filter(|list| list.kind() == JsonType::Array)
+    {
+        return Some(list.items().map(block).collect());
+    }
+    has_fields(value, &BLOCK_FIELDS, &["type", "annotations", "meta"]).then_some(())?;
+    let is_map_or_null = |name| {
+        value
+            .get(name)
+            .is_some_and(|field| field.is_null() || field.kind() == JsonType::Object)
+    };
+    (is_map_or_null("annotations") && is_map_or_null("meta")).then_some(())?;
+    // A broken image would reach the model as a long text. Other maps may only look like blocks.
+    let is_media = value.get("data").is_some()
+        && value
+            .get("type")
+            .is_some_and(|kind| ["image", "audio"].contains(&&*kind.name()));
+    match block(value) {
+        Err(_) if !is_media => None,
+        block => Some(block.map(|block| vec![block])),
+    }
+}
+
+/// A block with the names of MCP and without nulls.
+pub fn block(value: Text<'_>) -> Result<String, String> {
+    let block = with_fields_of_mcp(value, true);
+    let text = Text::trusted(&block);
+    let kind = text.get("type").map(Text::name).unwrap_or_default();
+    let resource = text.get("resource").unwrap_or(text);
+    let (holder, fields): (_, &[&str]) = match &*kind {
+        "text" => (text, &["text"]),
+        "image" | "audio" => (text, &["data", "mimeType"]),
+        "resource_link" => (text, &["uri", "name"]),
+        "resource" if text.get("resource").is_none() => {
+            return Err("a block lacks its resource".into());
+        }
+        "resource" if resource.get("text").is_some() => (resource, &["uri", "text"]),
+        "resource" => (resource, &["uri", "blob"]),
+        other => return Err(format!("a block has the unknown type {other:.100}")),
+    };
+    for name in fields {
+        let field = holder
+            .get(name)
+            .filter(|field| field.kind() == JsonType::String);
+        let field =
+            field.ok_or_else(|| format!("a block of the type {kind} lacks the text {name}"))?;
+        if ["data", "blob"].contains(name) && !digits::is_base64(&field.name()) {
+            return Err(format!(
+                "a block of the type {kind} has {name} that is not Base64"
+            ));
+        }
+    }
+    Ok(block)
+}
+
+fn with_fields_of_mcp(map: Text<'_>, is_block: bool) -> String {
+    let field = |(key, value): (Text<'_>, Text<'_>)| {
+        let name = key.name();
+        let value = match (&*name, value.kind()) {
+            ("resource" | "annotations", JsonType::Object) if is_block => {
+                with_fields_of_mcp(value, false)
+            }
+            ("icons", JsonType::Array) if is_block => {
+                let icons = value.items().map(|icon| with_fields_of_mcp(icon, false));
+                format!("[{}]", icons.collect::<Vec<_>>().join(","))
+            }
+            _ => without_markers(value),
+        };
+        let key = match &*name {
+            "mime_type" => "\"mimeType\"",
+            "last_modified" => "\"lastModified\"",
+            "meta" => "\"_meta\"",
+            _ => key.as_str(),
+        };
+        format!("{key}:{value}")
+    };
+    let fields = map.members().filter(|(_, value)| !value.is_null());
+    format!("{{{}}}", fields.map(field).collect::<Vec<_>>().join(","))
+}
+
+/// The value in plain JSON. Blocks in it stay as they are.
+pub fn without_markers(value: Text<'_>) -> String {
+    let plain = Plain::of(value, None).ok().flatten();
+    plain.unwrap_or_else(|| value.as_str().to_owned())
+}
+
+/// Replaces bytes by their text in Base64, floats that JSON lacks by null, and escaped keys by the original ones.
+pub struct Plain<'a> {
+    edits: Edits<'a>,
+    blocks: Option<&'a mut Vec<String>>,
+}
+
+impl<'a> Plain<'a> {
+    /// The new text, if there is one. With `blocks`, these move there, and a text with their numbers takes their place.
+    pub fn of(
+        value: Text<'a>,
+        blocks: Option<&'a mut Vec<String>>,
+    ) -> Result<Option<String>, String> {
+        let edits = Edits::new(value);
+        let mut plain = Self { edits, blocks };
+        plain.visit(value, 0)?;
+        Ok(plain.edits.finish())
+    }
+
+    fn visit(&mut self, value: Text<'a>, depth: usize) -> Result<(), String> {
+        let is_container = matches!(value.kind(), JsonType::Array | JsonType::Object);
+        if !is_container || depth > DEPTH_MAX || !may_be_special(value.as_str()) {
+            return Ok(());
+        }
+        if let Some(blocks) = &mut self.blocks
+            && let Some(found) = blocks_of(value)
+        {
+            let first = blocks.len() + 1;
+            blocks.extend(found?);
+            let numbers: Vec<_> = (first..=blocks.len())
+                .map(|number| number.to_string())
+                .collect();
+            *self.edits.replace(value) += &format!("\"<attachment {}>\"", numbers.join(", "));
+            return Ok(());
+        }
+        let mut members = value.members();
+        if let (Some((key, content)), None) = (members.next(), members.next()) {
+            let plain = match &*key.name() {
+                markers::FLOAT => Some("null"),
+                markers::BYTES => Some(content.as_str()),
+                _ => None,
+            };
+            if let Some(plain) = plain {
+                self.edits.replace(value).push_str(plain);
+                return Ok(());
+            }
+        }
+        for (key, member) in value.members() {
+            if let Some(original) = markers::unescaped(&key.name()) {
+                *self.edits.replace(key) += &json!(original).to_string();
+            }
+            self.visit(member, depth + 1)?;
+        }
+        value
+            .items()
+            .try_for_each(|item| self.visit(item, depth + 1))
+    }
+}

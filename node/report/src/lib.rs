@@ -1,0 +1,18 @@
+//! How commands and nodes report to people.
+//!
+//! | Module | |
+//! |---|---|
+//! | `error` | a message, a hint, and a kind that the CLI maps to an exit code |
+//! | `notes` | warnings and progress, passed to the caller's callback |
+//! | `terminal` | all writes to standard output and standard error, with control characters escaped |
+//! | `format` | hashes, sizes, times and durations as text |
+//! | `file` | output files |
+
+mod error;
+pub mod file;
+pub mod format;
+pub mod notes;
+pub mod terminal;
+
+pub use error::{Error, Kind, Result};
+pub use notes::Notes;

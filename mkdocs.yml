@@ -60,6 +60,7 @@ nav:
       - Sessions: docs/guides/sessions.md
       - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md
+      - Stream, stop and watch jobs: docs/guides/streaming.md
       - Testing: docs/guides/testing.md
       - Build a web service: docs/guides/web-service.md
       - Agent frameworks: docs/guides/frameworks.md

@@ -232,6 +232,11 @@ impl backup::Original for Remote {
         Ok((checkpoint.root.to_vec(), checkpoint.note))
     }
 
+    fn root(&self, size: u64) -> io::Result<Vec<u8>> {
+        let proof = self.wait(size, self.source.client.prove_consistency(size, size))?;
+        Ok(proof.old_root.to_vec())
+    }
+
     fn events(&self, from: u64, to: u64) -> Events<'_> {
         let mut events = self.source.client.read_events(EventQuery {
             from,

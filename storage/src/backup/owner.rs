@@ -4,7 +4,9 @@
 
 use std::io::{self, ErrorKind};
 
+use super::run::is_unreadable;
 use super::{Manifest, Run};
+use crate::tree::{Frontier, STORED_LEVELS};
 
 /// How far a writer may go to replace the cluster that made the latest backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +45,7 @@ impl Run<'_> {
             // A late file of the replaced cluster doesn't undo a takeover.
             head = manifests.into_iter().rfind(|it| is_own(it)).unwrap_or(head);
         }
-        // The cluster can only have lost events that it once had.
-        let has_head = head.position <= size && self.has(head)? != Some(false);
+        let has_head = head.position <= size && self.continues(head)?;
         if has_head && (is_own(head) || replaces(head)) {
             return Ok(false);
         }
@@ -81,6 +82,25 @@ impl Run<'_> {
             _ => refuse(format!(
                 "the backup in {dir} ends with event {position} of a history that this cluster has not replaced, and that may still be running; hint: give this cluster its own archive.url, or, if the old cluster is gone, take over this one with `snakepit backup '{dir}'`"
             )),
+        }
+    }
+
+    /// Whether the cluster's log continues a backup, as far as the cluster can tell.
+    ///
+    /// If it has lost its own event at that position, it compares the last Merkle tree before it that it still has. It
+    /// can't simply give up, because a backup also ends among lost events after an older copy has replaced the archive.
+    fn continues(&self, head: &Manifest) -> io::Result<bool> {
+        if let Some(has) = self.has(head)? {
+            return Ok(has);
+        }
+        let size = head.position >> STORED_LEVELS << STORED_LEVELS;
+        let peaks = head.chain()?.tree.peaks()[..size.count_ones() as usize].to_vec();
+        let Some(tree) = Frontier::of(size, peaks).filter(|_| size > 0) else {
+            return Ok(true);
+        };
+        match self.original.root(size) {
+            Err(error) if is_unreadable(&error) => Ok(true),
+            root => Ok(root? == tree.root()),
         }
     }
 

@@ -22,6 +22,10 @@ pub trait Original {
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>>;
     /// The root of the tree of the first `size` events, and its signed checkpoint, which is empty without a signing key.
     fn checkpoint(&self, size: u64) -> io::Result<(Vec<u8>, String)>;
+    /// The root of the tree of the first `size` events. At multiples of 256, it is known even if those events are lost.
+    fn root(&self, size: u64) -> io::Result<Vec<u8>> {
+        Ok(self.checkpoint(size)?.0)
+    }
     /// The events from one position to another, including both.
     fn events(&self, from: u64, to: u64) -> Events<'_>;
     /// Milliseconds since 1970 as a [`Manifest::time`].

@@ -108,6 +108,23 @@ fn only_a_flag_takes_the_archive_from_a_cluster_that_has_uploaded_since_the_rest
 }
 
 #[test]
+fn a_cluster_that_has_lost_its_own_events_recognizes_a_fork_in_an_emptied_archive() {
+    let mut world = World::new(1);
+    world.clone_disk();
+    (0..5).for_each(|_| drop(world.fill()));
+    (0..2).for_each(|node| assert!(world.drop_events(node, u64::MAX).unwrap() > 800));
+    world.archive.files().clear();
+    world.empty_caches();
+    world.members.swap(0, 1);
+    (0..2).for_each(|_| assert_eq!(world.fill(), Some(None)));
+    let position = world.folder().latest().unwrap().position;
+    world.members.swap(0, 1);
+    assert!(position > 256 && world.cluster().leader().chain_hash(position).is_err());
+    assert_eq!(world.upload(false), None);
+    assert!(world.back_up(false, true, false).is_some());
+}
+
+#[test]
 fn a_damaged_segment_is_reported_until_its_loss_is_accepted_and_later_sessions_are_whole() {
     let mut world = with_dropped_events();
     let file = world.folder().manifests().nth(1).unwrap().clone();

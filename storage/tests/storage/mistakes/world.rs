@@ -160,6 +160,18 @@ impl World {
         restorable
     }
 
+    /// A cluster that has lost its own event at the archive's head can only compare the trees at multiples of 256.
+    fn can_see_fork(&self, head: usize) -> bool {
+        let (state, position) = (self.cluster().leader(), self.events[head].position);
+        let at_stored_tree = |last| {
+            let mut line = self.line(last);
+            line.find(|it| self.events[*it].position == position / 256 * 256)
+        };
+        position > state.head().position
+            || at_stored_tree(Some(head)) != at_stored_tree(self.members[0].last)
+            || state.chain_hash(position).is_ok()
+    }
+
     /// Let the cluster write to the archive, perhaps until an outage. The result is `None` after an outage or a refusal.
     fn act(
         &mut self,
@@ -176,6 +188,7 @@ impl World {
             ..
         } = self.members[0];
         let has_head = head.is_none_or(|head| self.line(last).any(|own| own == head));
+        let is_visible_fork = !has_head && head.is_some_and(|head| self.can_see_fork(head));
         *self.archive.outage_in.lock().unwrap() =
             is_faulty.then(|| self.random.random_range(0..150));
         let result = action(&mut self.members[0].cluster);
@@ -185,7 +198,7 @@ impl World {
         }
         println!("  {what}: {result:?}");
         let is_unchanged = *self.archive.files() == files;
-        if !has_head && !forces && head >= Some(restored_after) {
+        if is_visible_fork && !forces && head >= Some(restored_after) {
             let rule = match restored_after {
                 0 => "a fork has written to the archive",
                 _ => "the archive was taken from a live cluster",

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// Pause between two checks.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Bounds of the pause between two checks. Slow checks get longer pauses, so that they leave the CPU to the nodes.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Default time limit. A healthy cluster needs less, even on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -24,6 +25,7 @@ where
 {
     let began = Instant::now();
     loop {
+        let checked = Instant::now();
         match check().await {
             Ok(value) => return value,
             Err(error) => assert!(
@@ -31,6 +33,6 @@ where
                 "{condition}: not within {limit:?}; last error: {error:?}"
             ),
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((checked.elapsed() * 8).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }

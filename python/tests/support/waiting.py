@@ -46,12 +46,14 @@ def eventually(function: Callable[[], T], seconds: float = WAIT_S) -> T:
     """Retry until there is no gRPC error and no failed assertion, because workers may still be starting."""
     ends = time.monotonic() + seconds
     while True:
+        began = time.monotonic()
         try:
             return function()
         except (grpc.RpcError, AssertionError):
             if time.monotonic() >= ends:
                 raise
-            time.sleep(0.05)
+            # Slow checks, such as commands, get longer pauses, so that they leave the CPU to the nodes.
+            time.sleep(min(max(0.05, 4 * (time.monotonic() - began)), 0.2))
 
 
 def wait_until(condition: Callable[[], object], seconds: float = WAIT_S) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 import tomllib
 import venv
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import snakepit
+from tests.mcp.clients.packages import UV
 
 ROOT = Path(__file__).parents[3]
 
@@ -44,9 +44,10 @@ def test_wheels_run_a_cluster(tmp_path: Path, wheels: list[Path], pattern: str) 
     (tmp_path / "tools.py").write_text(TOOLS)
     (tmp_path / "program.py").write_text(PROGRAM)
     python = tmp_path / "venv" / "bin" / "python"
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", str(python)]
-    install = ["install", "--quiet", "--no-compile", "--constraint", ROOT / "python/locks/dev.txt"]
-    subprocess.run([*pip, *install, *wheels[0].parent.glob(pattern)], check=True)
+    # The first pages of the manual install the same wheels with pip, which takes much longer.
+    install = ["pip", "install", "--quiet", "--python", python, "--constraints", "python/locks/dev.txt"]
+    # With a shared cache, each run would leave a copy of the binary in it.
+    subprocess.run([*UV, *install, "--no-cache", *wheels[0].parent.glob(pattern)], check=True)
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("SNAKEPIT_", "PYTHON"))
     }

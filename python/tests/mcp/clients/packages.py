@@ -17,6 +17,8 @@ from pathlib import Path
 SOURCE = Path(__file__).parent
 _ROOT = Path(__file__).parents[4]
 LOCKS = _ROOT / "python/locks"
+# Runs in the root of the clone, with the mirrors that pip is configured for.
+UV = ("bash", "-c", '. "$0"; use_pip_settings; exec .venv/bin/uv "$@"', str(_ROOT / "scripts/lib.sh"))
 _CACHE = _ROOT / "target" / "mcp-clients"
 _JAVASCRIPT = ("@modelcontextprotocol/conformance@0.2.0-alpha.12", "@modelcontextprotocol/sdk@1.32.3")
 # The conformance suite does not start with an older release.
@@ -52,9 +54,7 @@ def fastmcp_tasks() -> Path:
 def pip(group: str) -> Path:
     """The folder with the packages of a dependency group in pyproject.toml, as its lock file pins them."""
     lock = LOCKS / f"{group}.txt"
-    # The scripts give uv the mirrors that pip is configured for.
-    uv = ["bash", "-c", '. "$0"; use_pip_settings; exec .venv/bin/uv "$@"', str(_ROOT / "scripts/lib.sh")]
-    command = [*uv, "pip", "install", "--quiet", "--python", sys.executable, "-r", str(lock)]
+    command = [*UV, "pip", "install", "--quiet", "--python", sys.executable, "-r", str(lock)]
     return _install(f"{lock.read_text()} {sys.version}", lambda folder: [*command, "--target", folder])
 
 

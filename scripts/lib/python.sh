@@ -3,6 +3,8 @@
 
 # The versions of all packages in .venv. scripts/fix updates this file.
 python_lock=$root/python/locks/dev.txt
+# mypy spends most of its time on the agent frameworks, which are the same in every clone.
+export MYPY_CACHE_DIR=${MYPY_CACHE_DIR:-$cache/mypy}
 
 # The first Python on PATH that is new enough, or the one in SNAKEPIT_SETUP_PYTHON.
 need_python() {

@@ -24,17 +24,20 @@ _SETUP = {
     "compat": ["--extended"],
     "interop": ["--extended", "--s3", "npm", "chromium"],
     "release": ["--extended", "--containers", "npm", "chromium", "debhelper", "lintian"],
-    SOAK: ["--extended", "--previous"],
+    SOAK: ["--extended", "--previous", "chromium"],
     KUBERNETES: ["--extended", "--containers"],
 }
 # Tests of other suites that `soak` makes longer: a name, and the variable that sets its size.
 _LONGER = {
     "faults::crashes": ("SNAKEPIT_ROUNDS", 20),
+    "directions_are_blocked": ("SNAKEPIT_ROUNDS", 20),
     "members::changes": ("SNAKEPIT_ROUNDS", 20),
     "mistakes::no_mistake": ("SNAKEPIT_ROUNDS", 500),
     "one_users_faults": ("SNAKEPIT_ROUNDS", 2000),
     "life::": ("SNAKEPIT_ROUNDS", 200),
     "tools::storms::changes": ("SNAKEPIT_ROUNDS", 20),
+    "tools::storms::kills": ("SNAKEPIT_ROUNDS", 200),
+    "many_callers_of_the_first_tools": ("SNAKEPIT_ROUNDS", 200),
     "each_call_counts_once": ("SNAKEPIT_ROUNDS", 10),
     "sessions::long_lists": ("SNAKEPIT_ROUNDS", 400),
     "access::encryption": ("SNAKEPIT_CONNECTIONS", 5000),
@@ -54,7 +57,7 @@ _PROGRAMS = ["--bin=snakepit", "--example=tamper"]
 _IN_SPARE_TIME = ["nice", "-n", "19"]
 _SIMULATION = str(TARGET / "debug/snakepit-simulation")
 # `soak` runs many more.
-_SIMULATION_SEEDS = "40"
+_SIMULATION_SEEDS = "20"
 _WITHOUT_SIMULATION = ["--exclude=snakepit-simulation", "--exclude=snakepit-simulated-pool"]
 _CORES = len(os.sched_getaffinity(0))
 
@@ -109,7 +112,7 @@ def _simulations() -> list[Stage]:
     """These run one at a time, and start early enough to use the cores that packaging leaves idle."""
     runs = {
         "simulation": ["--seeds", _SIMULATION_SEEDS],
-        "scheduling": ["--scheduling", "--seeds", "12"],
+        "scheduling": ["--scheduling", "--seeds", "6"],
         "known bugs": ["--seeds", "300", "--bugs", "--passed", _SIMULATION_SEEDS],
     }
     stages: list[Stage] = []
@@ -155,11 +158,11 @@ def _named(
 
 
 def _soak(seed: int) -> list[Stage]:
-    """The previous release, and variants of CI's tests with a fresh seed or more rounds."""
+    """The suite's own tests, and those of CI with a fresh seed or more rounds."""
     selected = ["--workspace", "--tests", "--run-ignored=all", "-E", suites.filterset([SOAK])]
-    stages = [_nextest("previous release", selected, seed)]
-    stages += _suites([CORE, "faults"], ["rust", "python"], seed)
-    stages[1:] = [replace(stage, name=f"reseeded {stage.name}") for stage in stages[1:]]
+    stages = [_nextest("soak rust", selected, seed), _pytest("soak python", pytest_suites([SOAK]), seed)]
+    reseeded = _suites([CORE, "faults"], ["rust", "python"], seed)
+    stages += [replace(stage, name=f"reseeded {stage.name}") for stage in reseeded]
     for name, (variable, size) in _LONGER.items():
         label = name.strip(":").replace("::", " ").removesuffix(".py")
         stages += _named(label, [name], seed, sizes={variable: str(size)})

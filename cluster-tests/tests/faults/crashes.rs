@@ -97,7 +97,7 @@ async fn nodes_are_killed_at_random() {
     let mut cluster = Cluster::start(Spec::nodes(3).quick_elections()).await;
     let load = Load::begin(&cluster).await;
     let mut random = seed::random(load.seed(), u64::MAX);
-    for round in 0..4 {
+    for round in 0..seed::rounds(2) {
         load.progress(random.random_range(1..WRITES)).await;
         let count = random.random_range(1..=3);
         let killed: Vec<u64> = cluster.ids().sample(&mut random, count).copied().collect();

@@ -62,7 +62,7 @@ async fn directions_are_blocked_at_random() {
     for node in cluster.ids() {
         directions.extend(directions_of(&cluster, node).0);
     }
-    for round in 0..6 {
+    for round in 0..seed::rounds(3) {
         load.progress(random.random_range(1..WRITES)).await;
         let blocked: Vec<Direction> = directions
             .iter()

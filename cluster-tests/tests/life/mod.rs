@@ -30,7 +30,7 @@ use self::model::{Backup, KeyCopies, Model, Record, Shared};
 use self::steps::{OldNodes, Step, Trouble};
 
 /// Number of steps of a short life.
-const STEPS: usize = 40;
+const STEPS: usize = 20;
 /// Time limit for everything that must succeed. Only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// Additional pause before a request is repeated. It saves processor time.

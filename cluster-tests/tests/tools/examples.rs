@@ -10,10 +10,10 @@ use serde_json::{Value as Json, json};
 use snakepit_client::Client;
 use snakepit_cluster_tests::command::{output_of, snakepit};
 use snakepit_cluster_tests::tools::{call, definition, in_pool, in_session, run_tool};
-use snakepit_cluster_tests::{Cluster, Spec, programs};
+use snakepit_cluster_tests::{Cluster, Spec, programs, seed};
 
-/// Half of them for each adapter.
-const SESSIONS: u32 = 100;
+/// Half of them for each adapter. `SNAKEPIT_ROUNDS` sets another number.
+const SESSIONS: usize = 20;
 /// Few, so that calls of the same session run at the same time.
 const SESSIONS_AT_ONCE: usize = 2;
 const CALLERS: u32 = 20;
@@ -39,12 +39,12 @@ async fn many_callers_of_the_first_tools_lose_no_update() {
         cluster.put_pool(adapter, &pool, &[1]).await;
     }
     let client = cluster.client();
-    futures_util::stream::iter(0..SESSIONS)
+    futures_util::stream::iter(0..seed::rounds(SESSIONS))
         .for_each_concurrent(SESSIONS_AT_ONCE, |number| check_session(&client, number))
         .await;
 }
 
-async fn check_session(client: &Client, number: u32) {
+async fn check_session(client: &Client, number: usize) {
     let session = format!("s{number}");
     let created = client.create_session(&session, None, BTreeMap::new());
     created.await.unwrap();

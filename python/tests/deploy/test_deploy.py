@@ -271,12 +271,15 @@ def test_under_load(deployer: Deployer, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("victim", ["cli", "leader"])
-def test_kills_at_each_step(deployer: Deployer, victim: str) -> None:
+@pytest.mark.parametrize(
+    "steps", [("uploading", "installing"), ("starting workers", ": ready")], ids=["early", "late"]
+)
+def test_kills_at_each_step(deployer: Deployer, victim: str, steps: tuple[str, ...]) -> None:
     with running(deployer, 3) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
         releases = {"first": deployer.deploy(version("first"))}
         session = client.create_session("load")
         client.call("plain", session, name="x")
-        for step in ["uploading", "installing", "starting workers", ": ready"]:
+        for step in steps:
             files = version(step)
             if step == "uploading":
                 files["data"] = os.urandom(4 << 20)

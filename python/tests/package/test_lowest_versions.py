@@ -23,15 +23,19 @@ PACKAGE = Path(__file__).parents[2]
 CLIENT_AND_WORKER = [
     "bridge/test_values.py",
     "client/test_client.py",
-    "client/test_watch.py",
+    "client/test_watch.py::test_initial_values_and_then_every_change",
+    "client/test_watch.py::test_watch_continues_on_another_node",
     "transport/test_http2_frames.py",
     "transport/test_tls.py::test_all_requests_have_the_token",
     "transport/test_tls.py::test_client_refuses_a_node_with_another_key",
     "transport/test_tls.py::test_own_authority",
     "values/test_values.py",
-    "worker/test_calls.py",
-    "worker/test_streams.py",
+    "worker/test_calls.py::test_exceptions_become_error_results",
+    "worker/test_calls.py::test_hello_describes_the_worker",
+    "worker/test_calls.py::test_values_round_trip",
+    "worker/test_streams.py::test_chunks_wait_for_credits",
 ]
+WHOLE_FILES = ["client/test_watch.py", "worker/test_calls.py", "worker/test_streams.py"]
 INTEGRATIONS = [
     "frameworks/test_adk.py::test_create_read_and_delete",
     "frameworks/test_adk.py::test_refused_events_change_nothing",
@@ -69,7 +73,9 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @needs_nodes
-@pytest.mark.parametrize("tests", [CLIENT_AND_WORKER, INTEGRATIONS], ids=["core", "integrations"])
+@pytest.mark.parametrize(
+    "tests", [CLIENT_AND_WORKER, INTEGRATIONS, WHOLE_FILES], ids=["core", "integrations", "more"]
+)
 def test_with_the_lowest_versions(python: Path, tests: list[str], tmp_path: Path) -> None:
     # Old libraries warn about each other. Each worker would compile them again without bytecode.
     options = ["-Wignore", "-pno:cacheprovider", f"--basetemp={tmp_path}"]

@@ -14,14 +14,17 @@ use tokio::task::JoinSet;
 
 use super::{WORKERS, append, with_fast_restarts};
 
-/// Number of calls that must lose their worker in each test.
-const LOST_CALLS: u64 = 200;
 /// Number of workers to kill at the same time, on all nodes together.
 const KILLED_AT_ONCE: usize = 6;
 /// Time limit for losing this number of calls.
 const STORM_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Kill busy workers on all nodes, a few at a time, until `LOST_CALLS` calls are lost or `kills_max` workers are
+/// Number of calls that must lose their worker in each test.
+fn lost_calls() -> u64 {
+    seed::rounds(60) as u64
+}
+
+/// Kill busy workers on all nodes, a few at a time, until [`lost_calls`] calls are lost or `kills_max` workers are
 /// killed. Returns the number of killed workers.
 async fn kill_busy(
     cluster: &Cluster,
@@ -30,7 +33,7 @@ async fn kill_busy(
     random: &mut StdRng,
 ) -> u64 {
     let (began, mut kills) = (Instant::now(), 0);
-    while lost.load(Ordering::Relaxed) < LOST_CALLS && kills < kills_max {
+    while lost.load(Ordering::Relaxed) < lost_calls() && kills < kills_max {
         assert!(
             began.elapsed() < STORM_TIMEOUT,
             "{kills} kills, and only {lost:?} lost calls"
@@ -179,7 +182,7 @@ async fn idempotent_calls_succeed_while_workers_are_killed() {
             }
         })
     };
-    let kills = kill_busy(&cluster, &retried, LOST_CALLS, &mut seed::random(seed, 1)).await;
+    let kills = kill_busy(&cluster, &retried, lost_calls(), &mut seed::random(seed, 1)).await;
     stop.store(true, Ordering::Relaxed);
     let mut called = Vec::new();
     while let Some(result) = callers.join_next().await {

@@ -18,6 +18,16 @@ need_python() {
         'install Python 3.11 or newer, on Debian 12 or later: sudo apt-get install python3 python3-venv'
 }
 
+# The same, unless it was built without profile-guided optimisation, as pyenv does. Then conda-forge's build, if possible.
+need_fast_python() {
+    local python fast=$cache/tools/python-$python_version/bin/python
+    python=$(need_python)
+    if [[ $("$python" -m sysconfig) != *--enable-optimizations* ]]; then
+        if [ -x "$fast" ] || locked python download_tool python "$python_version"; then python=$fast; fi
+    fi
+    echo "$python"
+}
+
 # venv_packages PYTHON: the system package for virtual environments, if it is missing.
 venv_packages() {
     "$1" -c 'import ensurepip, venv' 2>/dev/null ||

@@ -5,6 +5,7 @@ deny_version=0.19.0
 actionlint_version=1.7.12
 compose_version=5.5.1
 seaweedfs_version=4.18
+python_version=3.11.17
 tools=$cache/tools/cargo-nextest-$nextest_version/bin:$cache/tools/cargo-deny-$deny_version/bin
 tools+=:$cache/tools/actionlint-$actionlint_version/bin
 tools+=:$cache/tools/docker-compose-$compose_version/bin

@@ -3,6 +3,8 @@
 
 # The versions of all packages in .venv. scripts/fix updates this file.
 python_lock=$root/python/locks/dev.txt
+# mypy spends most of its time on the agent frameworks, which are the same in every clone.
+export MYPY_CACHE_DIR=${MYPY_CACHE_DIR:-$cache/mypy}
 
 # The first Python on PATH that is new enough, or the one in SNAKEPIT_SETUP_PYTHON.
 need_python() {
@@ -14,6 +16,16 @@ need_python() {
     done
     fail 'no python 3.11 or newer found' \
         'install Python 3.11 or newer, on Debian 12 or later: sudo apt-get install python3 python3-venv'
+}
+
+# The same, unless it was built without profile-guided optimisation, as pyenv does. Then conda-forge's build, if possible.
+need_fast_python() {
+    local python fast=$cache/tools/python-$python_version/bin/python
+    python=$(need_python)
+    if [[ $("$python" -m sysconfig) != *--enable-optimizations* ]]; then
+        if [ -x "$fast" ] || locked python download_tool python "$python_version"; then python=$fast; fi
+    fi
+    echo "$python"
 }
 
 # venv_packages PYTHON: the system package for virtual environments, if it is missing.

@@ -1,7 +1,8 @@
 """Writes the Python client without asyncio from the one for asyncio. `--check` only compares them.
 
-Each file `_aio_NAME.py` of `snakepit/_client` gives `_NAME.py`. In docstrings, a paragraph that begins with
-"With asyncio," is left out, and one that begins with "Without asyncio," loses these words.
+Each `_aio_NAME.py` in `snakepit/_client` produces `_NAME.py`, and so does `_transport/_aio_endpoints.py`. In
+docstrings, a paragraph that begins with "With asyncio," is left out, and one that begins with "Without
+asyncio," loses these words.
 `_signatures.pyi` comes from `signatures.py`.
 """
 
@@ -25,17 +26,20 @@ REPLACEMENTS = (
     (r"\basync (?=(def|for|with)\b)", ""),
     (r"\basync(?=contextmanager\b)", ""),
     (r"\[(\w+) for \1 in (\w+)\]", r"list(\2)"),
-    (r"\bAsync(?=[A-Z])|(?<=\bStop)Async|_async\b|(?<=\._)aio_", ""),
+    (r"\bAsync(?=[A-Z])|(?<=\bStop)Async|(?<=\bAbstract)Async|_async\b|(?<=\._)aio_", ""),
     (r"\b__a(enter|exit|iter|next)__\b", r"__\1__"),
     (r"\baclose\b", "close"),
-    (r"\basyncio(?=\.sleep\b)|(?<=\nimport )asyncio\b", "time"),
+    (r"\basyncio(?=\.sleep\b)", "time"),
+    (r"\basyncio(?=\.Lock\b)", "threading"),
+    # `finish` removes the imports that aren't used.
+    (r"\nimport asyncio\b", "\nimport threading\nimport time"),
     (r",? for asyncio\b", ""),
 )
 
 
 def files() -> Iterator[tuple[Path, Path, str]]:
     """The source, the path and the text of each generated file."""
-    for source in sorted(FOLDER.glob("_aio_*.py")):
+    for source in (*sorted(FOLDER.glob("_aio_*.py")), FOLDER.parent / "_transport/_aio_endpoints.py"):
         yield source, source.with_name(source.name.removeprefix("_aio")), convert(source)
     yield Path(signatures.__file__), FOLDER / "_signatures.pyi", signatures.text()
 
@@ -51,7 +55,7 @@ def convert(source: Path) -> str:
 def finish(source: Path, target: Path, text: str) -> str:
     """The text of `target`, marked as generated and formatted."""
     text = f"# Generated from {source.name} by scripts/lib/{Path(__file__).name}. Do not edit.\n{text}"
-    for command in (["check", "--select=I", "--fix-only"], ["format"]):
+    for command in (["check", "--select=I,F401", "--fix-only"], ["format"]):
         ruff = [sys.executable, "-m", "ruff", *command, "--quiet", f"--stdin-filename={target}"]
         text = subprocess.run(ruff, input=text, stdout=subprocess.PIPE, text=True, check=True).stdout
     return text

@@ -16,7 +16,7 @@ import pytest
 
 from snakepit import CallOptions, LocalCluster, StreamEvent, connect, errors, testing
 from snakepit._transport._channels import wants_grpcio
-from snakepit._transport._endpoints import Stream
+from snakepit._transport._connections import Stream
 from snakepit._transport._http2.aio_stream import StreamCall
 from snakepit._transport._http2.failure import Failure
 from tests.api.client import Api

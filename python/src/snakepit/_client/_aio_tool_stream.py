@@ -18,7 +18,8 @@ from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import JobUpdate
 from snakepit._transport import _status
-from snakepit._transport._aio_endpoints import AsyncEndpoints, AsyncStream
+from snakepit._transport._aio_connections import AsyncStream
+from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit.errors import Invalid, SnakepitError, Unavailable
 
 

@@ -19,7 +19,8 @@ from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import JobUpdate
 from snakepit._transport import _status
-from snakepit._transport._endpoints import Endpoints, Stream
+from snakepit._transport._connections import Stream
+from snakepit._transport._endpoints import Endpoints
 from snakepit.errors import Invalid, SnakepitError, Unavailable
 
 

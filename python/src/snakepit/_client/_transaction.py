@@ -2,32 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, MutableMapping
-from typing import Any, Final, Self, TypeVar, Unpack, overload
+from typing import Any, Final, overload
 
-from snakepit._client import _signatures
-from snakepit._client._aio_job import AsyncJob
+from snakepit._client._aio_transaction_core import AsyncTransactionCore
 from snakepit._client._attributes import Attributes
 from snakepit._client._draft import Draft
-from snakepit._client._job import Job
-from snakepit._client._ops import jobs, submits
-from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.variables import NO_DEFAULT
-from snakepit._client._scope import Scope, Steps
+from snakepit._client._scope import Scope
 from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._traces import short_traces
-from snakepit._tools._conversion import Reader
-
-R = TypeVar("R")
+from snakepit._client._transaction_core import TransactionCore
 
 
 class _Base:
     """What the sync and the asyncio class share: changes that need no request."""
 
-    __slots__ = ("_draft",)
+    __slots__ = ()
 
     _draft: Draft
 
@@ -73,7 +65,7 @@ class _Base:
 
 
 @short_traces
-class Transaction(_Base, MutableMapping[str, Any]):
+class Transaction(TransactionCore, _Base, MutableMapping[str, Any]):
     """An optimistic transaction on a session: its writes commit atomically, unless its reads are outdated.
 
     A tool with a ``session: Transaction`` parameter receives one per call, and is rerun if it conflicts with
@@ -87,28 +79,12 @@ class Transaction(_Base, MutableMapping[str, Any]):
     For unit tests, `Transaction({"x": 1})` creates a transaction with those variables that needs no cluster.
     """
 
-    __slots__ = ("_lock", "_sender")
+    __slots__ = ()
 
     def __init__(self, values: Mapping[str, Any] | None = None) -> None:
         self._draft = Draft(Scope("test"), dict(values or {}))
         self._sender = Sender(None)  # type: ignore[arg-type]
-        self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
-
-    @classmethod
-    def begin(cls, sender: Sender, scope: Scope) -> Self:
-        """Begin one attempt at the transaction, without contacting the cluster."""
-        return cls._of(sender, Draft(scope))
-
-    @classmethod
-    def _of(cls, sender: Sender, draft: Draft) -> Self:
-        self = cls.__new__(cls)
-        self._draft, self._sender, self._lock = draft, sender, threading.Lock()
-        return self
-
-    def _read(self, steps: Steps[R]) -> R:
-        # Each read is checked against all earlier ones, so two must not overlap.
-        with self._lock:
-            return self._sender.run(steps)
+        self._lock = contextlib.nullcontext()
 
     def _get(self, name: str, default: Any) -> Any:
         draft = self._draft
@@ -135,21 +111,9 @@ class Transaction(_Base, MutableMapping[str, Any]):
             del self[key]
         return value
 
-    def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
-        """Read several variables in one request. They must all exist unless you pass `default`."""
-        return self._read(self._draft.get_many(names, default))
-
-    def last(self, name: str, count: int) -> list[Any]:
-        """Read only the last `count` items of a list, in order. A missing list counts as empty."""
-        return self._read(self._draft.last(name, count))
-
     def setdefault(self, key: str, default: Any = None) -> Any:
         """Return a variable's value, first creating it with `default` if it doesn't exist."""
         return self._read(self._draft.setdefault(key, default, copy=False))
-
-    def peek(self, name: str, default: Any = None) -> Any:
-        """Read a variable without conflict detection: the transaction commits even if it changes."""
-        return self._read(self._draft.peek(name, default))
 
     @overload  # type: ignore[override]
     def update(self, values: Mapping[str, Any], /) -> None: ...
@@ -166,40 +130,6 @@ class Transaction(_Base, MutableMapping[str, Any]):
         value = function(self._read(self._draft.get(values, **options)))
         self[values] = value
         return value
-
-    @_signatures.TransactionSubmit
-    def submit(
-        self,
-        tool: str | Callable[..., Any],
-        /,
-        *positional: Any,
-        options: JobOptions = DEFAULT_JOB_OPTIONS,
-        **arguments: Any,
-    ) -> Job:
-        """Submit a job as part of the transaction. Nothing is sent, and no job exists, until the commit.
-
-        If the job is rejected, so is the whole transaction. See `Client.submit`.
-        """
-        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
-        return self._job_at(self._draft.submit(name, arguments, options), convert)
-
-    def submit_with(
-        self,
-        tool: str,
-        arguments: Mapping[str, Any],
-        *,
-        options: JobOptions = DEFAULT_JOB_OPTIONS,
-        **named: Unpack[NamedJobOptions],
-    ) -> Job:
-        """Like `submit`, but takes the tool's arguments as a mapping, so they can't clash with options."""
-        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, named)))
-
-    def job(self, name: str) -> Job:
-        """Return a handle to a job in this session. Its methods act immediately, outside the transaction."""
-        return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
-
-    def _job_at(self, address: jobs.Address, convert: Reader | None = None) -> Job:
-        return Job(self._sender, address, self._draft.before_job_request, convert)
 
     def __getitem__(self, name: str) -> Any:
         return self._get(name, NO_DEFAULT)
@@ -222,34 +152,18 @@ class Transaction(_Base, MutableMapping[str, Any]):
 
 
 @short_traces
-class AsyncTransaction(_Base):
+class AsyncTransaction(AsyncTransactionCore, _Base):
     """A `Transaction` for asyncio. Await its reads; ``session["x"] = 1`` and `submit` are only buffered.
 
     Concurrent reads run sequentially, so use `get_many` to read several variables faster.
     """
 
-    __slots__ = ("_lock", "_sender")
+    __slots__ = ()
 
     def __init__(self, values: Mapping[str, Any] | None = None) -> None:
         self._draft = Draft(Scope("test"), dict(values or {}))
         self._sender = AsyncSender(None)  # type: ignore[arg-type]
-        self._lock: contextlib.AbstractAsyncContextManager[Any] = contextlib.nullcontext()
-
-    @classmethod
-    def begin(cls, sender: AsyncSender, scope: Scope) -> Self:
-        """Begin one attempt at the transaction, without contacting the cluster."""
-        return cls._of(sender, Draft(scope))
-
-    @classmethod
-    def _of(cls, sender: AsyncSender, draft: Draft) -> Self:
-        self = cls.__new__(cls)
-        self._draft, self._sender, self._lock = draft, sender, asyncio.Lock()
-        return self
-
-    async def _read(self, steps: Steps[R]) -> R:
-        # Each read is checked against all earlier ones, so two must not overlap.
-        async with self._lock:
-            return await self._sender.run(steps)
+        self._lock = contextlib.nullcontext()
 
     async def get(self, name: str, default: Any = None) -> Any:
         """Return a variable's value, or `default` if it doesn't exist."""
@@ -258,18 +172,6 @@ class AsyncTransaction(_Base):
             if draft.is_at_hand(name):
                 return draft.value(name, default)
             return await self._sender.run(draft.get(name, default))
-
-    async def get_many(self, *names: str, default: Any = NO_DEFAULT) -> dict[str, Any]:
-        """Read several variables in one request. They must all exist unless you pass `default`."""
-        return await self._read(self._draft.get_many(names, default))
-
-    async def last(self, name: str, count: int) -> list[Any]:
-        """Read only the last `count` items of a list, in order. A missing list counts as empty."""
-        return await self._read(self._draft.last(name, count))
-
-    async def peek(self, name: str, default: Any = None) -> Any:
-        """Read a variable without conflict detection: the transaction commits even if it changes."""
-        return await self._read(self._draft.peek(name, default))
 
     async def exists(self, name: str) -> bool:
         """Return whether the variable exists."""
@@ -291,40 +193,6 @@ class AsyncTransaction(_Base):
     async def delete(self, name: str) -> None:
         """Delete a variable. Raises VariableNotFoundError if it does not exist."""
         await self._read(self._draft.delete(name))
-
-    @_signatures.AsyncTransactionSubmit
-    def submit(
-        self,
-        tool: str | Callable[..., Any],
-        /,
-        *positional: Any,
-        options: JobOptions = DEFAULT_JOB_OPTIONS,
-        **arguments: Any,
-    ) -> AsyncJob:
-        """Submit a job as part of the transaction. Nothing is sent, and no job exists, until the commit.
-
-        If the job is rejected, so is the whole transaction. See `Client.submit`.
-        """
-        name, arguments, options, convert = submits.prepare(tool, positional, arguments, options)
-        return self._job_at(self._draft.submit(name, arguments, options), convert)
-
-    def submit_with(
-        self,
-        tool: str,
-        arguments: Mapping[str, Any],
-        *,
-        options: JobOptions = DEFAULT_JOB_OPTIONS,
-        **named: Unpack[NamedJobOptions],
-    ) -> AsyncJob:
-        """Like `submit`, but takes the tool's arguments as a mapping, so they can't clash with options."""
-        return self._job_at(self._draft.submit(tool, arguments, submits.merge(options, named)))
-
-    def job(self, name: str) -> AsyncJob:
-        """Return a handle to a job in this session. Its methods act immediately, outside the transaction."""
-        return self._job_at(jobs.address(jobs.of_session(self._draft.scope), name))
-
-    def _job_at(self, address: jobs.Address, convert: Reader | None = None) -> AsyncJob:
-        return AsyncJob(self._sender, address, self._draft.before_job_request, convert)
 
     async def names(self) -> list[str]:
         """Return all variable names. Any concurrent change to the session then causes a conflict."""

@@ -31,8 +31,10 @@ from snakepit._testing._jobs import NODE_ID, Jobs
 from snakepit._testing._memory import Memory
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
 from snakepit._transport import _methods
-from snakepit._transport._aio_endpoints import AsyncEndpoints, AsyncStream
-from snakepit._transport._endpoints import Endpoints, Stream
+from snakepit._transport._aio_connections import AsyncStream
+from snakepit._transport._aio_endpoints import AsyncEndpoints
+from snakepit._transport._connections import Stream
+from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import A, Method, Q
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""What connections to nodes have in common, with and without asyncio: all that does not wait."""
+"""Node selection and request headers, shared by the sync and async connections. No I/O."""
 
 from __future__ import annotations
 
@@ -12,15 +12,8 @@ import grpc
 
 from snakepit._running import current
 from snakepit._transport import _attempts, _methods, _status, _trace_context
-from snakepit._transport._absence import DefaultTargets, absence_of
-from snakepit._transport._attempts import Attempts
-from snakepit._transport._channels import (
-    LARGE_BYTES,
-    MESSAGE_BYTES_MAX,
-    Tls,
-    token_header,
-    wants_grpcio,
-)
+from snakepit._transport._absence import DefaultTargets
+from snakepit._transport._channels import LARGE_BYTES, MESSAGE_BYTES_MAX, Tls, token_header, wants_grpcio
 from snakepit._transport._histories import Histories
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
 from snakepit._transport._nodes import Nodes, may_follow
@@ -92,35 +85,6 @@ class BaseEndpoints(ABC):
             return headers
         names = (_trace_context.PARENT, _trace_context.STATE)
         return (*(header for header in headers if header[0] not in names), *trace)
-
-    def _attempts(
-        self,
-        method: Method[Q, A],
-        request: Q,
-        timeout_s: float | None,
-        more_time_s: Callable[[], float] | None = None,
-    ) -> Attempts:
-        may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
-        return Attempts(
-            self._targets,
-            self._begin(),
-            _attempts.budget_s(method, timeout_s, self._timeout_s),
-            deduplicated=method.deduplicated,
-            repeatable=method.repeatable,
-            runs_tool=method.runs_tool and method.waits,
-            feature=method.feature,
-            absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
-            add_targets=self._nodes.add_named,
-            more_time_s=more_time_s,
-            request=request,
-        )
-
-    def _answered(self, attempts: Attempts) -> bool:
-        """Remember the node that has answered. Returns whether to ask it for the addresses of the others."""
-        self._has_answered = True
-        if not self._spread:
-            self._first = attempts.index
-        return self._nodes.should_ask(is_failover=attempts.is_failover)
 
     def _open_stream(
         self, method: Method[Q, A], request: Q, timeout_s: float | None, metadata: Metadata, request_id: str

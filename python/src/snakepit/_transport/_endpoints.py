@@ -1,52 +1,26 @@
-"""Connections to nodes with retries, for clients and for a worker's requests to its node."""
+# Generated from _aio_endpoints.py by scripts/lib/sync_client.py. Do not edit.
+"""Sends requests to a cluster with retries and failover. `Attempts` is the retry policy."""
 
 from __future__ import annotations
 
 import contextlib
-import functools
-import threading
 import time
-from collections.abc import Callable, Sequence
-from typing import Any, Generic, Self
+from collections.abc import Callable
 
 import grpc
 
 from snakepit._proto import cluster_v1_pb2 as cluster
-from snakepit._transport import _attempts, _gevent, _methods, _status
-from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
-from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
-from snakepit._transport._channels import (
-    LARGE_BYTES,
-    Tls,
-    open_channel,
-)
-from snakepit._transport._http2.channel import Channel
-from snakepit._transport._http2.dialer import can_dial
-from snakepit._transport._methods import A, Headers, Metadata, Method, Q
+from snakepit._transport import _attempts, _methods, _status
+from snakepit._transport._absence import absence_of
+from snakepit._transport._attempts import Attempts
+from snakepit._transport._connections import Connections
+from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._transport._nodes import ASK_TIMEOUT_S
-from snakepit._transport._tool_frames import FrameChannel
-from snakepit.errors import Invalid, SnakepitError
+from snakepit.errors import SnakepitError
 
 
-class Endpoints(BaseEndpoints):
-    """Channels to nodes, opened at first use and closed by `close`. Safe to share between threads.
-
-    In a worker, `frames` carries the small calls.
-    """
-
-    def __init__(
-        self,
-        targets: Sequence[str],
-        tls: Tls | None = None,
-        *,
-        frames: FrameChannel | None = None,
-        **options: Any,
-    ) -> None:
-        super().__init__(targets, tls, **options)
-        self._frames = None if self._wants_grpcio else frames
-        self._http2: dict[str, Channel] = {}
-        self._channels: dict[tuple[str, bool], grpc.Channel] = {}
-        self._callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
+class Endpoints(Connections):
+    """The `Transport` of clients and workers: adds retries to the single attempts of its base class."""
 
     def unary(
         self,
@@ -58,12 +32,25 @@ class Endpoints(BaseEndpoints):
         request_id: str = "",
         more_time_s: Callable[[], float] | None = None,
     ) -> A:
-        """Send a request until a node answers or `timeout_s` (None: the default of this object) is over.
+        """Retry a request until a node responds or `timeout_s` expires. None selects the default timeout.
 
         Raises the error of the last attempt. Its `maybe_done` covers all attempts.
         """
         headers = self._headers(method, request, metadata, request_id)
-        attempts = self._attempts(method, request, timeout_s, more_time_s)
+        may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
+        attempts = Attempts(
+            self._targets,
+            self._begin(),
+            _attempts.budget_s(method, timeout_s, self._timeout_s),
+            deduplicated=method.deduplicated,
+            repeatable=method.repeatable,
+            runs_tool=method.runs_tool and method.waits,
+            feature=method.feature,
+            absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
+            add_targets=self._nodes.add_named,
+            more_time_s=more_time_s,
+            request=request,
+        )
         while True:
             try:
                 response = self._send(
@@ -78,25 +65,12 @@ class Endpoints(BaseEndpoints):
             except grpc.RpcError as error:
                 time.sleep(attempts.delay_after(error))
             else:
-                if self._answered(attempts):
-                    self._ask(attempts.target)
+                self._has_answered = True
+                if not self._spread:
+                    self._first = attempts.index
+                if self._nodes.should_ask(is_failover=attempts.is_failover):
+                    self._discover_nodes(attempts.target)
                 return response
-
-    def stream(
-        self,
-        method: Method[Q, A],
-        request: Q,
-        *,
-        timeout_s: float | None = None,
-        metadata: Metadata = (),
-        request_id: str = "",
-    ) -> Stream[A]:
-        """Send a request to one node and return its responses. A broken stream is an error, without a retry.
-
-        After that, the next request begins at another node. With an infinite `timeout_s`, the stream has no
-        time limit, but `Stream.index` limits the wait for its headers.
-        """
-        return Stream(*self._open_stream(method, request, timeout_s, metadata, request_id))
 
     def unary_all(
         self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
@@ -113,151 +87,10 @@ class Endpoints(BaseEndpoints):
                 responses.append(_status.from_rpc_error(error))
         return responses
 
-    def close(self) -> None:
-        """Close all channels. Pending calls fail with Unknown."""
-        with self._lock:
-            self._closed = True
-            channels: list[Channel | grpc.Channel] = [*self._http2.values(), *self._channels.values()]
-            self._http2.clear()
-            self._channels.clear()
-            self._callables.clear()
-        if self._frames is not None:
-            self._frames.close()
-        for channel in channels:
-            channel.close()
-
-    def _ask(self, target: str) -> None:
+    def _discover_nodes(self, target: str) -> None:
         """Ask a node for the addresses of the others."""
         headers = _attempts.request_headers(_methods.STATUS, self._metadata)
-        # The client needs them only after the next failure.
+        # Errors don't matter yet, because the addresses are only needed for a failover.
         with contextlib.suppress(grpc.RpcError):
             status = self._send(target, _methods.STATUS, cluster.StatusRequest(), ASK_TIMEOUT_S, headers)
             self._nodes.learn(status)
-
-    def _send(
-        self,
-        target: str,
-        method: Method[Q, A],
-        request: Q,
-        timeout_s: float | None,
-        headers: Headers,
-        *,
-        last_deadline: float = 0.0,
-        is_patient: bool = False,
-    ) -> A:
-        """One attempt. Raises grpc.RpcError."""
-        if self._frames is not None:
-            framed = self._frames.call(method, request, timeout_s, headers, last_deadline)
-            if framed is not None:
-                return framed
-        channel = self._http2.get(target) or self._open_http2(target)
-        headers += self._histories.headers
-        response: A
-        try:
-            # grpcio can send the calls of any number of threads on one connection.
-            if channel is not None and not channel.is_full:
-                return channel.call(
-                    method, request, timeout_s, headers, last_deadline=last_deadline, is_patient=is_patient
-                )
-            is_patient = is_patient and request.ByteSize() >= LARGE_BYTES
-            response, call = self._callable(target, method, is_patient=is_patient)(
-                request, timeout=timeout_s, metadata=headers
-            )
-        except grpc.RpcError as error:
-            self._histories.read_error(error)
-            raise
-        self._histories.read(call.initial_metadata())
-        return response
-
-    def _open_http2(self, target: str) -> Channel | None:
-        if self._wants_grpcio or not can_dial(target):
-            return None
-        with self._lock:
-            if self._closed:
-                raise Invalid("the client is closed")
-            channel = Channel(target, self._tls, self._message_bytes_max, self._histories)
-            return self._http2.setdefault(target, channel)
-
-    def _callable(
-        self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
-    ) -> Callable[..., Any]:
-        cached = self._callables.get((target, method.path, is_patient))
-        if cached is not None:
-            return cached
-        with self._lock:
-            if self._closed:
-                raise Invalid("the client is closed")
-            is_gevent = _gevent.prepare_grpcio()
-            channel = self._channels.get((target, is_patient))
-            if channel is None:
-                channel = open_channel(
-                    target, self._tls, message_bytes_max=self._message_bytes_max, is_patient=is_patient
-                )
-                self._channels[target, is_patient] = channel
-            stub = stub_of(channel, method, streamed=streamed)
-            call: Callable[..., Any] = stub
-            if not streamed:
-                call = functools.partial(_gevent.with_call, stub) if is_gevent else stub.with_call
-            self._callables[target, method.path, is_patient] = call
-            return call
-
-
-class Stream(BaseStream, Generic[A]):
-    """The responses of one node, as they arrive. `close` cancels the call, from any thread."""
-
-    __slots__ = ()
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> A:
-        try:
-            response = self._read()
-        except grpc.RpcError as error:
-            if self._closed:
-                raise StopIteration from None
-            raise self._failure(error) from error
-        except StopIteration:
-            self._read_headers()
-            raise
-        if not self._has_headers:
-            self._read_headers()
-        return response
-
-    def index(self, timeout_s: float = ATTEMPT_TIMEOUT_S) -> int:
-        """The log index at which the stream begins; 0 if the node does not send it or does not answer.
-
-        After `timeout_s` without an answer the call is cancelled, and `next` raises Unknown.
-        """
-        timer = threading.Timer(timeout_s, self._call.cancel)
-        timer.daemon = True
-        timer.start()
-        try:
-            self._read_headers()
-            return log_index(self._call.initial_metadata())
-        finally:
-            timer.cancel()
-
-    def close(self) -> None:
-        """Cancel the call."""
-        self._closed = True
-        self._call.cancel()
-
-    def _read(self) -> A:
-        response: A
-        try:
-            response = next(self._call)
-        except ValueError:
-            # Ctrl-C or a timeout of gevent has interrupted an earlier read, and grpcio allows no second one.
-            # This ends the stream like a broken connection, so that its reader can resume it.
-            self._call.cancel()
-            response = next(self._call)
-        return response
-
-    def _read_headers(self) -> None:
-        self._has_headers = True
-        if self._histories is not None:
-            self._histories.read(self._call.initial_metadata())
-
-    def __del__(self) -> None:
-        self._call.cancel()

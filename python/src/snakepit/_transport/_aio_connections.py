@@ -1,0 +1,215 @@
+"""Connections to nodes for asyncio. Each request is a single attempt; `_aio_endpoints` adds retries."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, Self
+
+import grpc
+import grpc.aio
+
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
+from snakepit._transport import _methods
+from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
+from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
+from snakepit._transport._channels import LARGE_BYTES, Tls, open_async_channel
+from snakepit._transport._http2.aio_channel import AsyncChannel
+from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
+from snakepit._transport._http2.dialer import can_dial
+from snakepit._transport._http2.failure import Failure
+from snakepit._transport._methods import A, Headers, Metadata, Method, Q
+from snakepit.errors import Invalid
+
+
+class _Channels:
+    """The channels of one event loop, and their methods. A channel belongs to the loop that opened it."""
+
+    __slots__ = ("callables", "http2", "opened", "streams")
+
+    def __init__(self) -> None:
+        self.http2: dict[str, AsyncChannel] = {}
+        self.streams: dict[str, AsyncChannel] = {}
+        self.opened: dict[tuple[str, bool], grpc.aio.Channel] = {}
+        self.callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
+
+
+class AsyncConnections(BaseEndpoints):
+    """Channels to nodes, opened on first use. Each event loop gets its own."""
+
+    def __init__(self, targets: Sequence[str], tls: Tls | None = None, **options: Any) -> None:
+        super().__init__(targets, tls, **options)
+        self._channels: dict[asyncio.AbstractEventLoop, _Channels] = {}
+        # The tools whose latest stream was a job.
+        self._job_tools: set[str] = set()
+
+    def stream(
+        self,
+        method: Method[Q, A],
+        request: Q,
+        *,
+        timeout_s: float | None = None,
+        metadata: Metadata = (),
+        request_id: str = "",
+    ) -> AsyncStream[A]:
+        """Send a request to one node and return its responses. Does not retry a broken stream."""
+        stream: AsyncStream[A] = AsyncStream(
+            *self._open_stream(method, request, timeout_s, metadata, request_id)
+        )
+        if isinstance(request, ExecuteToolRequest):
+            stream.on_first = functools.partial(self._note_tool, request.tool_name)
+        return stream
+
+    async def close(self) -> None:
+        """Close all channels. Pending calls of the running loop fail with Unknown."""
+        self._closed = True
+        own = self._channels.pop(asyncio.get_running_loop(), _Channels())
+        # A channel can only be closed on its own loop. Those of other loops are garbage-collected.
+        self._channels.clear()
+        for http2 in (*own.http2.values(), *own.streams.values()):
+            http2.close()
+        for channel in own.opened.values():
+            await channel.close()
+
+    async def _send(
+        self,
+        target: str,
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        headers: Headers,
+        *,
+        last_deadline: float = 0.0,
+        is_patient: bool = False,
+    ) -> A:
+        """One attempt. Raises grpc.RpcError."""
+        channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
+        channel = channels.http2.get(target)
+        if channel is None and not self._wants_grpcio and can_dial(target):
+            channel = AsyncChannel(target, self._tls, self._message_bytes_max, self._histories)
+            channels.http2[target] = channel
+        headers += self._histories.headers
+        try:
+            if channel is not None:
+                return await channel.call(
+                    method, request, timeout_s, headers, last_deadline=last_deadline, is_patient=is_patient
+                )
+            is_patient = is_patient and request.ByteSize() >= LARGE_BYTES
+            call = self._callable(target, method, is_patient=is_patient)(
+                request, timeout=timeout_s, metadata=headers
+            )
+            response: A = await call
+        except grpc.RpcError as error:
+            self._histories.read_error(error)
+            raise
+        self._histories.read(await call.initial_metadata())
+        return response
+
+    def _note_tool(self, name: str, first: ToolChunk) -> None:
+        (self._job_tools.add if first.job_update else self._job_tools.discard)(name)
+
+    def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
+        """Jobs use `_http2`, which is faster, but can't answer pings while the program blocks its loop.
+
+        The node then closes the connection. Only the stream of a job can always continue after that.
+        """
+        is_job = method.path == _methods.STREAM_JOB.path or (
+            isinstance(request, ExecuteToolRequest) and request.tool_name in self._job_tools
+        )
+        if not is_job or request.ByteSize() >= LARGE_BYTES or self._wants_grpcio or not can_dial(target):
+            return super()._streamer(target, method, request)
+        channels = (self._channels.get(asyncio.get_running_loop()) or self._add_loop()).streams
+        if target not in channels:
+            bytes_max = self._message_bytes_max
+            channels[target] = AsyncChannel(target, self._tls, bytes_max, self._histories, WINDOW_BYTES)
+        return functools.partial(StreamCall, channels[target], method)
+
+    def _callable(
+        self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False
+    ) -> Callable[..., Any]:
+        channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
+        cached = channels.callables.get((target, method.path, is_patient))
+        if cached is not None:
+            return cached
+        channel = channels.opened.get((target, is_patient))
+        if channel is None:
+            channel = open_async_channel(
+                target, self._tls, message_bytes_max=self._message_bytes_max, is_patient=is_patient
+            )
+            channels.opened[target, is_patient] = channel
+        call: Callable[..., Any] = stub_of(channel, method, streamed=streamed)
+        channels.callables[target, method.path, is_patient] = call
+        return call
+
+    def _add_loop(self) -> _Channels:
+        """Register the running loop, and forget closed ones. Each `asyncio.run` creates a new loop."""
+        if self._closed:
+            raise Invalid("the client is closed")
+        for loop in [loop for loop in list(self._channels) if loop.is_closed()]:
+            self._channels.pop(loop, None)
+        channels = self._channels[asyncio.get_running_loop()] = _Channels()
+        return channels
+
+
+class AsyncStream(BaseStream, Generic[A]):
+    """The responses of one node, as they arrive. `aclose` cancels the call."""
+
+    # Called with the first response.
+    on_first: Callable[[Any], None] | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> A:
+        try:
+            response = await self._call.read()
+        except grpc.RpcError as error:
+            raise self._end(error) from error
+        except asyncio.CancelledError:
+            # gRPC also raises CancelledError if the call or its channel was cancelled, and not the task.
+            if _task_is_cancelled() or not self._call.done():
+                raise
+            cancelled = Failure(
+                grpc.StatusCode.CANCELLED, "the node did not respond, or the client was closed"
+            )
+            raise self._end(cancelled) from cancelled
+        if not self._has_headers and self._histories is not None:
+            self._has_headers = True
+            # They have arrived before the response, so a cancellation cannot lose it here.
+            self._histories.read(await self._call.initial_metadata())
+            if self.on_first is not None and response is not grpc.aio.EOF:
+                self.on_first(response)
+        if response is grpc.aio.EOF:
+            raise StopAsyncIteration
+        message: A = response
+        return message
+
+    async def index(self, timeout_s: float = ATTEMPT_TIMEOUT_S) -> int:
+        """The log index at which the stream begins; 0 if the node does not send it or does not answer.
+
+        After `timeout_s` without an answer the call is cancelled, and the next read raises Unknown.
+        """
+        try:
+            headers = await asyncio.wait_for(self._call.initial_metadata(), timeout_s)
+        except TimeoutError:
+            self._call.cancel()
+            return 0
+        except grpc.RpcError:
+            return 0
+        if self._histories is not None:
+            self._histories.read(headers)
+        return log_index(headers)
+
+    async def aclose(self) -> None:
+        """Cancel the call."""
+        self._closed = True
+        self._call.cancel()
+
+    def _end(self, error: grpc.RpcError) -> Exception:
+        return StopAsyncIteration() if self._closed else self._failure(error)
+
+
+def _task_is_cancelled() -> bool:
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0

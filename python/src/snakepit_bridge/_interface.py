@@ -17,8 +17,8 @@ from snakepit.worker._entries import Entry
 from snakepit.worker._interface import Interface
 from snakepit.worker._invocation import Invocation
 from snakepit_bridge import _legacy, _pickles, _wire, serialization
+from snakepit_bridge._calls import TransportStub
 from snakepit_bridge._remote_tools import CORRELATION_ID
-from snakepit_bridge._transport_stub import TransportStub
 from snakepit_bridge.base_adapter import BaseAdapter
 from snakepit_bridge.session_context import SessionContext
 from snakepit_bridge.zero_copy import ZeroCopyRef

@@ -18,6 +18,8 @@ from snakepit.errors import Invalid
 ENVIRONMENT: Final = "SNAKEPIT_LEGACY_RESULTS"
 STREAMED: Final = {"error": "Streaming tool called on non-streaming endpoint."}
 GENERATIONS: Final = ("0.4", "0.13")
+# `bool` comes first, because it is a subclass of `int`.
+_KINDS: Final = {bool: "boolean", int: "integer", float: "float", str: "string", dict: "map", list: "list"}
 
 
 def selected_format(adapter: object = None) -> str:
@@ -60,18 +62,9 @@ def _encode_013(value: Value) -> Any:
 
 
 def _kind_of(value: Value) -> tuple[str, Value]:
-    if isinstance(value, bool):
-        return "boolean", value
-    if isinstance(value, int):
-        return "integer", value
-    if isinstance(value, float):
-        return "float", value
-    if isinstance(value, str):
-        return "string", value
-    if isinstance(value, dict):
-        return "map", value
-    if isinstance(value, list):
-        return "list", value
+    for kind, name in _KINDS.items():
+        if isinstance(value, kind):
+            return name, value
     return "string", str(value)
 
 

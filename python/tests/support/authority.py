@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from snakepit._transport._root_certificate import server_name
+from snakepit._transport._certificates import server_name
 
 LOCALHOST = IPv4Address("127.0.0.1")
 _VALID = datetime(1975, 1, 1), datetime(4096, 1, 1)

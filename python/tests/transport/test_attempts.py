@@ -12,8 +12,7 @@ import pytest
 from snakepit import errors
 from snakepit._proto.snakepit_bridge_pb2 import PingRequest
 from snakepit._transport import _attempts, _methods, _status
-from snakepit._transport._attempts import Attempts
-from snakepit._transport._busy_pauses import POOL_TIMEOUT_S
+from snakepit._transport._attempts import POOL_TIMEOUT_S, Attempts
 
 CODE = grpc.StatusCode
 

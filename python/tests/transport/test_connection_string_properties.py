@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 
 from snakepit import errors
 from snakepit._transport import _connection_string
-from snakepit._transport._addresses import authority_of, problem_of
-from snakepit._transport._connection_string import ConnectionString
+from snakepit._transport._connection_string import ConnectionString, authority_of, problem_of
 from snakepit._transport._targets import find_cluster
 
 KEY = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"

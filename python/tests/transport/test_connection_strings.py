@@ -12,7 +12,7 @@ import pytest
 import snakepit
 from snakepit import errors
 from snakepit._transport import _connection_string
-from snakepit._transport._root_certificate import root_certificate, server_name
+from snakepit._transport._certificates import root_certificate, server_name
 from snakepit._transport._targets import find_cluster
 
 # The tests of the Rust client read the same files.

@@ -11,18 +11,7 @@ from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_optimization import AsyncOptimization
 from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._bases import AsyncSessionBase
-from snakepit._client._ops import (
-    batches,
-    commits,
-    exchange,
-    history,
-    jobs,
-    locks,
-    relations,
-    sessions,
-    submits,
-    variables,
-)
+from snakepit._client._ops import batches, commits, exchange, jobs, locks, sessions, submits, variables
 from snakepit._client._ops.batches import Versions
 from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
@@ -409,7 +398,7 @@ class AsyncSession(AsyncSessionBase):
 
         `limit` caps the number of versions, and `before` selects only those older than that version.
         """
-        return self._sender.pages(history.history(self._scope, name, limit=limit, before=before))
+        return self._sender.pages(variables.history(self._scope, name, limit=limit, before=before))
 
     async def rollback(
         self,
@@ -424,7 +413,9 @@ class AsyncSession(AsyncSessionBase):
         Raises Invalid if the old value violates a current constraint.
         """
         return await self._sender.run(
-            history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
+            variables.rollback(
+                self._scope, name, version, expected_version=expected_version, metadata=metadata
+            )
         )
 
     def watch(
@@ -450,15 +441,15 @@ class AsyncSession(AsyncSessionBase):
         `kind` is `derives` (`name` is computed from `on`), `requires` (`on` can't be deleted while `name`
         exists) or `relates`. Raises Refused if the dependency would create a cycle.
         """
-        await self._sender.send(relations.depend(self._scope, name, on, kind))
+        await self._sender.send(variables.depend(self._scope, name, on, kind))
 
     async def undepend(self, name: str, on: str) -> bool:
         """Remove a dependency. Returns False if it did not exist."""
-        return await self._sender.send(relations.undepend(self._scope, name, on))
+        return await self._sender.send(variables.undepend(self._scope, name, on))
 
     async def set_access(self, name: str, rules: Mapping[str, Any] | None) -> None:
         """Set who may read, write and watch a variable; None or {} removes all restrictions."""
-        await self._sender.send(relations.set_access(self._scope, name, rules))
+        await self._sender.send(variables.set_access(self._scope, name, rules))
 
     # --- optimizations ---
 

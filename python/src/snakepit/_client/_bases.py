@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, KeysView
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from snakepit._client._attributes import Attributes
 from snakepit._client._ops import commits, variables
 from snakepit._client._ops.programs import Program
 from snakepit._client._ops.sessions import SessionInfo
@@ -16,7 +15,7 @@ from snakepit._client._scope import Scope
 from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import AsyncTransaction, Transaction
-from snakepit._client._views import AsyncViews, Views
+from snakepit._client._views import AsyncViews, Attributes, Views
 from snakepit.errors import Conflict, ProgramNotFoundError
 
 P = ParamSpec("P")

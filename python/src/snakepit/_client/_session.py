@@ -10,18 +10,7 @@ from typing import Any, Literal, Unpack, overload
 from snakepit._client import _signatures
 from snakepit._client._bases import SessionBase
 from snakepit._client._job import Job
-from snakepit._client._ops import (
-    batches,
-    commits,
-    exchange,
-    history,
-    jobs,
-    locks,
-    relations,
-    sessions,
-    submits,
-    variables,
-)
+from snakepit._client._ops import batches, commits, exchange, jobs, locks, sessions, submits, variables
 from snakepit._client._ops.batches import Versions
 from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
@@ -402,7 +391,7 @@ class Session(SessionBase):
 
         `limit` caps the number of versions, and `before` selects only those older than that version.
         """
-        return self._sender.pages(history.history(self._scope, name, limit=limit, before=before))
+        return self._sender.pages(variables.history(self._scope, name, limit=limit, before=before))
 
     def rollback(
         self,
@@ -417,7 +406,9 @@ class Session(SessionBase):
         Raises Invalid if the old value violates a current constraint.
         """
         return self._sender.run(
-            history.rollback(self._scope, name, version, expected_version=expected_version, metadata=metadata)
+            variables.rollback(
+                self._scope, name, version, expected_version=expected_version, metadata=metadata
+            )
         )
 
     def watch(self, *names: str, initial: bool = True, after: int | None = None, jobs: bool = False) -> Watch:
@@ -441,15 +432,15 @@ class Session(SessionBase):
         `kind` is `derives` (`name` is computed from `on`), `requires` (`on` can't be deleted while `name`
         exists) or `relates`. Raises Refused if the dependency would create a cycle.
         """
-        self._sender.send(relations.depend(self._scope, name, on, kind))
+        self._sender.send(variables.depend(self._scope, name, on, kind))
 
     def undepend(self, name: str, on: str) -> bool:
         """Remove a dependency. Returns False if it did not exist."""
-        return self._sender.send(relations.undepend(self._scope, name, on))
+        return self._sender.send(variables.undepend(self._scope, name, on))
 
     def set_access(self, name: str, rules: Mapping[str, Any] | None) -> None:
         """Set who may read, write and watch a variable; None or {} removes all restrictions."""
-        self._sender.send(relations.set_access(self._scope, name, rules))
+        self._sender.send(variables.set_access(self._scope, name, rules))
 
     # --- optimizations ---
 

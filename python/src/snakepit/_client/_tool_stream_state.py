@@ -10,7 +10,7 @@ from snakepit._client._ops import tools
 from snakepit._client._ops.tools import ToolChunk
 from snakepit._client._scope import Call
 from snakepit._transport import _attempts, _status
-from snakepit._transport._busy_pauses import Patience
+from snakepit._transport._attempts import BusyBackoff
 from snakepit.errors import Invalid, SessionNotFoundError, SnakepitError
 
 # How long to look for a node that continues a broken stream. Waiting for a worker does not count.
@@ -22,10 +22,10 @@ class ToolStreamState:
 
     __slots__ = (
         "_attempt",
+        "_busy_backoff",
         "_clock",
         "_deadline",
         "_first_error",
-        "_patience",
         "_resume_deadline",
         "call",
         "call_id",
@@ -48,7 +48,7 @@ class ToolStreamState:
         self._clock = clock
         self._deadline = clock() + budget_s
         self.nodes = nodes
-        self._patience = Patience(budget_s, clock)
+        self._busy_backoff = BusyBackoff(budget_s, clock)
         self._first_error: SnakepitError | None = None
         self._resume_deadline = 0.0
         self._attempt = 0
@@ -82,7 +82,7 @@ class ToolStreamState:
             self._first_error = error
             self._resume_deadline = min(self._deadline, now + RESUME_TIMEOUT_S)
             self._attempt = 0
-            self._patience = Patience(self._deadline - now, self._clock)
+            self._busy_backoff = BusyBackoff(self._deadline - now, self._clock)
             self.call = tools.resume(self.call, self.call_id, self.number + 1)
             return 0.0
         if isinstance(error, Invalid):
@@ -103,4 +103,4 @@ class ToolStreamState:
 
     def _pause_for_worker(self, error: SnakepitError) -> float | None:
         """The delay before the next attempt, if no worker was free and the stream may wait for one."""
-        return self._patience.pause_s() if self.call.method.waits and _status.is_busy(error) else None
+        return self._busy_backoff.pause_s() if self.call.method.waits and _status.is_busy(error) else None

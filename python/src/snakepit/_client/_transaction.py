@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, overload
 
 from snakepit._client._aio_transaction_core import AsyncTransactionCore
-from snakepit._client._attributes import Attributes
 from snakepit._client._draft import Draft
 from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Scope
 from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction_core import TransactionCore
+from snakepit._client._views import Attributes
 
 
 class _Base:

@@ -6,12 +6,13 @@ import asyncio
 import contextlib
 import os
 import socket
+import threading
 import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Final
 
-from snakepit._offers import process_hooks, replacement
+from snakepit._offers import process_hooks
 from snakepit._offers.node_offer import Offer, OfferSettings, logger
 from snakepit._transport._base_endpoints import NO_ENDPOINTS
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
@@ -29,6 +30,11 @@ _GOODBYE_S: Final = 3.0
 SLOTS_MAX: Final = 1024
 # A new service waits this long for the end of the one that it replaces.
 _REPLACED_S: Final = 1.0
+
+# The services that run in this process. Rerunning a notebook cell loses the reference to its service, which
+# would keep serving old code unless the new one replaced it.
+_RUNNING: Final[list[Offers]] = []
+_RUNNING_LOCK: Final = threading.Lock()
 
 
 class Offers:
@@ -72,16 +78,6 @@ class Offers:
         self._on_replaced: Callable[[], None] = lambda: None
 
     @property
-    def name(self) -> str:
-        """The name under which the tools are offered."""
-        return self._settings.name
-
-    @property
-    def targets(self) -> tuple[str, ...]:
-        """The addresses of the nodes."""
-        return self._targets
-
-    @property
     def nodes(self) -> list[int]:
         """The nodes that can call the tools now."""
         return sorted({offer.node_id for offer in self._offers if offer.node_id})
@@ -110,14 +106,26 @@ class Offers:
         except SnakepitError:
             await self.stop(0.0)
             raise
-        if replaced := [asyncio.wrap_future(ended) for ended in replacement.begin(self)]:
-            logger.info("replaced the earlier service %s of this process", self.name)
+        if replaced := [asyncio.wrap_future(ended) for ended in self._replace_earlier()]:
+            logger.info("replaced the earlier service %s of this process", self._settings.name)
             # Without running calls, nodes stop using the earlier service at once.
             await asyncio.wait(replaced, timeout=_REPLACED_S)
 
     def when_replaced(self, stop: Callable[[], None]) -> None:
         """Set what to call on the loop when this service was replaced and its last call has ended."""
         self._on_replaced = stop
+
+    def _replace_earlier(self) -> list[Future[None]]:
+        """Register this service, and withdraw those with the same name that share a node with it.
+
+        Each future completes when the last call of such a service has finished.
+        """
+        with _RUNNING_LOCK:
+            namesakes = (other for other in _RUNNING if other._settings.name == self._settings.name)
+            earlier = [other for other in namesakes if not set(other._targets).isdisjoint(self._targets)]
+            _RUNNING[:] = [other for other in _RUNNING if other not in earlier]
+            _RUNNING.append(self)
+        return [future for other in earlier if (future := other.withdraw()) is not None]
 
     def withdraw(self) -> Future[None] | None:
         """Accept no more calls, and stop after the last one. Can be called from any thread."""
@@ -160,7 +168,8 @@ class Offers:
 
     async def stop(self, timeout_s: float) -> None:
         """Withdraw the tools. Running calls have `timeout_s` seconds to end; then they are cancelled."""
-        replacement.end(self)
+        with _RUNNING_LOCK:
+            _RUNNING[:] = [other for other in _RUNNING if other is not self]
         for offer in self._offers:
             offer.stop()
         if self._tasks:

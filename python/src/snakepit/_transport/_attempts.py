@@ -15,7 +15,6 @@ from google.protobuf.message import Message
 
 from snakepit._transport import _methods, _status
 from snakepit._transport._absence import Absence
-from snakepit._transport._busy_pauses import Patience
 from snakepit._transport._methods import Headers, Metadata, Method
 from snakepit.errors import CircuitOpen, SnakepitError
 
@@ -39,6 +38,14 @@ _PAUSE_MAX_S: Final = 0.5
 _CHECK_FIRST: Final = "check whether it ran before you retry; an idempotency_key makes retries safe"
 
 RAW_ARRAYS: Final[Metadata] = ((_methods.ARRAYS, "raw"),)
+
+# How long to retry a call without a timeout while no worker is free. It matches a pool's default timeout.
+POOL_TIMEOUT_S: Final = 300.0
+_BUSY_DELAY_MIN_S: Final = 0.1
+# With thousands of callers, shorter delays would keep the node busy rejecting them.
+_BUSY_DELAY_MAX_S: Final = 4.0
+# A retry with less time left than this can't succeed.
+_REMAINING_MIN_S: Final = 0.05
 
 
 def request_headers(method: Method[Any, Any], *parts: Metadata, request_id: str = "") -> Headers:
@@ -111,12 +118,12 @@ class Attempts:
         "_attempt",
         "_attempt_timeout_s",
         "_broken",
+        "_busy_backoff",
         "_clock",
         "_feature",
         "_is_deduplicated",
         "_maybe_done",
         "_more_time_s",
-        "_patience",
         "_repeat_until",
         "_request",
         "_retryable_codes",
@@ -158,7 +165,7 @@ class Attempts:
         self._attempt = self._broken = 0
         self._maybe_done = self._was_late = False
         self.is_patient = self._at_most_once
-        self._patience = Patience(budget_s, clock) if runs_tool else None
+        self._busy_backoff = BusyBackoff(budget_s, clock) if runs_tool else None
         self._unreachable_since: float | None = None
         self._absence = absence
         self._add_targets = add_targets
@@ -194,8 +201,8 @@ class Attempts:
         if self._feature and code is grpc.StatusCode.UNIMPLEMENTED and type(exception) is SnakepitError:
             exception = _status.too_old(self._feature)
         self._maybe_done = self._maybe_done or exception.maybe_done
-        if self._patience is not None and _status.is_busy(exception):
-            pause_s = self._patience.pause_s()
+        if self._busy_backoff is not None and _status.is_busy(exception):
+            pause_s = self._busy_backoff.pause_s()
             if pause_s is None:
                 raise exception from error
             self._unreachable_since = None
@@ -272,3 +279,24 @@ class Attempts:
         if leader in self._targets and leader != self.target:
             return self._targets.index(leader)
         return (self.index + 1) % len(self._targets)
+
+
+class BusyBackoff:
+    """Exponential backoff for a call rejected because no worker is free. `budget_s` may be infinite."""
+
+    __slots__ = ("_clock", "_deadline", "_refusals")
+
+    def __init__(self, budget_s: float, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._deadline = clock() + (POOL_TIMEOUT_S if math.isinf(budget_s) else budget_s)
+        self._refusals = 0
+
+    def pause_s(self) -> float | None:
+        """The delay before the next attempt, or None after the deadline."""
+        remaining_s = self._deadline - self._clock()
+        if remaining_s < _REMAINING_MIN_S:
+            return None
+        pause_s: float = min(_BUSY_DELAY_MAX_S, _BUSY_DELAY_MIN_S * 2.0 ** min(self._refusals, 10))
+        self._refusals += 1
+        # Retry more often near the deadline, to use the remaining time.
+        return min(pause_s, remaining_s / 2) * random.uniform(0.5, 1.0)  # noqa: S311

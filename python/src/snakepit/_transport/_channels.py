@@ -9,8 +9,8 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from snakepit._transport._addresses import authority_of
-from snakepit._transport._authorities import public_roots
+from snakepit._transport._certificates import public_roots
+from snakepit._transport._connection_string import authority_of
 from snakepit._transport._methods import Metadata
 from snakepit.errors import Invalid
 

@@ -98,6 +98,21 @@ class AsyncTransport(Protocol):
         ...
 
 
+def _jobs_method(
+    name: str, request: type[Q], response: type[A], feature: str = "jobs", *, idempotent: bool = False
+) -> Method[Q, A]:
+    """A method of the Jobs service. Nodes needn't store the response to an `idempotent` one."""
+    return Method(
+        name,
+        request,
+        response,
+        service=JOBS,
+        feature=feature,
+        deduplicated=not idempotent,
+        repeatable=idempotent,
+    )
+
+
 PING: Final = Method("Ping", pb.PingRequest, pb.PingResponse)
 INITIALIZE_SESSION: Final = Method(
     "InitializeSession", pb.InitializeSessionRequest, pb.InitializeSessionResponse
@@ -165,49 +180,24 @@ LIST_SUBJECTS: Final = Method(
     "ListSubjects", sessions.ListSubjectsRequest, sessions.ListSubjectsResponse, service=SESSIONS
 )
 
-COMMIT_JOBS: Final = Method(
-    "CommitJobs", sessions.CommitRequest, sessions.CommitJobsResponse, service=JOBS, feature="jobs"
+COMMIT_JOBS: Final = _jobs_method("CommitJobs", sessions.CommitRequest, sessions.CommitJobsResponse)
+GET_JOB: Final = _jobs_method("GetJob", sessions.GetJobRequest, sessions.Job)
+LIST_JOBS: Final = _jobs_method("ListJobs", sessions.ListJobsRequest, sessions.ListJobsResponse)
+RETRY_JOB: Final = _jobs_method("RetryJob", sessions.RetryJobRequest, sessions.RetryJobResponse)
+CANCEL_JOBS: Final = _jobs_method("CancelJobs", sessions.CancelJobsRequest, sessions.CancelJobsResponse)
+STOP_JOB: Final = _jobs_method("StopJob", sessions.StopJobRequest, sessions.StopJobResponse, "stops of jobs")
+WATCH_WITH_JOBS: Final = _jobs_method(
+    "WatchWithJobs", pb.WatchVariablesRequest, sessions.WatchUpdate, "watches of jobs"
 )
-GET_JOB: Final = Method("GetJob", sessions.GetJobRequest, sessions.Job, service=JOBS, feature="jobs")
-LIST_JOBS: Final = Method(
-    "ListJobs", sessions.ListJobsRequest, sessions.ListJobsResponse, service=JOBS, feature="jobs"
+PAUSE_JOBS: Final = _jobs_method("PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse)
+GET_STEP: Final = _jobs_method(
+    "GetStep", sessions.GetStepRequest, sessions.GetStepResponse, "steps", idempotent=True
 )
-RETRY_JOB: Final = Method(
-    "RetryJob", sessions.RetryJobRequest, sessions.RetryJobResponse, service=JOBS, feature="jobs"
+PUT_STEP: Final = _jobs_method(
+    "PutStep", sessions.PutStepRequest, sessions.PutStepResponse, "steps", idempotent=True
 )
-CANCEL_JOBS: Final = Method(
-    "CancelJobs", sessions.CancelJobsRequest, sessions.CancelJobsResponse, service=JOBS, feature="jobs"
-)
-STOP_JOB: Final = Method(
-    "StopJob", sessions.StopJobRequest, sessions.StopJobResponse, service=JOBS, feature="stops of jobs"
-)
-WATCH_WITH_JOBS: Final = Method(
-    "WatchWithJobs", pb.WatchVariablesRequest, sessions.WatchUpdate, service=JOBS, feature="watches of jobs"
-)
-PAUSE_JOBS: Final = Method(
-    "PauseJobs", sessions.PauseJobsRequest, sessions.PauseJobsResponse, service=JOBS, feature="jobs"
-)
-# Repeating these does no harm, so their answers need not be stored.
-GET_STEP: Final = Method(
-    "GetStep",
-    sessions.GetStepRequest,
-    sessions.GetStepResponse,
-    deduplicated=False,
-    service=JOBS,
-    repeatable=True,
-    feature="steps",
-)
-PUT_STEP: Final = Method(
-    "PutStep",
-    sessions.PutStepRequest,
-    sessions.PutStepResponse,
-    deduplicated=False,
-    service=JOBS,
-    repeatable=True,
-    feature="steps",
-)
-STREAM_JOB: Final = Method(
-    "StreamJob", sessions.StreamJobRequest, sessions.JobUpdate, service=JOBS, feature="streams of jobs"
+STREAM_JOB: Final = _jobs_method(
+    "StreamJob", sessions.StreamJobRequest, sessions.JobUpdate, "streams of jobs"
 )
 
 READ_EVENTS: Final = Method("ReadEvents", cluster.ReadEventsRequest, cluster.StoredEvent, service=AUDIT)

@@ -12,10 +12,9 @@ from typing import Final
 
 from snakepit._transport import _connection_string
 from snakepit._transport._absence import DefaultTargets
-from snakepit._transport._addresses import parse_addresses, quote
+from snakepit._transport._certificates import root_certificate, server_name
 from snakepit._transport._channels import Tls
-from snakepit._transport._connection_string import ConnectionString
-from snakepit._transport._root_certificate import root_certificate, server_name
+from snakepit._transport._connection_string import ConnectionString, parse_addresses, quote
 from snakepit.errors import Invalid
 
 # `snakepit login` writes this file.

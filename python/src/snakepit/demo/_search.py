@@ -11,7 +11,6 @@ from typing import Any, Final, TypeVar
 
 from snakepit import CallOptions, CallResult, Client, Session
 from snakepit._values._literals import VariableType
-from snakepit.demo import _parameters
 from snakepit.errors import Exhausted, NotFound, Refused, SnakepitError, ToolError, Unavailable, Unknown
 
 T = TypeVar("T")
@@ -22,6 +21,17 @@ ATTEMPT_S: Final = 10.0
 _PAUSE_S: Final = 0.1
 # Temporary failures of the cluster or a worker. NotFound: a node that has no workers yet.
 _TEMPORARY: Final = (Unavailable, Unknown, Exhausted, Refused, ToolError, NotFound)
+
+# The variables that `snakepit.demo.digits` reads: name, type, initial value and constraints.
+VARIABLES: Final[tuple[tuple[str, VariableType, Any, dict[str, Any]], ...]] = (
+    ("C", "float", 1.0, {"min": 1e-4, "max": 1e4}),
+    ("gamma", "float", 0.1, {"min": 1e-4, "max": 10.0}),
+    ("kernel", "string", "linear", {"enum": ["linear", "rbf"]}),
+    ("epochs", "integer", 10, {"min": 1, "max": 200}),
+    ("shuffle", "boolean", True, {}),
+    ("best_score", "float", 0.0, {"min": 0.0, "max": 1.0}),
+    ("best_trial", "integer", 0, {"min": 0}),
+)
 
 
 @dataclass
@@ -68,7 +78,7 @@ def describe_error(error: SnakepitError) -> dict[str, Any]:
 def prepare(client: Client, steps: Steps, session_id: str) -> Session:
     """Create the session and register its variables."""
     session = steps.run("create_session", lambda _: client.create_session(session_id, ttl_s=3600))
-    for name, kind, value, constraints in _parameters.VARIABLES:
+    for name, kind, value, constraints in VARIABLES:
 
         def register(
             _: str, name: str = name, kind: VariableType = kind, value: Any = value, rules: Any = constraints
@@ -87,7 +97,7 @@ def search(
     The parameters of a trial depend only on `seed` and its number, not on the session.
     """
     for trial in trials:
-        params = _parameters.draw(random.Random(f"{seed}/{trial}"))  # noqa: S311
+        params = _draw(random.Random(f"{seed}/{trial}"))  # noqa: S311
 
         def tune(_: str, params: dict[str, Any] = params) -> None:
             session.update(params)
@@ -109,3 +119,14 @@ def search(
             "ms": round((time.monotonic() - start) * 1000, 1),
             "at_ms": int(time.time() * 1000),
         }
+
+
+def _draw(generator: random.Random) -> dict[str, Any]:
+    """Choose a random point of the search space."""
+    return {
+        "C": round(10.0 ** generator.uniform(-2, 2), 6),
+        "gamma": round(10.0 ** generator.uniform(-2.5, 0), 6),
+        "kernel": generator.choice(["linear", "rbf"]),
+        "epochs": generator.randint(15, 60),
+        "shuffle": generator.random() < 0.8,
+    }

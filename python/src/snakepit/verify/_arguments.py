@@ -15,7 +15,7 @@ from typing import Final, NoReturn, TextIO
 from . import _key, _manifest
 from ._export import Verified, verify
 from ._fault import Fault, Newer, Unusable
-from ._processes import jobs_for
+from ._line import jobs_for
 
 VERIFIED: Final = 0
 FAILED: Final = 1

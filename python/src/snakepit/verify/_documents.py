@@ -1,11 +1,13 @@
-"""Parses JSON without loss, and describes the difference between two values.
+"""Parses JSON losslessly, decodes canonical base64 and hex, and describes how two values differ.
 
 A number is represented by its text, as bytes. So it differs from every string, and keeps all its digits.
 """
 
 from __future__ import annotations
 
+import binascii
 import json
+import re
 from collections.abc import Callable
 from typing import Final, TypeAlias, cast
 
@@ -14,6 +16,8 @@ Json: TypeAlias = "bool | bytes | str | list[Json] | dict[str, Json] | None"
 # The maximum depth of a document.
 DEPTH_MAX: Final = 127
 SHOWN_CHARS: Final = 60
+
+_HEX: Final = re.compile(r"[0-9a-f]*")
 
 
 class NotJson(ValueError):
@@ -141,3 +145,19 @@ def difference(expected: object, actual: object, path: str = "") -> str:
 def _safe(path: str) -> str:
     """Escape a path if it is long or could control a terminal."""
     return path if path.isprintable() and len(path) <= 200 else format_json(path)
+
+
+def from_base64(text: str) -> bytes | None:
+    """Decode base64; None if the text is not canonical."""
+    try:
+        data = binascii.a2b_base64(text)
+    except ValueError:
+        return None
+    return data if binascii.b2a_base64(data, newline=False) == text.encode() else None
+
+
+def from_hash(text: object) -> bytes | None:
+    """Decode a hash of 32 bytes in hexadecimal; None if it is invalid."""
+    if isinstance(text, str) and len(text) == 64 and _HEX.fullmatch(text):
+        return bytes.fromhex(text)
+    return None

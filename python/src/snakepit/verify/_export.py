@@ -13,10 +13,9 @@ from ._documents import format_json
 from ._fault import Fault, Newer
 from ._forms import CLOUDEVENTS, FIRST_FORMAT, PARQUET, Form, is_newer
 from ._key import Key
-from ._line import Batch
+from ._line import Batch, read_all
 from ._manifest import Manifest
 from ._note import Checkpoint
-from ._processes import read_all
 from ._tree import Tree
 
 LINE_BYTES_MAX: Final = 512 * 1024 * 1024

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
 
+from ._documents import from_base64
 from ._fault import Fault, Unusable
 from ._note import Checkpoint, is_name
-from ._text import from_base64
 
 ED25519: Final = b"\x01"
 

@@ -1,17 +1,31 @@
-"""Checks each line of an export: compares its readable fields with its bytes."""
+"""Checks the lines of an export by comparing their readable fields with their bytes.
+
+This is most of the verifier's work, so large exports use several processes. Results keep their order.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple, cast
+import os
+import sys
+from collections import deque
+from collections.abc import Generator, Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from . import _wire
 from ._change import number, readable
-from ._documents import Json, NotJson, difference, parse
+from ._documents import Json, NotJson, difference, from_base64, parse
 from ._fault import Fault
 from ._forms import Form
 from ._schema import EVENT
-from ._text import from_base64
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+# For fewer events, starting processes takes longer than it saves.
+EVENTS_MIN: Final = 10_000
+JOBS_MAX: Final = 8
+# The number of waiting batches per process.
+BATCHES_PER_JOB: Final = 2
 
 
 class Event(NamedTuple):
@@ -76,3 +90,40 @@ def _parse(line: bytes) -> dict[str, Json]:
     if not isinstance(fields, dict) or end != len(text) - 1:
         raise Fault("its line is not one JSON object")
     return fields
+
+
+def jobs_for(events: int) -> int:
+    """The number of processes for an export with this many events. 1 means only the current process."""
+    # Processes must be forked, because a newly started one could not import a standalone copy of this
+    # package.
+    if events < EVENTS_MIN or sys.platform != "linux":
+        return 1
+    return min(JOBS_MAX, os.cpu_count() or 1)
+
+
+def read_all(
+    batches: Iterable[list[bytes]], first: int, form: Form, jobs: int
+) -> Generator[Batch, None, None]:
+    """The result of `read` for each batch. The first batch begins at position `first`."""
+    if jobs == 1:
+        for lines in batches:
+            yield read(lines, first, form)
+            first += len(lines)
+        return
+    import multiprocessing
+    from concurrent.futures import ProcessPoolExecutor
+
+    context = multiprocessing.get_context("fork")
+    waiting: deque[Future[Batch]] = deque()
+    with ProcessPoolExecutor(jobs, mp_context=context) as pool:
+        try:
+            for lines in batches:
+                waiting.append(pool.submit(read, lines, first, form))
+                first += len(lines)
+                if len(waiting) > jobs * BATCHES_PER_JOB:
+                    yield waiting.popleft().result()
+            while waiting:
+                yield waiting.popleft().result()
+        finally:
+            for future in waiting:
+                future.cancel()

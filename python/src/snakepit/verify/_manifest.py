@@ -6,11 +6,10 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from ._documents import Json, NotJson, format_json, has_surrogate, parse
+from ._documents import Json, NotJson, format_json, from_hash, has_surrogate, parse
 from ._fault import Fault, Newer
 from ._forms import FORMATS, FORMS, is_newer
 from ._note import ORIGIN, SIZE_MAX
-from ._text import from_hash
 
 FIELDS: Final = (
     "format",

@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from ._documents import from_base64
 from ._fault import Fault
-from ._text import from_base64
 
 DASH: Final = "— "
 SIZE_MAX: Final = (1 << 64) - 1

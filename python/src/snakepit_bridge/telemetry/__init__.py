@@ -11,9 +11,15 @@ from snakepit.telemetry import (
     reset_correlation_id,
     set_correlation_id,
 )
-from snakepit_bridge.telemetry._backend import Backend, LogBackend, get_backend, set_backend
-from snakepit_bridge.telemetry._emit import emit, span
-from snakepit_bridge.telemetry._otel import otel_span
+from snakepit_bridge.telemetry._emit import (
+    Backend,
+    LogBackend,
+    emit,
+    get_backend,
+    otel_span,
+    set_backend,
+    span,
+)
 
 __all__ = [
     "Backend",

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from snakepit._client._conflict_pauses import pauses
 from snakepit._client._draft import Draft
 from snakepit._client._ops import jobs, lists, variables
 from snakepit._client._scope import Call, Scope, Steps
@@ -24,7 +23,7 @@ class Attempts:
     """Decides whether a transaction runs again after a conflict, and when."""
 
     def __init__(self) -> None:
-        self._pauses = pauses()
+        self._pauses = variables.conflict_delays()
         self._running_s = 0.0
         self._began = time.monotonic()
 

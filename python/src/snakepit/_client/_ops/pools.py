@@ -182,59 +182,27 @@ def merge_worker_ids(call: Call[list[str]], responses: Iterable[Any]) -> list[st
 
 
 def _pool(pool: pb.Pool) -> Pool:
-    return Pool(
-        name=pool.name,
-        origin=pool.origin,
-        version=pool.version,
+    circuits = (Circuit(it.tool, it.state, it.failures, it.retry_after_ms / 1000) for it in pool.circuits)
+    return _from_message(
+        Pool,
+        pool,
         definition=json.loads(pool.definition_json or "{}"),
-        node_id=pool.node_id,
-        placed=pool.placed,
         tools=tuple(pool.tools),
-        desired=pool.desired,
-        ready=pool.ready,
-        starting=pool.starting,
-        waiting=pool.waiting,
-        backing_off=pool.backing_off,
-        draining=pool.draining,
-        tainted=pool.tainted,
-        slots=pool.slots,
-        running=pool.running,
-        queued=pool.queued,
-        calls_ok=pool.calls_ok,
-        calls_raised=pool.calls_raised,
-        calls_lost=pool.calls_lost,
-        restarts=pool.restarts,
-        circuits=tuple(
-            Circuit(item.tool, item.state, item.failures, item.retry_after_ms / 1000)
-            for item in pool.circuits
-        ),
-        problem=pool.problem,
-        problem_log=pool.problem_log,
+        circuits=tuple(circuits),
         starting_s=pool.starting_ms / 1000,
     )
 
 
 def _worker(worker: pb.Worker) -> WorkerInfo:
-    return WorkerInfo(
-        id=worker.id,
-        node_id=worker.node_id,
-        pid=worker.pid,
-        pool=worker.pool,
-        state=worker.state,
-        calls=worker.calls,
-        running=worker.running,
-        rss_bytes=worker.rss_bytes,
-        uptime_s=worker.uptime_ms / 1000,
-        restarts=worker.restarts,
-        generation=worker.generation,
-        concurrency=worker.concurrency,
-        python_version=worker.python_version,
-        problem=worker.problem,
-        place=worker.place,
-        principal=worker.principal,
-        problem_age_s=worker.problem_age_ms / 1000,
-        code=worker.code,
+    return _from_message(
+        WorkerInfo, worker, uptime_s=worker.uptime_ms / 1000, problem_age_s=worker.problem_age_ms / 1000
     )
+
+
+def _from_message(kind: type[T], message: object, **converted: object) -> T:
+    """Build a dataclass. Fields that aren't in `converted` are copied from the message by name."""
+    copied = {name: getattr(message, name) for name in kind.__annotations__ if name not in converted}
+    return kind(**copied, **converted)
 
 
 keep_stored_path(__name__)

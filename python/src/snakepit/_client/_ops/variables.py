@@ -1,11 +1,11 @@
-"""Requests that read, set, register, delete and list variables."""
+"""Requests for single variables: their values, history, dependencies and access rules."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import random
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from snakepit._client._conflict_pauses import pauses
 from snakepit._client._lists import Items
 from snakepit._client._ops import lists
 from snakepit._client._scope import (
@@ -21,9 +21,10 @@ from snakepit._client._scope import (
     to_json,
 )
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._proto.session_v1_pb2 import CommitRequest, Seen
+from snakepit._proto.session_v1_pb2 import CommitRequest, RemoveDependencyRequest, Seen, SetAccessRequest
 from snakepit._transport import _methods
 from snakepit._values import _codec
+from snakepit._values._change import Version, decode_version
 from snakepit._values._variable import Registered, Variable, decode_variable
 from snakepit.errors import Conflict, Invalid, Refused, SnakepitError, VariableNotFoundError
 
@@ -32,6 +33,13 @@ PAGE: Final = 1000
 NO_DEFAULT: Final[Any] = object()
 # How nodes refuse a request that not all of them know.
 _NOT_SUPPORTED: Final = (SnakepitError, Refused)
+
+# The upper bound of the backoff after the first conflict, and after many.
+_BACKOFF_FIRST_S: Final = 0.004
+_BACKOFF_MAX_S: Final = 0.128
+
+# Versions per page of a history.
+_HISTORY_PAGE: Final = 100
 
 
 def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[Variable]:
@@ -128,7 +136,7 @@ def change(
     metadata: Mapping[str, str] | None,
 ) -> Steps[Any]:
     """Read the value, apply the function and write the result; repeat if another writer was faster."""
-    for remaining, pause_s in zip(range(attempts - 1, -1, -1), pauses(), strict=False):
+    for remaining, pause_s in zip(range(attempts - 1, -1, -1), conflict_delays(), strict=False):
         try:
             # After a conflict, a cache could return the old version again.
             current = yield from variable(scope, name, bypass_cache=True)
@@ -222,6 +230,70 @@ def list_without_values(scope: Scope, pattern: str = "") -> Steps[list[pb.Variab
 def names(scope: Scope, pattern: str = "") -> Steps[list[str]]:
     """The names that match the pattern."""
     return [found.name for found in (yield from list_without_values(scope, pattern))]
+
+
+def conflict_delays() -> Iterator[float]:
+    """Exponential backoff in seconds, with jitter so that the same writers don't collide again."""
+    longest = _BACKOFF_FIRST_S
+    while True:
+        yield random.uniform(0, longest)  # noqa: S311
+        longest = min(2 * longest, _BACKOFF_MAX_S)
+
+
+def history(scope: Scope, name: str, *, limit: int | None, before: int) -> Call[Page[Version]]:
+    """The versions of a variable, newest first."""
+    page_size = _HISTORY_PAGE if limit is None else min(limit, _HISTORY_PAGE)
+    request = pb.GetVariableHistoryRequest(
+        session_id=scope.id, variable_identifier=name, limit=page_size, before_version=before
+    )
+
+    def read(response: pb.GetVariableHistoryResponse) -> Page[Version]:
+        items = [decode_version(entry, scope.codec) for entry in response.entries[:limit]]
+        remaining = None if limit is None else limit - len(items)
+        token = response.next_before_version
+        has_more = bool(token) and remaining != 0
+        return Page(items, history(scope, name, limit=remaining, before=token) if has_more else None)
+
+    return scope.call(_methods.GET_VARIABLE_HISTORY, request, read)
+
+
+def rollback(
+    scope: Scope, name: str, version: int, *, expected_version: int, metadata: Mapping[str, str] | None
+) -> Steps[Variable]:
+    """Restore the value of an old version as a new version."""
+    request = pb.RollbackVariableRequest(
+        session_id=scope.id,
+        variable_identifier=name,
+        target_version=version,
+        expected_version=expected_version,
+        metadata=or_empty(metadata),
+    )
+    response = yield scope.call(_methods.ROLLBACK_VARIABLE, request, require_success)
+    return (yield from decode(scope, response.variable))
+
+
+def depend(scope: Scope, name: str, on: str, kind: str) -> Call[None]:
+    """Record that variable `name` depends on variable `on`."""
+    request = pb.AddDependencyRequest(
+        session_id=scope.id, from_variable=name, to_variable=on, dependency_type=kind
+    )
+    return scope.call(_methods.ADD_DEPENDENCY, request, lambda response: _nothing(require_success(response)))
+
+
+def undepend(scope: Scope, name: str, on: str) -> Call[bool]:
+    """Remove a dependency. Returns False if it did not exist."""
+    request = RemoveDependencyRequest(session_id=scope.id, from_variable=name, to_variable=on)
+    return scope.call(_methods.REMOVE_DEPENDENCY, request, lambda response: response.existed)
+
+
+def set_access(scope: Scope, name: str, rules: Mapping[str, Any] | None) -> Call[None]:
+    """Replace the access rules; empty rules remove all restrictions."""
+    request = SetAccessRequest(
+        session_id=scope.id,
+        variable_identifier=name,
+        access_control_json=to_json(rules, "rules") if rules else "",
+    )
+    return scope.call(_methods.SET_ACCESS, request, _nothing)
 
 
 def _nothing(_: object) -> None:

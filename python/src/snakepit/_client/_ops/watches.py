@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from snakepit._client._ops import history, jobs, lists, variables
+from snakepit._client._ops import jobs, lists, variables
 from snakepit._client._scope import Call, Page, Scope, Steps
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _attempts, _methods, _status
@@ -151,7 +151,7 @@ class WatchState:
 
     def _version_at_start(self, variable: Variable) -> Steps[Version | None]:
         """The version at the watch's position; None if the variable did not exist or may not be read."""
-        next_page: Call[Page[Version]] | None = history.history(
+        next_page: Call[Page[Version]] | None = variables.history(
             self._scope, variable.id, limit=None, before=0
         )
         try:

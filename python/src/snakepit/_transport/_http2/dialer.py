@@ -16,9 +16,9 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 from snakepit._transport import _channels
-from snakepit._transport._addresses import authority_of, problem_of
-from snakepit._transport._authorities import public_roots
+from snakepit._transport._certificates import public_roots
 from snakepit._transport._channels import Tls
+from snakepit._transport._connection_string import authority_of, problem_of
 from snakepit._transport._http2 import headers
 from snakepit._transport._http2.connection import Connection
 from snakepit._transport._http2.failure import Failure, NotBegun, too_late

@@ -8,26 +8,20 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from bench_lib import before, options
 from bench_lib.cells import Cell, state_cells
-from bench_lib.extras import EXTRAS, outage
-from bench_lib.extras.rig import Rig
+from bench_lib.extras import outage
+from bench_lib.extras.workers import EXTRAS
+from bench_lib.harness import Harness
 from bench_lib.host import machine
 from bench_lib.systems import asgi, celery, etcd, postgres, redis, restate, snakepit
-from bench_lib.systems.celery import Celery
-from bench_lib.systems.etcd import Etcd
-from bench_lib.systems.ray import RAY, Ray
-from bench_lib.systems.sdk import Sdk
-from bench_lib.systems.snakepit import Cluster
-from bench_lib.systems.system import System, measure_cell, running, say
-from bench_lib.tables import jobs, jobs_table, python_clients, sessions, sessions_table
-from bench_lib.tables.report import Results, report
-
-# Workers of each node. Every system has two workers in total.
-THREE_NODES, ONE_NODE = (1, 1, 0), (2,)
+from bench_lib.systems.ray import RAY
+from bench_lib.systems.system import say
+from bench_lib.tables import jobs, python_clients, requests, sessions
+from bench_lib.tables.report import OTHERS_CORES_MAX, Results
 
 
 def main(description: str) -> int:
@@ -42,92 +36,79 @@ def main(description: str) -> int:
     binary = Path(os.environ["SNAKEPIT_BIN"])
     if flags.before:
         flags.before_source = before.checkout(flags.before, folder.resolve())
-    stores, callers = _stores(binary, flags), _callers(binary, flags)
     flag_texts = {name: str(value) for name, value in vars(flags).items()}
     results = Results(folder, machine.facts(folder, _versions(binary, flags)), flag_texts)
     say(json.dumps(results.machine, indent=2))
+    harness = Harness(binary, flags, results)
+    # Creating a system installs its packages, which must happen before a comparison leaves the network.
+    callers = requests.callers(harness) if flags.tools else []
     try:
         if flags.first:
             flags.first.before_source = flags.before_source
-            sessions.measure(binary, flags.first, results)
+            sessions.measure(replace(harness, flags=flags.first))
         if flags.jobs:
-            jobs.measure(binary, flags, results)
+            jobs.measure(harness)
         if flags.state:
-            _rounds(stores, state_cells(flags), flags, results)
+            requests.measure(harness, requests.stores(harness), state_cells(flags))
         if flags.tools:
-            _rounds(callers, [Cell("call", clients) for clients in flags.call_clients], flags, results)
+            requests.measure(harness, callers, [Cell("call", clients) for clients in flags.call_clients])
         if flags.python:
-            python_clients.measure(binary, flags, results)
-        _extras(binary, stores, flags, results)
+            python_clients.measure(harness)
+        _extras(harness)
     except KeyboardInterrupt:
         say("stopped; these are the results so far")
         return 130
     finally:
-        first = sessions_table.table(results, flags.first) if flags.first else []
-        first += jobs_table.table(results, flags) if flags.jobs else []
-        text = report(results, flags, python_clients.table(results, flags) if flags.python else first)
+        text = _report(results, flags)
         (folder / "table.md").write_text(text)
         print(text)
         say(f"results: {folder}")
-    return 1 if sessions_table.faults(results) or jobs_table.faults(results) else 0
+    return 1 if sessions.faults(results) or jobs.faults(results) else 0
 
 
-def _stores(binary: Path, flags: argparse.Namespace) -> list[Cluster | Etcd]:
-    """Return the systems that store state."""
-    systems: list[Cluster | Etcd] = [Cluster(binary, flags.base_port)]
-    if "etcd" in flags.against:
-        load = os.environ.get("SNAKEPIT_ETCD_BENCH") or binary.parent / "examples/etcd_bench"
-        systems.append(Etcd(Path(load), flags.base_port + 500))
-    return systems
-
-
-def _callers(binary: Path, flags: argparse.Namespace) -> list[System]:
-    """Return the systems that run functions, in the order of `--against`."""
-    if not flags.tools:
-        return []
-    systems: list[System] = [
-        Cluster(binary, flags.base_port, THREE_NODES),
-        Cluster(binary, flags.base_port, ONE_NODE, name="snakepit 1 node"),
-    ]
-    for name in flags.against:
-        if name == "sdk":
-            systems.append(Sdk(binary, flags.base_port, THREE_NODES, name="snakepit sdk"))
-        elif name == "celery":
-            systems.append(Celery())
-        elif name in {"ray", "ray-get"}:
-            systems.append(Ray("get" if name == "ray-get" else "wait"))
-    return systems
-
-
-def _rounds(
-    systems: Sequence[System], cells: list[Cell], flags: argparse.Namespace, results: Results
-) -> None:
-    """Measure each cell once per round. Reverse the order of the systems in every second round."""
-    for number in range(flags.rounds):
-        for cell in cells:
-            for system in systems if number % 2 == 0 else systems[::-1]:
-                with running(system, results.folder, flags.keep):
-                    results.add(measure_cell(system, number, cell, flags))
-
-
-def _extras(binary: Path, stores: list[Cluster | Etcd], flags: argparse.Namespace, results: Results) -> None:
+def _extras(harness: Harness) -> None:
+    flags = harness.flags
     if "call" in flags.extra:
-        pools = Cluster(binary, flags.base_port, (1, 1, 1), name="3 workers, echo", tool="echo")
+        pools = harness.cluster((1, 1, 1), name="3 workers, echo", tool="echo")
         for clients in flags.clients:
-            with running(pools, results.folder, flags.keep):
-                results.add(measure_cell(pools, 0, Cell("call", clients), flags))
+            harness.round(0, [pools], [Cell("call", clients)])
     if "failover" in flags.extra:
-        for system in stores:
-            with running(system, results.folder, flags.keep):
+        for system in requests.stores(harness):
+            with harness.running(system):
                 outcome = system.failover(flags.failover_rounds)
                 say(f"{system.name}: failover, median {outcome['median_ms']} ms")
-                results.add({"system": system.name, "op": "failover", "clients": 1, "result": outcome})
-    rig = Rig(binary, results.folder, flags, results)
+                harness.results.add(
+                    {"system": system.name, "op": "failover", "clients": 1, "result": outcome}
+                )
     if "outage" in flags.extra:
-        outage.measure(stores, rig)
+        outage.measure(harness, requests.stores(harness))
     for name in flags.extra:
         if name in EXTRAS:
-            EXTRAS[name](rig)
+            EXTRAS[name](harness)
+
+
+def _report(results: Results, flags: argparse.Namespace) -> str:
+    """Render the tables, then the extra measurements, and how busy the machine was."""
+    lines = sessions.table(results, flags.first) if flags.first else []
+    lines += requests.state_table(results, flags) if flags.state else []
+    if flags.jobs or flags.python:
+        lines += (jobs.table if flags.jobs else python_clients.table)(results, flags)
+    else:
+        lines += requests.calls_table(results)
+    for run in results.runs:
+        result = run["result"]
+        if run["op"] == "failover":
+            rounds = ", ".join(str(each["outage_ms"]) for each in result["rounds"])
+            lines.append(f"failover, {run['system']}: median {result['median_ms']} ms ({rounds})\n")
+        elif "unit" in result:
+            rounds = ", ".join(f"{value:,.0f}" for value in result["rounds"])
+            name = run["op"] if run["system"] == "snakepit" else f"{run['op']}, {run['system']}"
+            lines.append(f"{name}: median {result['median']:,.0f} {result['unit']} ({rounds})\n")
+    worst = max((run.get("others_cores", 0.0) for run in results.runs), default=0.0)
+    lines.append(f"Other processes used up to {worst:.2f} cores during a measurement.")
+    if worst > OTHERS_CORES_MAX:
+        lines.append("**The machine was busy: do not use these results to compare systems.**")
+    return "\n".join(lines) + "\n"
 
 
 def _versions(binary: Path, flags: argparse.Namespace) -> dict[str, str]:

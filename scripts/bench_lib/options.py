@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench_lib import singles
 from bench_lib.cells import TARGETS
-from bench_lib.extras import EXTRAS
+from bench_lib.extras.workers import EXTRAS
 from bench_lib.tables import jobs
 from bench_lib.tables.python_clients import OPERATIONS
 from bench_lib.tables.sessions import CELLS, RIVALS, TOOLS, Size

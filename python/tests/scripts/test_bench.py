@@ -90,7 +90,7 @@ def test_a_failed_call_may_have_counted_and_a_surplus_hides_no_loss(bench):
 )
 def test_only_plain_tools_in_one_session_may_lose_updates(bench, results, cell, op, counts, is_fault):
     add(results, "snakepit", bench("tables.sessions").cell_of(cell, op), **counts)
-    assert bool(bench("tables.sessions_table").faults(results)) == is_fault
+    assert bool(bench("tables.sessions").faults(results)) == is_fault
 
 
 def test_the_table_has_medians_and_compares_within_each_round(bench, flags, results):
@@ -99,7 +99,7 @@ def test_the_table_has_medians_and_compares_within_each_round(bench, flags, resu
         add(results, "snakepit", cell_of("many", "atomic"), ours)
         add(results, "snakepit", cell_of("shared", "atomic"), 1)
         add(results, "postgres", cell_of("many", "atomic"), theirs)
-    assert bench("tables.sessions_table").table(results, flags("--cells many").first)[2:4] == [
+    assert bench("tables.sessions").table(results, flags("--cells many").first)[2:4] == [
         "| 64 | 64 | snakepit, atomic | 2,000 | - | 2.0 ms | 20.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",
         "| 64 | 64 | postgres | 3,000 | 2.00 (0.50 to 3.00) | 3.0 ms | 30.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",  # noqa: E501
     ]
@@ -109,7 +109,7 @@ def test_a_larger_size_that_costs_more_has_ratios_above_one(bench, flags, result
     first = flags("--sizes 100x100,1000x100 --cells one").first
     for size, rate, cpu_us in zip(first.sizes, (100, 80), (10, 40), strict=True):
         add(results, str(size), bench("tables.sessions").cell_of("one", "atomic", size), rate, cpu_us)
-    row = bench("tables.sessions_table").table(results, first)[3]
+    row = bench("tables.sessions").table(results, first)[3]
     assert "| 1000 | 1000x100, atomic | 80 | 1.25 (1.25 to 1.25) | 1.50 (1.50 to 1.50) |" in row
 
 
@@ -202,7 +202,7 @@ def test_a_job_without_its_own_result_is_lost(bench, flags, results):
     assert (row["calls"], row["operations"], row["lost"]) == (5, 3, 2)
     assert row["errors"] == {"OSError": 1, "TimeoutError": 1}
 
-    cell, table = bench("tables.jobs").RATE, bench("tables.jobs_table")
+    cell, table = bench("tables.jobs").RATE, bench("tables.jobs")
     add(results, "snakepit", cell, 1000)
     assert not table.faults(results)
     add(results, "celery", cell, 200, lost=2)

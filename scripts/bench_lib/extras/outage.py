@@ -22,10 +22,11 @@ import grpc
 from snakepit._proto import snakepit_bridge_pb2 as bridge
 from snakepit._values import _encoding
 
-from bench_lib.extras.rig import Rig
+from bench_lib.harness import Harness
 from bench_lib.systems.etcd import Etcd
 from bench_lib.systems.snakepit import Cluster
-from bench_lib.systems.system import running, say
+from bench_lib.systems.system import say
+from bench_lib.tables.ratios import in_turn
 
 INTERVAL_S = 0.002
 TIMEOUT_S = 30.0
@@ -45,17 +46,17 @@ class Target(NamedTuple):
     still_leads: Callable[[], bool]
 
 
-def measure(systems: Sequence[Cluster | Etcd], rig: Rig) -> None:
+def measure(harness: Harness, systems: Sequence[Cluster | Etcd]) -> None:
     """Kill the leader of a new cluster in each round. The systems take turns."""
     times_ms: dict[str, list[float]] = {system.name: [] for system in systems}
-    for number in range(rig.flags.failover_rounds):
-        for system in systems[:: -1 if number % 2 else 1]:
-            with running(system, rig.folder, rig.flags.keep):
+    for number in range(harness.flags.failover_rounds):
+        for system in in_turn(systems, number):
+            with harness.running(system):
                 target = _etcd(system) if isinstance(system, Etcd) else _snakepit(system)
                 times_ms[system.name].append(_outage_s(target) * 1000)
                 say(f"{system.name:15} round {number + 1} outage: {times_ms[system.name][-1]:.1f} ms")
     for name, values in times_ms.items():
-        rig.add_result("outage", "ms", values, name)
+        harness.add_values("outage", "ms", values, name)
 
 
 def first_success_s(start: Callable[[], Future[Any]], is_success: Callable[[Any], bool]) -> float:

@@ -49,7 +49,7 @@ async def main() -> None:
         return tally.row(clients)
 
     with ThreadPoolExecutor(THREADS) as threads:
-        await jobs.serve(measure, out)
+        await driver.serve_async(measure, out)
 
 
 if __name__ == "__main__":

@@ -79,33 +79,28 @@ class Chats:
         return first
 
 
-class Runner:
-    """Prepares, runs and checks measurements, like `steps.serve`."""
-
-    load: steps.Load
+class Runner(steps.Runner):
+    """Starts each chat with a history, and can also measure the time to the first token."""
 
     def __init__(self, client_for: Callable[[str], Chats]) -> None:
+        super().__init__(client_for)
         self.client_for = client_for
-        self.created: dict[tuple[int, int], list[str]] = {}
 
-    async def prepare(self, request: Mapping[str, Any]) -> object:
-        """Create the sessions if they are missing, and note their counts."""
-        client, messages = self.client_for(request["op"]), HISTORIES.get(request["op"], 0)
-        key = (request["sessions"], messages)
-        if key not in self.created:
-            self.created[key] = [f"bench-{secrets.token_hex(8)}" for _ in range(request["sessions"])]
+    def history(self, op: str, /) -> int:
+        """Return the number of messages that the chats of an operation start with."""
+        return HISTORIES.get(op, 0)
 
-            async def fill(sessions: Sequence[str]) -> None:
-                for session in sessions:
-                    await client.create(session, 0, 0)
-                    # Turn by turn, so that the messages are stored like those of a real chat.
-                    for _ in range(messages // 2):
-                        await client.append(session)
+    async def fill(self, sessions: list[str], request: Mapping[str, Any]) -> None:
+        """Create chats turn by turn, so that their messages are stored like real ones."""
+        client = self.client_for(request["op"])
 
-            await asyncio.gather(*(fill(self.created[key][first::BATCH]) for first in range(BATCH)))
-        sessions = self.created[key]
-        self.load = steps.Load(client, sessions, await steps.for_all(client.count, sessions))
-        return {}
+        async def create(share: Sequence[str]) -> None:
+            for session in share:
+                await client.create(session, 0, 0)
+                for _ in range(self.history(request["op"]) // 2):
+                    await client.append(session)
+
+        await asyncio.gather(*(create(sessions[first::BATCH]) for first in range(BATCH)))
 
     async def measure(self, clients: int, window: Window) -> dict[str, Any]:
         """Measure under load, or with a pause before each step of a single caller."""
@@ -119,11 +114,3 @@ class Runner:
             window.done(started + time.perf_counter() - responded)
             self.load.acknowledged[session] += window.op == "first_token"
         return window.row(clients) | {"calls": len(window.latencies_s)}
-
-    async def check(self, _request: object) -> object:
-        """Compare what is stored with the answers."""
-        return await self.load.check() if self.load.sessions else {}
-
-    async def serve(self, out: Callable[[object], None]) -> None:
-        """Answer requests until standard input ends."""
-        await jobs.serve(self.measure, out, {"prepare": self.prepare, "check": self.check})

@@ -13,7 +13,7 @@ import os
 import secrets
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 
@@ -96,6 +96,22 @@ def serve(run: Callable[[int, Window], None], out: Callable[[object], None]) -> 
         window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
         run(request["clients"], window)
         out(window.row(request["clients"]))
+
+
+async def serve_async(
+    measure: Callable[[int, Window], Awaitable[dict[str, Any]]],
+    out: Callable[[object], None],
+    **actions: Callable[[Mapping[str, Any]], Awaitable[object]],
+) -> None:
+    """Like `serve`, but a request with the key `do` runs that one of `actions`, if the driver has it."""
+    out({"ready": True})
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        request = json.loads(line)
+        if "do" in request:
+            out(await actions[request["do"]](request) if request["do"] in actions else {})
+        else:
+            window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
+            out(await measure(request["clients"], window))
 
 
 def responses() -> Callable[[object], None]:

@@ -1,17 +1,15 @@
-"""The main loop of the drivers that submit jobs. It needs only the standard library.
+"""The load of the drivers that submit jobs. It needs only the standard library.
 
-Each job gets a new number. It returns this number, and the monotonic time at which its function has begun.
+Each job gets a new number. It returns this number, and the monotonic time at which its function started.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import json
-import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from bench_lib.programs.driver import Window
@@ -74,20 +72,3 @@ async def run(queue: Queue, clients: int, window: Window) -> dict[str, Any]:
 
     await asyncio.gather(*(call() for _ in range(clients)))
     return tally.row(clients)
-
-
-async def serve(
-    measure: Callable[[int, Window], Awaitable[dict[str, Any]]],
-    out: Callable[[object], None],
-    others: Mapping[str, Callable[[Mapping[str, Any]], Awaitable[object]]] | None = None,
-) -> None:
-    """Answer requests until standard input ends. A load checks itself, and needs no preparation."""
-    out({"ready": True})
-    while line := await asyncio.to_thread(sys.stdin.readline):
-        request = json.loads(line)
-        action = request.get("do", "load")
-        if action == "load":
-            window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
-            out(await measure(request["clients"], window))
-        else:
-            out(await others[action](request) if others and action in others else {})

@@ -1,21 +1,19 @@
 """The main loop of the drivers whose calls read and write a session. It needs only the standard library.
 
-A measurement has three requests, so that only the load counts as processor time: `prepare`, `load`, `check`.
+A measurement has three requests, so that only the load counts as CPU time: `prepare`, `load`, `check`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import json
 import secrets
-import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from bench_lib.programs.driver import Window
+from bench_lib.programs.driver import Window, serve_async
 
 T = TypeVar("T")
 # Sessions that are created or read at the same time.
@@ -89,36 +87,52 @@ def differences(gains: Mapping[str, int], acknowledged: Counter[str], failed: Co
     }
 
 
-async def serve(service: Service, out: Callable[[object], None]) -> None:
-    """Answer requests until standard input ends."""
-    # Measurements with the same number of sessions use the same ones, because large ones take long to fill.
-    created: dict[int, list[str]] = {}
-    load = Load(service, [], [])
-    out({"ready": True})
-    while line := await asyncio.to_thread(sys.stdin.readline):
-        request = json.loads(line)
-        action = request.get("do", "load")
-        if action == "prepare":
-            if request["sessions"] not in created:
-                created[request["sessions"]] = await _create(service, request)
-            sessions = created[request["sessions"]]
-            load = Load(service, sessions, await for_all(service.count, sessions))
-            out({})
-        elif action == "load":
-            window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
-            out(await load.run(request["clients"], window))
-        else:
-            out(await load.check())
+class Runner:
+    """Prepares, runs and checks the measurements of a service."""
 
+    load: Load
 
-async def _create(service: Service, request: Mapping[str, Any]) -> list[str]:
-    async def create(session: str) -> None:
-        await service.create(session, request["variables"], request["value_bytes"])
-        await service.step(request["op"], session, "first")
+    def __init__(self, service_for: Callable[[str], Service]) -> None:
+        """`service_for` returns the client for an operation."""
+        self.service_for = service_for
+        # Measurements reuse sessions of the same number and history, because large ones take long to fill.
+        self.created: dict[tuple[int, int], list[str]] = {}
 
-    sessions = [f"bench-{secrets.token_hex(8)}" for _ in range(request["sessions"])]
-    await for_all(create, sessions)
-    return sessions
+    def history(self, _op: str, /) -> int:
+        """Return the number of messages that the sessions of an operation start with."""
+        return 0
+
+    async def fill(self, sessions: list[str], request: Mapping[str, Any]) -> None:
+        """Create new sessions."""
+        service = self.service_for(request["op"])
+
+        async def create(session: str) -> None:
+            await service.create(session, request["variables"], request["value_bytes"])
+            await service.step(request["op"], session, "first")
+
+        await for_all(create, sessions)
+
+    async def prepare(self, request: Mapping[str, Any]) -> object:
+        """Create the sessions if they are missing, and note their counts."""
+        key = (request["sessions"], self.history(request["op"]))
+        if key not in self.created:
+            self.created[key] = [f"bench-{secrets.token_hex(8)}" for _ in range(request["sessions"])]
+            await self.fill(self.created[key], request)
+        service, sessions = self.service_for(request["op"]), self.created[key]
+        self.load = Load(service, sessions, await for_all(service.count, sessions))
+        return {}
+
+    async def measure(self, clients: int, window: Window) -> dict[str, Any]:
+        """Run the prepared load."""
+        return await self.load.run(clients, window)
+
+    async def check(self, _request: object) -> object:
+        """Compare the stored counts with the responses."""
+        return await self.load.check() if self.load.sessions else {}
+
+    async def serve(self, out: Callable[[object], None]) -> None:
+        """Answer requests until standard input ends."""
+        await serve_async(self.measure, out, prepare=self.prepare, check=self.check)
 
 
 async def for_all(function: Callable[[str], Awaitable[T]], sessions: list[str]) -> list[T]:

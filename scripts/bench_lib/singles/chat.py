@@ -15,8 +15,7 @@ import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from statistics import median
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from snakepit._local import _ports
 
@@ -26,19 +25,17 @@ from bench_lib.host import machine
 from bench_lib.programs.chats import MESSAGE_CHARS
 from bench_lib.singles import add_binary
 from bench_lib.systems import postgres, snakepit
-from bench_lib.systems.chats import PostgresChats, Project, SnakepitChats
-from bench_lib.systems.stepper import Stepper
+from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.system import measure_cell, running, say
-from bench_lib.tables.ratios import ratio
-from bench_lib.tables.report import OTHERS_CORES_MAX
+from bench_lib.tables.ratios import in_turn, ratio
+from bench_lib.tables.report import OTHERS_CORES_MAX, Row, Run, Series, relative_latency
 from bench_lib.tables.sessions import CALLERS, SESSIONS_OF_ONE
 
 PREVIOUS_COMMIT = "0e69e7b8"
-Run = dict[str, Any]
 
 
-class Row(NamedTuple):
-    """A comparison of two sides, each a system and what it does."""
+class Comparison(NamedTuple):
+    """The plan for a row: two sides, each a system and what it does."""
 
     title: str
     ours: tuple[str, Cell]
@@ -50,16 +47,16 @@ class Row(NamedTuple):
     compares_latency: bool = False
 
 
-def rows_of(flags: argparse.Namespace) -> dict[str, Row]:
+def rows_of(flags: argparse.Namespace) -> dict[str, Comparison]:
     """Return the rows by their names."""
 
-    def versus(title: str, cell: Cell, scale: float = 1.0, copies: int = 3) -> Row:
+    def versus(title: str, cell: Cell, scale: float = 1.0, copies: int = 3) -> Comparison:
         other = "Postgres, two standbys" if copies == 3 else "One Postgres"
-        return Row(title, (f"snakepit {copies}", cell), (f"postgres {copies}", cell), other, scale)
+        return Comparison(title, (f"snakepit {copies}", cell), (f"postgres {copies}", cell), other, scale)
 
-    def latency(title: str, op: str, other_op: str, other: str, sessions: int) -> Row:
+    def latency(title: str, op: str, other_op: str, other: str, sessions: int) -> Comparison:
         ours, theirs = (("snakepit 3", Cell(name, 1, sessions=sessions)) for name in (op, other_op))
-        return Row(title, ours, theirs, other, 0.5, compares_latency=True)
+        return Comparison(title, ours, theirs, other, 0.5, compares_latency=True)
 
     chat, stream = (Cell(op, flags.chats, sessions=flags.chats) for op in ("chat", "stream"))
     plain, atomic = (Cell(op, CALLERS, sessions=CALLERS) for op in ("plain", "atomic"))
@@ -79,7 +76,7 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Row]:
         "atomic-shared": versus(
             f"Atomic tool, {CALLERS} callers in one session", atomic._replace(sessions=1)
         ),
-        "jobs": Row("Jobs of an ordinary tool", ("snakepit 3", jobs), ("previous", jobs), previous),
+        "jobs": Comparison("Jobs of an ordinary tool", ("snakepit 3", jobs), ("previous", jobs), previous),
         "history-plain": latency(f"{long}, plain tool", "last_plain_long", "last_plain", short, workers),
         "history-atomic": latency(f"{long}, atomic tool", "last_atomic_long", "last_atomic", short, workers),
         "single-chat": versus("Chat, one node", chat, 1.5, copies=1),
@@ -105,13 +102,16 @@ class Systems:
         flags, (kind, _, copies) = self.flags, name.partition(" ")
         binary = Path(flags.binary).resolve()
         if kind == "postgres":
-            return PostgresChats(name, port, int(copies))
+            service = postgres.Postgres(port, "chats")
+            service.name, service.standbys = name, int(copies) - 1
+            return service
         if kind == "snakepit":
-            return SnakepitChats(name, Project(binary, port, int(copies), flags.workers))
+            return SnakepitLoad(name, "chats", snakepit.Project(binary, port, int(copies), flags.workers))
         source = before.checkout(PREVIOUS_COMMIT, self.folder) if flags.previous else None
         binary, adapter = (flags.previous or binary).resolve(), "bench_lib.programs.job_tools"
         # `cluster up` starts two workers on each node.
-        return SnakepitChats(name, snakepit.Cluster(binary, port, (2, 2, 2), adapter=adapter, source=source))
+        nodes = snakepit.Cluster(binary, port, (2, 2, 2), adapter=adapter, source=source)
+        return SnakepitLoad(name, "chats", nodes)
 
 
 def measure(system: Stepper, number: int, cell: Cell, duration_s: float) -> Run:
@@ -119,7 +119,7 @@ def measure(system: Stepper, number: int, cell: Cell, duration_s: float) -> Run:
     value_bytes = 256 if cell.op in ("plain", "atomic") else MESSAGE_CHARS
     flags = argparse.Namespace(value_bytes=value_bytes, warmup=min(1.0, duration_s / 3), duration=duration_s)
     system.prepare(cell, flags)
-    entries = system.log_index if isinstance(system, SnakepitChats) else int
+    entries = system.cluster.log_index if isinstance(system, SnakepitLoad) else int
     first = entries()
     run = measure_cell(system, number, cell, flags)
     result = run["result"]
@@ -128,27 +128,25 @@ def measure(system: Stepper, number: int, cell: Cell, duration_s: float) -> Run:
     return run
 
 
-def compare(systems: Systems, row: Row, rounds: int) -> tuple[str, list[Run]]:
+def compare(systems: Systems, plan: Comparison, rounds: int) -> tuple[str, list[Run]]:
     """Measure a row. Return its line, and its runs."""
-    sides: list[list[Run]] = [[], []]
+    ours, theirs = Series(), Series()
     for number in range(rounds):
-        turns = list(zip(sides, (row.ours, row.theirs), strict=True))
-        for runs, (name, cell) in turns[:: -1 if number % 2 else 1]:
-            runs.append(measure(systems[name], number, cell, systems.flags.duration * row.scale))
-    times = [[run["result"]["latency_us"]["p50"] / 1000 for run in runs] for runs in sides]
-    rates = [[run["result"]["operations_per_s"] for run in runs] for runs in sides]
-    if row.compares_latency:
-        ours, theirs = (f"{median(values):.1f} ms" for values in times)
+        for series, (name, cell) in in_turn([(ours, plan.ours), (theirs, plan.theirs)], number):
+            series.append(measure(systems[name], number, cell, systems.flags.duration * plan.scale))
+    if plan.compares_latency:
+        figures = [f"{series.latency_ms():.1f} ms" for series in (ours, theirs)]
+        relation = relative_latency(Row([], ours, theirs))
     else:
-        ours, theirs = (f"{median(r):,.0f}/s, {median(t):,.1f} ms" for r, t in zip(rates, times, strict=True))
-    relation = ratio(*(times if row.compares_latency else rates))
+        figures = [f"{series.rate:,.0f}/s, {series.latency_ms():,.1f} ms" for series in (ours, theirs)]
+        relation = ratio(ours.rates, theirs.rates)
     relation = relation if rounds > 1 else relation.partition(" ")[0]
-    return f"| {row.title} | {ours} | {row.other} | {theirs} | {relation} |", [*sides[0], *sides[1]]
+    return f"| {plan.title} | {figures[0]} | {plan.other} | {figures[1]} | {relation} |", [*ours, *theirs]
 
 
 def memory(system: Stepper, streams: int) -> tuple[str, Run]:
     """Stream one slow answer in each of many chats. Return the largest growth of a node, and the run."""
-    assert isinstance(system, SnakepitChats)
+    assert isinstance(system, SnakepitLoad)
     cell = Cell("hold", streams, sessions=streams)
     # Each caller begins one turn in this time, and the turn takes five seconds.
     flags = argparse.Namespace(value_bytes=MESSAGE_CHARS, warmup=0.0, duration=4.0)

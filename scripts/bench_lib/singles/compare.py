@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from snakepit import LocalCluster
 
-from bench_lib.tables.ratios import ratio
+from bench_lib.tables.ratios import in_turn, ratio
 
 
 class Variant(NamedTuple):
@@ -86,7 +86,7 @@ def main(parser: argparse.ArgumentParser) -> None:
             # single client is faster with the leader, so all variants use it.
             target = "leader" if clients == "1" else "any"
             command = [*load, "--op", op, "--clients", clients, "--target", target]
-            for each, cluster in clusters[:: 1 if turn % 2 == 0 else -1]:
+            for each, cluster in in_turn(clusters, turn):
                 for measurement, rate in rates(command, each, cluster).items():
                     results[measurement][each.name].append(rate)
     for measurement, by_name in results.items():

@@ -20,7 +20,7 @@ from threading import Event
 
 from snakepit import CallOptions, Client, LocalCluster, Session, Transaction, errors, tool
 
-from bench_lib.tables.ratios import ratio
+from bench_lib.tables.ratios import in_turn, ratio
 
 JOBS_TIMEOUT_S = 120
 CALLERS = 16
@@ -144,7 +144,7 @@ def throughput(binaries: list[str], slots: int, rounds: int) -> None:
             client = running.enter_context(running.enter_context(pool(binary, 3, slots)).connect())
             sides.append((number, client, [client.create_session(f"s{it}") for it in range(CALLERS)]))
         for turn in range(rounds + 1):
-            for number, client, sessions in sides[:: 1 if turn % 2 == 0 else -1]:
+            for number, client, sessions in in_turn(sides, turn):
                 rates["empty calls"][number].append(calls_per_s(client, sessions, "work"))
                 rates["atomic calls"][number].append(calls_per_s(client, sessions, "count"))
                 rates["quick jobs"][number].append(jobs_per_s(sessions[0]))

@@ -14,6 +14,7 @@ from statistics import median
 from snakepit import LocalCluster, Session, Transaction, tool
 
 from bench_lib.singles import add_binary
+from bench_lib.tables.ratios import in_turn
 
 TURNS = 100
 VARIABLES = "abcde"
@@ -39,8 +40,7 @@ def compare(sides: dict[str, Callable[[int], object]]) -> None:
     """Run all sides in turn, and print the median of each in milliseconds."""
     times: dict[str, list[float]] = {name: [] for name in sides}
     for turn in range(TURNS):
-        # Every second turn runs backwards, so that no side always has the first place.
-        for name in list(sides)[:: 1 if turn % 2 == 0 else -1]:
+        for name in in_turn(list(sides), turn):
             began = time.perf_counter()
             sides[name](turn)
             times[name].append(time.perf_counter() - began)

@@ -10,7 +10,7 @@ from pathlib import Path
 from bench_lib.host.processes import Child
 from bench_lib.systems.environments import python_with
 from bench_lib.systems.stepper import Stepper
-from bench_lib.systems.talk import READY_S, SCRIPTS, Driver
+from bench_lib.systems.talk import READY_S, SCRIPTS
 
 PACKAGES = ("asyncpg==0.32.0", "aiohttp==3.14.5", "granian==2.8.10", "uvloop==0.24.0", "restate-sdk==1.5.5")
 PROCESSES = 2
@@ -19,12 +19,9 @@ PROCESSES = 2
 class Served(Stepper):
     """A system whose function runs in Granian, with uvloop and without a log of requests."""
 
-    # The driver's module in `bench_lib.programs`.
-    program = "http_steps"
-
-    def __init__(self, base_port: int) -> None:
+    def __init__(self, base_port: int, workload: str = "steps") -> None:
         super().__init__()
-        self.base_port, self.python = base_port, python_with(*PACKAGES)
+        self.base_port, self.workload, self.python = base_port, workload, python_with(*PACKAGES)
 
     def serve(
         self, module: str, port: int, options: Sequence[object], folder: Path, env: Mapping[str, str]
@@ -44,8 +41,7 @@ class Served(Stepper):
         """Start the driver when all these ports accept connections."""
         self.wait_until(lambda: all(map(_accepts, ports)))
         urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self.driver = Driver(self.python, self.program, *urls, log=folder / "log")
-        self.driver.wait_ready()
+        self.start_driver(folder, "http_workloads", self.workload, *urls)
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait until a condition is true. Exit with an error if a process ends, or after READY_S."""

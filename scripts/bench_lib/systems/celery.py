@@ -1,4 +1,4 @@
-"""Celery with two worker processes and its own Redis for tasks and results."""
+"""Celery, with its own Redis for tasks and results."""
 
 from __future__ import annotations
 
@@ -7,41 +7,39 @@ from pathlib import Path
 from bench_lib.host.processes import Child
 from bench_lib.systems import redis
 from bench_lib.systems.environments import python_with
-from bench_lib.systems.talk import SCRIPTS, Driven, Driver
+from bench_lib.systems.stepper import Stepper
+from bench_lib.systems.talk import SCRIPTS, Driven
 
 CELERY = "celery[redis]==5.7.0"
-WORKERS = (
-    *("--concurrency", "2", "--pool", "prefork", "--loglevel", "warning"),
-    # There are no other workers to exchange state with.
-    *("--without-gossip", "--without-mingle"),
-)
+# There are no other workers to exchange state with.
+OPTIONS = ("--pool", "prefork", "--loglevel", "warning", "--without-gossip", "--without-mingle")
 
 
 class Celery(Driven):
-    """Celery with prefetch multiplier 1. Redis stores results in memory only."""
+    """Two worker processes with prefetch multiplier 1. Redis keeps results in memory only."""
 
     name = "celery"
+    # The modules in `bench_lib.programs` with the application and the driver.
+    application, program = "celery_app", "celery_calls"
+    options: tuple[str, ...] = ("--concurrency", "2")
+    is_durable = False
 
     def __init__(self) -> None:
+        super().__init__()
         self.python = python_with(CELERY, redis.CLIENT)
-        self.children: list[Child] = []
 
     def start(self, folder: Path) -> None:
         """Start Redis on a free port, then the workers and the driver."""
-        self.children, self.driver = [], None
-        url = redis.start_server(folder, self.children, is_durable=False)
+        url = redis.start_server(folder, self.servers, is_durable=self.is_durable)
         env = {"BENCH_REDIS": url, "PYTHONPATH": str(SCRIPTS)}
-        command = [self.python, "-m", "celery", "-A", "bench_lib.programs.celery_app", "worker", *WORKERS]
-        self.children.append(Child(command, folder / "worker.log", env=env))
-        self.driver = Driver(self.python, "celery_calls", log=folder / "log", env=env)
-        self.children.append(self.driver.child)
-        self.driver.wait_ready()
+        command = [self.python, "-m", "celery", "-A", f"bench_lib.programs.{self.application}", "worker"]
+        self.workers.append(Child([*command, *self.options, *OPTIONS], folder / "worker.log", env=env))
+        self.start_driver(folder, self.program, env=env)
 
-    def stop(self) -> None:
-        """Stop the driver first and Redis last."""
-        while self.children:
-            self.children.pop().stop()
 
-    def pids(self) -> list[int]:
-        """Return the ids of Redis, the worker and the driver."""
-        return [child.pid for child in self.children]
+class CeleryJobs(Celery, Stepper):
+    """As many processes as Snakepit has workers. Redis has no replicas, and fsyncs every write."""
+
+    application, program = "celery_job_app", "celery_jobs"
+    options = ("--concurrency", "3", "--without-heartbeat")
+    is_durable = True

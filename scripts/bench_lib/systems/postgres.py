@@ -49,8 +49,6 @@ class Postgres(Served):
 
     name = "postgres"
     home: Path | None = None
-    # The application's module in `bench_lib.programs`.
-    application = "postgres_app"
     # With standbys, a commit waits until one of them has flushed it.
     standbys = 0
 
@@ -88,8 +86,9 @@ class Postgres(Served):
             processes.output_of([*psql, quorum, "-c", "select pg_reload_conf()"])
             count = [*psql, "select count(*) from pg_stat_replication where sync_state = 'quorum'", "-At"]
             self.wait_until(lambda: int(processes.output_of(count)) == self.standbys)
+        application = "postgres_chats" if self.workload == "chats" else "postgres_app"
         for port in ports:
-            self.serve(self.application, port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home)})
+            self.serve(application, port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home)})
         self.drive(ports, folder)
 
     def stop(self) -> None:

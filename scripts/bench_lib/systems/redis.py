@@ -11,7 +11,7 @@ from pathlib import Path
 from bench_lib.host import processes
 from bench_lib.host.processes import Child
 from bench_lib.systems.environments import python_with
-from bench_lib.systems.talk import Driven, Driver
+from bench_lib.systems.talk import Driven
 
 CLIENT = "redis==8.1.0"
 SERVER = shutil.which("redis-server") or "redis-server"
@@ -48,21 +48,9 @@ class Redis(Driven):
     name = "redis-py"
 
     def __init__(self) -> None:
+        super().__init__()
         self.python = python_with(CLIENT)
-        self.children: list[Child] = []
 
     def start(self, folder: Path) -> None:
         """Start the server, then the driver."""
-        url = start_server(folder, self.children, is_durable=True)
-        self.driver = Driver(self.python, "redis_calls", url, log=folder / "log")
-        self.children.append(self.driver.child)
-        self.driver.wait_ready()
-
-    def stop(self) -> None:
-        """Stop the driver, then the server."""
-        while self.children:
-            self.children.pop().stop()
-
-    def pids(self) -> list[int]:
-        """Return the process ids of the server and the driver."""
-        return [child.pid for child in self.children]
+        self.start_driver(folder, "redis_calls", start_server(folder, self.servers, is_durable=True))

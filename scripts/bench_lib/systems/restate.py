@@ -50,12 +50,12 @@ disable-web-ui = true
 
 
 class Restate(Served):
-    """All nodes have all roles."""
+    """All nodes have all roles. Jobs are one-way calls of a stateless service."""
 
     name = "restate"
 
-    def __init__(self, base_port: int) -> None:
-        super().__init__(base_port)
+    def __init__(self, base_port: int, workload: str = "steps") -> None:
+        super().__init__(base_port, workload)
         # The package @restatedev/restate-server only selects this one, and reports its installation.
         processor = "arm64" if platform.machine() == "aarch64" else "x64"
         package = npm_package(f"@restatedev/restate-server-linux-{processor}", VERSION)

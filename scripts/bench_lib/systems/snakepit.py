@@ -12,18 +12,31 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from snakepit import LocalCluster
+from snakepit import LocalCluster, connect
+from snakepit._proto.cluster_v1_pb2 import StatusRequest
+from snakepit._transport._methods import STATUS
 
 from bench_lib.cells import Cell
 from bench_lib.host import processes
 from bench_lib.systems.system import first_row
-from bench_lib.systems.talk import SCRIPTS
+from bench_lib.systems.talk import SCRIPTS, Driver
 
 ADAPTER = "bench_lib.programs.tools"
 READY_S = 90.0
 POLL_INTERVAL_S = 0.005
 # Difference between a node's ports for HTTP and for clients.
 HTTP_OFFSET = 200
+# The workers of each node when calls are compared. Every system has two workers in total.
+THREE_NODES, ONE_NODE = (1, 1, 0), (2,)
+# What the pool of a project gets, from node/local/src/project.rs.
+PROJECT = {
+    "slots": 100,
+    "concurrency": "thread",
+    "instance": "prefer_worker",
+    "cancel_grace_ms": 30_000,
+    "drain_timeout_ms": 300_000,
+    "typed_results": True,
+}
 
 
 def version(binary: Path) -> str:
@@ -102,6 +115,11 @@ class Cluster:
         lines = (line for line in text.splitlines() if line.startswith((name + " ", name + "{")))
         return sum(float(line.rpartition(" ")[2]) for line in lines)
 
+    def log_index(self) -> int:
+        """Return the index of the last entry in the Raft log."""
+        with connect(self.endpoints) as client:
+            return int(client._sender.transport.unary(STATUS, StatusRequest()).last_log_index)
+
     def stop(self) -> None:
         """End all nodes and their workers."""
         if self.nodes is not None:
@@ -141,6 +159,62 @@ class Cluster:
             lines = [f"{key} = {json.dumps(value)}" for key, value in pool.items()]
             with settings.open("a") as file:
                 file.write("\n".join(["", "[[pool]]", *lines, ""]))
+
+
+class Clients(Cluster):
+    """Three nodes, and a Python driver for each environment in `variants`. `name` selects the driver."""
+
+    def __init__(
+        self,
+        binary: Path,
+        base_port: int,
+        variants: Mapping[str, Mapping[str, str]],
+        source: Path | None = None,
+    ) -> None:
+        super().__init__(binary, base_port, THREE_NODES, name=next(iter(variants)), source=source)
+        self.variants = variants
+        self.drivers: dict[str, Driver] = {}
+
+    def start(self, folder: Path) -> None:
+        """Start the nodes, then the drivers."""
+        super().start(folder)
+        assert self.nodes is not None
+        python, leader = Path(os.environ["SNAKEPIT_PYTHON"]), self.nodes.endpoints[self.nodes.leader() - 1]
+        for name, env in self.variants.items():
+            log = folder / f"{name}.log"
+            self.drivers[name] = Driver(python, "snakepit_calls", self.endpoints, leader, log=log, env=env)
+        for driver in self.drivers.values():
+            driver.wait_ready()
+
+    def stop(self) -> None:
+        """Stop the drivers, then the nodes."""
+        while self.drivers:
+            self.drivers.popitem()[1].child.stop()
+        super().stop()
+
+    def pids(self) -> list[int]:
+        """Return the process ids of the nodes and the drivers."""
+        return [*super().pids(), *(driver.child.pid for driver in self.drivers.values())]
+
+    def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
+        """Measure a cell with the selected client."""
+        return self.drivers[self.name].measure(cell, flags)
+
+
+class Project(Cluster):
+    """Nodes with the pool of a project. Like any new cluster, they have the first node as their leader."""
+
+    def __init__(self, binary: Path, base_port: int, nodes: int, workers: int) -> None:
+        super().__init__(binary, base_port, [0] * nodes, adapter="bench_lib.programs.chat_tools")
+        self.size = workers
+
+    def start(self, folder: Path) -> None:
+        """Start the nodes, add the pool, and wait for its workers."""
+        super().start(folder)
+        pool = {"adapter": self.adapter, "size": self.size, "python": sys.executable, "cwd": str(SCRIPTS)}
+        with connect(self.endpoints) as client:
+            client.put_pool("chat", PROJECT | pool)
+        wait_until(lambda: all(self.ready_workers(node) >= self.size for node in range(len(self.workers))))
 
 
 def wait_until(condition: Callable[[], bool]) -> None:

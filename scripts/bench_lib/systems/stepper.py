@@ -1,51 +1,26 @@
-"""Systems whose calls read and write a session: what all share, and Snakepit."""
+"""Systems whose loads are checked for lost updates and report CPU time: the base class, and Snakepit."""
 
 from __future__ import annotations
 
 import argparse
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from bench_lib.cells import Cell
 from bench_lib.host import processes
-from bench_lib.host.processes import Child
 from bench_lib.systems.snakepit import Cluster, import_path
-from bench_lib.systems.talk import EXTRA_TIMEOUT_S, Driver
+from bench_lib.systems.talk import EXTRA_TIMEOUT_S, Driven
 
 # A million variables take minutes to write.
 PREPARE_TIMEOUT_S = 1800.0
 
 
-class Stepper:
-    """A system with a driver that runs `bench_lib.programs.steps`."""
+class Stepper(Driven):
+    """A system whose driver prepares and checks each load, so that CPU time covers only the load."""
 
-    name: str
     # The variables in each session.
     variables = 2
-
-    def __init__(self) -> None:
-        self.driver: Driver | None = None
-        self.servers: list[Child] = []
-        self.workers: list[Child] = []
-
-    def start(self, folder: Path) -> None:
-        """Start servers, workers and the driver."""
-        raise NotImplementedError
-
-    def stop(self) -> None:
-        """Stop the driver, then the workers, then the servers."""
-        if self.driver:
-            self.driver.child.stop(20.0)
-            self.driver = None
-        for children in (self.workers, self.servers):
-            while children:
-                children.pop().stop()
-
-    def pids(self) -> list[int]:
-        """Return the process ids of the driver, the servers and the workers."""
-        drivers = [self.driver.child] if self.driver else []
-        return [child.pid for child in (*drivers, *self.servers, *self.workers)]
 
     def server_pids(self) -> set[int]:
         """Return the ids of all processes of the servers. All others, except the driver, run the function."""
@@ -58,7 +33,7 @@ class Stepper:
         self.driver.ask({"do": "prepare", **request}, PREPARE_TIMEOUT_S)
 
     def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
-        """Measure a cell, and check the counts. Processor time includes the calls of the warm-up."""
+        """Measure a cell, and check the counts. CPU time includes the calls of the warm-up."""
         assert self.driver is not None
         self.prepare(cell, flags)
         before = self._used_s(self.driver.child.pid)
@@ -76,27 +51,26 @@ class Stepper:
         return used
 
 
-class SnakepitSteps(Stepper):
-    """Three nodes with one worker each. `source` has another Python package for workers and driver."""
+class SnakepitLoad(Stepper):
+    """A cluster and its driver. `workload` is `steps`, `jobs` or `chats`."""
 
-    # The modules in `bench_lib.programs` with the tools, and with the driver.
-    adapter, program = "step_tools", "snakepit_steps"
+    python = Path(sys.executable)
 
-    def __init__(
-        self, name: str, binary: Path, base_port: int, *, source: Path | None = None, variables: int = 2
-    ) -> None:
+    def __init__(self, name: str, workload: str, cluster: Cluster) -> None:
         super().__init__()
-        self.name, self.source, self.variables = name, source, variables
-        self.cluster = Cluster(
-            binary, base_port, (1, 1, 1), adapter=f"bench_lib.programs.{self.adapter}", source=source
-        )
+        self.name, self.workload, self.cluster = name, workload, cluster
+
+    @classmethod
+    def of(cls, name: str, workload: str, binary: Path, base_port: int, source: Path | None = None) -> Self:
+        """Use three nodes with one worker each. `source` has another package for workers and driver."""
+        adapter = "bench_lib.programs.job_tools" if workload == "jobs" else "bench_lib.programs.step_tools"
+        return cls(name, workload, Cluster(binary, base_port, (1, 1, 1), adapter=adapter, source=source))
 
     def start(self, folder: Path) -> None:
         """Start the nodes, then the driver."""
         self.cluster.start(folder)
-        python, endpoints, env = Path(sys.executable), self.cluster.endpoints, import_path(self.source)
-        self.driver = Driver(python, self.program, endpoints, log=folder / "log", env=env)
-        self.driver.wait_ready()
+        env = import_path(self.cluster.source)
+        self.start_driver(folder, "snakepit_workloads", self.workload, self.cluster.endpoints, env=env)
 
     def stop(self) -> None:
         """Stop the driver, then the nodes."""
@@ -110,3 +84,8 @@ class SnakepitSteps(Stepper):
     def server_pids(self) -> set[int]:
         """Return the process ids of the nodes."""
         return set(self.cluster.pids())
+
+    def memory_mb(self) -> list[float]:
+        """Return the resident memory of each node, without the pages of its executable."""
+        texts = (Path(f"/proc/{pid}/status").read_text() for pid in self.cluster.pids())
+        return [int(text.partition("RssAnon:")[2].split()[0]) * 1024 / 1e6 for text in texts]

@@ -53,9 +53,41 @@ class Driver:
 
 
 class Driven:
-    """Base class of systems that a driver process calls. `driver` is set once the system has started."""
+    """Base class of systems whose load comes from a driver process. It stops their processes in order."""
 
-    driver: Driver | None = None
+    name: str
+    # The interpreter that has the packages of the driver.
+    python: Path
+
+    def __init__(self) -> None:
+        self.driver: Driver | None = None
+        self.servers: list[Child] = []
+        self.workers: list[Child] = []
+
+    def start(self, folder: Path) -> None:
+        """Start the servers, the workers and the driver."""
+        raise NotImplementedError
+
+    def start_driver(
+        self, folder: Path, module: str, *arguments: object, env: Mapping[str, str] | None = None
+    ) -> None:
+        """Run a module of `bench_lib.programs`, and wait until it is ready."""
+        self.driver = Driver(self.python, module, *arguments, log=folder / "log", env=env)
+        self.driver.wait_ready()
+
+    def stop(self) -> None:
+        """Stop the driver, then the workers, then the servers."""
+        if self.driver:
+            self.driver.child.stop(20.0)
+            self.driver = None
+        for children in (self.workers, self.servers):
+            while children:
+                children.pop().stop()
+
+    def pids(self) -> list[int]:
+        """Return the process ids of the driver, the servers and the workers."""
+        drivers = [self.driver.child] if self.driver else []
+        return [child.pid for child in (*drivers, *self.servers, *self.workers)]
 
     def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
         """Let the driver measure a cell."""

@@ -1,10 +1,18 @@
-"""Compare the rates of two systems that took turns."""
+"""Compares systems in alternating rounds, so that drift in the speed of the machine affects all alike."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
 from statistics import median
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+def in_turn(items: Sequence[T], number: int) -> Sequence[T]:
+    """Return the items in the order for a round: reversed in every second one."""
+    return items[:: -1 if number % 2 else 1]
 
 
 def ratio(values: Sequence[float], references: Sequence[float]) -> str:

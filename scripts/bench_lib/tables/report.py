@@ -1,18 +1,63 @@
-"""Store the results of all runs, and write their medians as Markdown tables."""
+"""Stores the results of all runs, and renders comparisons as Markdown tables.
+
+A table is a list of rows and a mapping of columns. Each row pairs the rounds of one system with those of its
+reference, and each column formats one figure of a row.
+"""
 
 from __future__ import annotations
 
-import argparse
 import json
+import operator
 import statistics
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from bench_lib.cells import Cell, state_cells
+from bench_lib.cells import Cell
+from bench_lib.tables.ratios import ratio
 
 # If other processes used more cores than this during a run, its results are not comparable.
 OTHERS_CORES_MAX = 0.1
+Run = dict[str, Any]
+
+
+class Series(list[Run]):
+    """The runs of one system in one cell, one for each round."""
+
+    def values(self, *keys: str) -> list[Any]:
+        """Return the field at this path in each result."""
+        return [reduce(operator.getitem, keys, run["result"]) for run in self]
+
+    def median(self, *keys: str) -> float:
+        """Return the median of a field, or 0 if nothing was measured."""
+        return float(statistics.median(self.values(*keys) or [0]))
+
+    @property
+    def rates(self) -> list[float]:
+        """The operations per second in each round."""
+        return self.values("operations_per_s")
+
+    @property
+    def rate(self) -> float:
+        """The median of `rates`."""
+        return self.median("operations_per_s")
+
+    def latency_ms(self, quantile: str = "p50") -> float:
+        """Return the median of a latency quantile over the rounds."""
+        return self.median("latency_us", quantile) / 1000
+
+
+class Row(NamedTuple):
+    """The leading cells of a line, the series that it shows, and the one that this is compared with."""
+
+    labels: Sequence[object]
+    series: Series
+    reference: Series
+
+
+Columns = Mapping[str, Callable[[Row], object]]
 
 
 @dataclass
@@ -22,93 +67,76 @@ class Results:
     folder: Path
     machine: dict[str, Any]
     flags: dict[str, Any]
-    runs: list[dict[str, Any]] = field(default_factory=list)
+    runs: list[Run] = field(default_factory=list)
 
-    def add(self, run: dict[str, Any]) -> None:
+    def add(self, run: Run) -> None:
         """Add a run and write the file."""
         self.runs.append(run)
         content = {"machine": self.machine, "flags": self.flags, "runs": self.runs}
         (self.folder / "results.json").write_text(json.dumps(content, indent=2) + "\n")
 
-    def rounds(self, system: str, cell: Cell) -> list[dict[str, Any]]:
-        """Return the results of all rounds of a cell."""
-        return [run["result"] for run in self._runs(system, cell)]
-
-    def others_cores(self, system: str, cell: Cell) -> float:
-        """Return how many cores other processes used during a cell; the maximum over its rounds."""
-        return max(float(run["others_cores"]) for run in self._runs(system, cell))
-
-    def _runs(self, system: str, cell: Cell) -> list[dict[str, Any]]:
+    def series(self, system: str, cell: Cell) -> Series:
+        """Return all rounds of a cell."""
         expected = {"system": system, **cell._asdict()}
-        return [run for run in self.runs if run.items() >= expected.items()]
+        return Series(run for run in self.runs if run.items() >= expected.items())
+
+    def row(self, labels: Sequence[object], system: str, cell: Cell, reference: str = "snakepit") -> Row:
+        """Compare two systems in one cell. A system isn't compared with itself."""
+        other = Series() if system == reference else self.series(reference, cell)
+        return Row(labels, self.series(system, cell), other)
 
 
-def report(results: Results, flags: argparse.Namespace, first: list[str]) -> str:
-    """Write the medians: the lines `first`, tables for state and calls, and the extra measurements."""
-    lines = [*first, *(_state(results, flags) if flags.state and flags.ops else [])]
-    if not (flags.python or flags.jobs) and any(run["op"] == "call" for run in results.runs):
-        lines += _calls(results)
-    for run in results.runs:
-        if run["op"] == "failover":
-            rounds = ", ".join(str(outage["outage_ms"]) for outage in run["result"]["rounds"])
-            lines.append(f"\nfailover, {run['system']}: median {run['result']['median_ms']} ms ({rounds})")
-        elif "unit" in run["result"]:
-            result = run["result"]
-            rounds = ", ".join(f"{value:,.0f}" for value in result["rounds"])
-            name = run["op"] if run["system"] == "snakepit" else f"{run['op']}, {run['system']}"
-            lines.append(f"\n{name}: median {result['median']:,.0f} {result['unit']} ({rounds})")
-    worst = max((run.get("others_cores", 0.0) for run in results.runs), default=0.0)
-    lines.append(f"\nOther processes used up to {worst:.2f} cores during a measurement.")
-    if worst > OTHERS_CORES_MAX:
-        lines.append("**The machine was busy: do not use these results to compare systems.**")
-    return "\n".join(lines) + "\n"
+def table(labels: str, columns: Columns, rows: Iterable[Row]) -> list[str]:
+    """Render the rows that were measured. `labels` is the header of their leading cells."""
+    cells = ([*row.labels, *(show(row) for show in columns.values())] for row in rows if row.series)
+    return markdown(" | ".join([labels, *columns]), cells)
 
 
-def _state(results: Results, flags: argparse.Namespace) -> list[str]:
-    lines = [
-        "| op | clients | nodes | snakepit op/s | etcd op/s | ratio | snakepit p50, p99 | etcd p50, p99 |",
-        "|---|---|---|---|---|---|---|---|",
-    ]
-    for cell in state_cells(flags):
-        snakepit, etcd = results.rounds("snakepit", cell), results.rounds("etcd", cell)
-        ratio = f"{_rate(snakepit) / _rate(etcd):.2f}" if snakepit and etcd else "-"
-        name = f"{cell.op} | {cell.clients} | {cell.target}"
-        rates = f"{_rate(snakepit):,.0f} | {_rate(etcd):,.0f} | {ratio}"
-        lines.append(f"| {name} | {rates} | {_latencies(snakepit)} | {_latencies(etcd)} |")
-    return lines
+def markdown(header: str, rows: Iterable[Sequence[object]]) -> list[str]:
+    """Return the lines of a table followed by an empty line, or nothing if it has no rows."""
+    lines = [f"| {' | '.join(map(str, row))} |" for row in rows]
+    return [f"| {header} |", "|---" * len(header.split("|")) + "|", *lines, ""] if lines else []
 
 
-def _calls(results: Results) -> list[str]:
-    """Compare each system with three nodes of Snakepit."""
-    runs = [run for run in results.runs if run["op"] == "call"]
-    lines = [
-        "",
-        "| callers | system | calls/s | speedup of snakepit | p50 | p90 | p99 | errors | others' cores |",
-        "|---|---|---|---|---|---|---|---|---|",
-    ]
-    for clients, system in sorted({(run["clients"], run["system"]): None for run in runs}, key=_clients):
-        cell = Cell("call", clients)
-        snakepit, rounds = results.rounds("snakepit", cell), results.rounds(system, cell)
-        speedup = f"{_rate(snakepit) / _rate(rounds):.2f} x" if snakepit and _rate(rounds) else "-"
-        p50, p90, p99 = (f"{_ms(rounds, name):.2f} ms" for name in ("p50", "p90", "p99"))
-        errors = sum(sum(result["errors"].values()) for result in rounds)
-        others = f"{results.others_cores(system, cell):.2f}"
-        columns = [clients, system, f"{_rate(rounds):,.0f}", speedup, p50, p90, p99, errors, others]
-        lines.append(f"| {' | '.join(map(str, columns))} |")
-    return lines
+def warnings(faults: Iterable[str]) -> list[str]:
+    """Render the faults that make a table invalid."""
+    return [f"**Wrong result: {fault}.**\n" for fault in faults]
 
 
-def _clients(row: tuple[int, str]) -> int:
-    return row[0]
+def rate(row: Row) -> str:
+    """The column with the median rate."""
+    return f"{row.series.rate:,.0f}"
 
 
-def _rate(rounds: list[dict[str, Any]]) -> float:
-    return statistics.median(result["operations_per_s"] for result in rounds) if rounds else 0.0
+def speedup(row: Row) -> str:
+    """The column that says how much faster the reference was, round by round."""
+    return ratio(row.reference.rates, row.series.rates)
 
 
-def _ms(rounds: list[dict[str, Any]], name: str) -> float:
-    return float(statistics.median(result["latency_us"][name] for result in rounds)) / 1000
+def relative_latency(row: Row) -> str:
+    """The column with the median latency divided by that of the reference, round by round."""
+    return ratio(row.series.values("latency_us", "p50"), row.reference.values("latency_us", "p50"))
 
 
-def _latencies(rounds: list[dict[str, Any]]) -> str:
-    return f"{_ms(rounds, 'p50'):.2f}, {_ms(rounds, 'p99'):.2f} ms" if rounds else "-"
+def errors(row: Row) -> int:
+    """The column with the number of errors in all rounds."""
+    return sum(sum(counts.values()) for counts in row.series.values("errors"))
+
+
+def latencies(*quantiles: str, digits: int = 2) -> Columns:
+    """Return a column for each quantile."""
+
+    def column(quantile: str) -> Callable[[Row], str]:
+        return lambda row: f"{row.series.latency_ms(quantile):,.{digits}f} ms"
+
+    return {quantile: column(quantile) for quantile in quantiles}
+
+
+# The last columns for a `Stepper`, which measures CPU time per call and checks for lost updates.
+COSTS: Columns = {
+    "CPU of client": lambda row: f"{row.series.median('cpu_us', 'client'):,.0f} µs",
+    "servers": lambda row: f"{row.series.median('cpu_us', 'servers'):,.0f} µs",
+    "workers": lambda row: f"{row.series.median('cpu_us', 'workers'):,.0f} µs",
+    "lost": lambda row: f"{sum(row.series.values('lost')):,} of {sum(row.series.values('calls')):,}",
+    "errors": errors,
+}

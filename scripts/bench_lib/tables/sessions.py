@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
+from itertools import product
 from typing import NamedTuple
 
 from bench_lib.cells import Cell
-from bench_lib.systems.network import isolate, require_loopback
+from bench_lib.harness import Harness
 from bench_lib.systems.postgres import Postgres
 from bench_lib.systems.ray import RaySteps
 from bench_lib.systems.restate import Restate
-from bench_lib.systems.stepper import SnakepitSteps, Stepper
-from bench_lib.systems.system import measure_cell, running, say
-from bench_lib.tables.report import Results
+from bench_lib.systems.stepper import SnakepitLoad
+from bench_lib.systems.system import System
+from bench_lib.tables import report
+from bench_lib.tables.ratios import in_turn, ratio
+from bench_lib.tables.report import Results, Row, Series
 
 TOOLS = ("atomic", "plain")
 RIVALS = ("postgres", "restate", "ray")
@@ -43,51 +46,86 @@ def cell_of(name: str, op: str, size: Size | None = None) -> Cell:
     return Cell(op, clients, sessions=size.sessions if size else sessions)
 
 
-def measure(binary: Path, flags: argparse.Namespace, results: Results) -> None:
-    """Measure all rounds. Every second round takes systems and tools in the reverse order."""
+def measure(harness: Harness) -> None:
+    """Measure all rounds. Every second round reverses the order of systems and tools."""
+    binary, flags = harness.binary, harness.flags
     if flags.sizes:
-        _measure_sizes(binary, flags, results)
+        _measure_sizes(harness)
         return
-    systems = _systems(binary, flags)
-    # At its start, Restate asks GitHub for its latest release, also if its telemetry is off.
-    if not isolate() and "restate" in flags.against:
-        say("warning: Restate is left out, because this user may not create a network namespace for it")
-        systems = [system for system in systems if system.name != "restate"]
-    for number in range(flags.rounds):
-        step = -1 if number % 2 else 1
-        for system in systems[::step]:
-            tools = ["atomic"] if system.name in RIVALS else flags.ops
-            with running(system, results.folder, flags.keep):
-                require_loopback(system)
-                for cell in (cell_of(name, op) for name in flags.cells for op in tools[::step]):
-                    results.add(measure_cell(system, number, cell, flags))
-                # Some processes open their ports only when they get work.
-                require_loopback(system)
-
-
-def _measure_sizes(binary: Path, flags: argparse.Namespace, results: Results) -> None:
-    """Give each size its own cluster. All keep running, because large sessions take long to fill."""
-    with ExitStack() as stack:
-        clusters = {}
-        for place, size in enumerate(dict.fromkeys(flags.sizes)):
-            port = flags.base_port + 10 * place
-            clusters[size] = SnakepitSteps(str(size), binary, port, variables=size.variables)
-            stack.enter_context(running(clusters[size], results.folder, flags.keep))
-            clusters[size].prepare(cell_of("many", "atomic", size), flags)
-        for number in range(flags.rounds):
-            for name, op in ((name, op) for name in flags.cells for op in flags.ops):
-                for size in list(clusters)[:: -1 if number % 2 else 1]:
-                    results.add(measure_cell(clusters[size], number, cell_of(name, op, size), flags))
-
-
-def _systems(binary: Path, flags: argparse.Namespace) -> list[Stepper]:
-    systems: list[Stepper] = [SnakepitSteps("snakepit", binary, flags.base_port)]
+    systems: list[System] = [SnakepitLoad.of("snakepit", "steps", binary, flags.base_port)]
     if flags.before_source:
         nodes = flags.before_binary or binary
-        systems.append(SnakepitSteps("before", nodes, flags.base_port, source=flags.before_source))
+        systems.append(SnakepitLoad.of("before", "steps", nodes, flags.base_port, flags.before_source))
     for name in flags.against:
         port = flags.base_port + 700
         systems.append(
             Postgres(port) if name == "postgres" else Restate(port) if name == "restate" else RaySteps()
         )
-    return systems
+
+    def cells(system: str, number: int) -> list[Cell]:
+        tools = ["atomic"] if system in RIVALS else in_turn(flags.ops, number)
+        return [cell_of(name, op) for name in flags.cells for op in tools]
+
+    harness.isolated_rounds(flags.rounds, systems, cells)
+
+
+def _measure_sizes(harness: Harness) -> None:
+    """Give each size its own cluster. All keep running, because large sessions take long to fill."""
+    flags = harness.flags
+    with ExitStack() as stack:
+        clusters = {}
+        for index, size in enumerate(dict.fromkeys(flags.sizes)):
+            clusters[size] = SnakepitLoad.of(str(size), "steps", harness.binary, flags.base_port + 10 * index)
+            clusters[size].variables = size.variables
+            stack.enter_context(harness.running(clusters[size]))
+            clusters[size].prepare(cell_of("many", "atomic", size), flags)
+        for number, name, op in product(range(flags.rounds), flags.cells, flags.ops):
+            for size in in_turn(list(clusters), number):
+                harness.measure(clusters[size], number, cell_of(name, op, size))
+
+
+def table(results: Results, flags: argparse.Namespace) -> list[str]:
+    """Compare each size with the first one, or other systems with the same tool on today's Snakepit."""
+    compared: report.Columns = {"speedup of snakepit": report.speedup}
+    if flags.sizes:
+        compared = {
+            "time per call beside the first size": report.speedup,
+            "CPU time beside it": lambda row: ratio(_cpu_us(row.series), _cpu_us(row.reference)),
+        }
+    columns = {"calls/s": report.rate, **compared, **report.latencies("p50", "p99", digits=1), **report.COSTS}
+    rows = (row for name in flags.cells for row in _rows(results, flags, name))
+    return report.table("callers | sessions | system", columns, rows) + report.warnings(faults(results))
+
+
+def _rows(results: Results, flags: argparse.Namespace, name: str) -> Iterator[Row]:
+    if flags.sizes:
+        first = flags.sizes[0]
+        for op, size in product(flags.ops, flags.sizes):
+            cell = cell_of(name, op, size)
+            reference = Series() if size == first else results.series(str(first), cell_of(name, op, first))
+            yield Row(
+                (cell.clients, cell.sessions, f"{size}, {op}"), results.series(str(size), cell), reference
+            )
+        return
+    for system, op in (*product(("snakepit", "before"), flags.ops), *product(flags.against, ["atomic"])):
+        cell, title = cell_of(name, op), system if system in RIVALS else f"{system}, {op}"
+        yield results.row((cell.clients, cell.sessions, title), system, cell)
+
+
+def _cpu_us(series: Series) -> list[float]:
+    return [sum(parts.values()) for parts in series.values("cpu_us")]
+
+
+def faults(results: Results) -> list[str]:
+    """Describe each run with a wrong count. Only plain tools that share a session may lose updates."""
+    found = []
+    for run in (run for run in results.runs if run.get("sessions")):
+        result = run["result"]
+        where = f"{run['system']}, {run['op']}, {run['clients']} callers, round {run['round']}"
+        if result["lost"] and not (run["op"] == "plain" and run["sessions"] < run["clients"]):
+            found.append(f"{where}: {result['lost']} updates were lost")
+        if result["surplus"]:
+            found.append(f"{where}: {result['surplus']} more updates than calls")
+        if not result["calls"]:
+            found.append(f"{where}: no call succeeded")
+    return found

@@ -28,7 +28,7 @@ REPLACEMENTS = (
     (r"\[(\w+) for \1 in (\w+)\]", r"list(\2)"),
     (r"\bAsync(?=[A-Z])|(?<=\bStop)Async|(?<=\bAbstract)Async|_async\b|(?<=\._)aio_", ""),
     (r"\b__a(enter|exit|iter|next)__\b", r"__\1__"),
-    (r"\baclose\b", "close"),
+    (r"\ba(close|next)\b", r"\1"),
     (r"\basyncio(?=\.sleep\b)", "time"),
     (r"\basyncio(?=\.Lock\b)", "threading"),
     # `finish` removes the imports that aren't used.

@@ -87,7 +87,7 @@ class ResumableStream(Generic[T]):
             self._open()
             return None
         if self._message is None:
-            self._message = anext(self._stream)
+            self._message = next(self._stream)
         if (steps := self._state.missing_items(self._message)) is not None:
             self._sender.run(steps)
         message, self._message = self._message, None

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# RocksDB is compiled once per machine, and every cargo call (any profile, any clone) links that one library:
-# .cargo/config.toml includes the file that `use_rocksdb` links.
+# RocksDB is built once per machine and shared by all clones: .cargo/config.toml includes the file that `use_rocksdb` links.
+# Development builds use conda-forge's library where micromamba is installed. Everything else compiles it from source.
 #
 # The crate librocksdb-sys would compile each source file by itself, which takes five times the processor time of compiling
 # a few files that include all others. The flags are those of the crate's build script.
@@ -42,12 +42,48 @@ rocksdb_dir() {
     )"
 }
 
+# use_rocksdb: provide the library for development builds.
 use_rocksdb() {
-    local dir
-    dir=$(rocksdb_dir)
-    [ -f "$dir/librocksdb.a" ] || locked rocksdb build_rocksdb "$dir"
+    local dir compiled
+    dir=$cache/rocksdb-$(crate_version librocksdb-sys)-conda-forge compiled=$(rocksdb_dir)
+    if [ ! -f "$dir/librocksdb.a" ] && { [ -f "$compiled/librocksdb.a" ] || ! locked rocksdb download_rocksdb "$dir"; }; then
+        dir=$compiled
+        [ -f "$dir/librocksdb.a" ] || locked rocksdb build_rocksdb "$dir"
+    fi
     # As a link, the file disappears with the cache, and Cargo then builds without it.
     [ "$(readlink .cargo/rocksdb.toml)" = "$dir/cargo.toml" ] || ln -sfn "$dir/cargo.toml" .cargo/rocksdb.toml
+}
+
+# use_compiled_rocksdb: make this script's builds link a library that is compiled from the crate's source, with our flags.
+use_compiled_rocksdb() {
+    ROCKSDB_LIB_DIR=$(rocksdb_dir)
+    export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+    [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ] || locked rocksdb build_rocksdb "$ROCKSDB_LIB_DIR"
+}
+
+# download_rocksdb DIR. Fails if conda-forge's build of the crate's RocksDB version is unavailable. The caller holds the lock.
+download_rocksdb() {
+    if [ -f "$1/librocksdb.a" ]; then return; fi
+    have micromamba && [ "$(uname -m)" = x86_64 ] || return
+    local version api work=$cache/rocksdb.building
+    version=$(crate_version librocksdb-sys)
+    say 'downloading RocksDB from conda-forge'
+    # It needs a newer C++ runtime than Debian has, so that becomes part of the library, and the binary stays self-contained.
+    # Nodes use neither Snappy nor zlib, so those symbols stay unresolved.
+    rm -rf "$work" "$1" && mkdir -p "$work/out" &&
+        micromamba create --yes --quiet --channel conda-forge --no-deps --prefix "$work/conda" \
+            "rocksdb=${version#*+}=*_default" libstdcxx-devel_linux-64 >&2 &&
+        mapfile -t api < <(nm --defined-only "$work/conda/lib/librocksdb.a" 2>/dev/null | sed -n 's/.* T rocksdb_/--undefined=rocksdb_/p') &&
+        ld -r -S -o "$work/rocksdb.o" "${api[@]}" "$work/conda/lib/librocksdb.a" "$work"/conda/lib/gcc/*/*/libstdc++.a &&
+        objcopy --wildcard --weaken-symbol='*6snappy*' --weaken-symbol='deflate*' --weaken-symbol='inflate*' "$work/rocksdb.o" &&
+        install_rocksdb "$work" "$1"
+}
+
+# install_rocksdb WORK DIR: turn WORK/rocksdb.o into the library in DIR, with Cargo's settings for it.
+install_rocksdb() {
+    "${AR:-ar}" crs "$1/out/librocksdb.a" "$1/rocksdb.o" &&
+        printf "[env]\\nROCKSDB_LIB_DIR = '''%s'''\\nROCKSDB_STATIC = '1'\\n" "$2" >"$1/out/cargo.toml" &&
+        sync "$1"/out/* && mv -T "$1/out" "$2" && rm -rf "$1"
 }
 
 # build_rocksdb DIR. The caller holds the lock, so nothing else uses the build folder.
@@ -84,9 +120,7 @@ build_rocksdb() {
         fail 'RocksDB did not compile' 'see the messages of the compiler above'
     # Of the copies of an inline function, the linker keeps the first. This order makes it an optimised one.
     "${compiler[@]}" -r -nostdlib -o "$work/rocksdb.o" "$work"/a*.o "$work"/b*.o
-    "${AR:-ar}" crs "$work/out/librocksdb.a" "$work/rocksdb.o"
-    printf "[env]\\nROCKSDB_LIB_DIR = '''%s'''\\nROCKSDB_STATIC = '1'\\n" "$1" >"$work/out/cargo.toml"
-    sync "$work"/out/* && mv -T "$work/out" "$1" && rm -rf "$work"
+    install_rocksdb "$work" "$1"
 }
 
 # include_in_files PREFIX COUNT: write source files that each include COUNT of those named on standard input.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value as Json, json};
 use snakepit_client::{Client, Pool, Worker};
-use snakepit_machine::wording::{is_kill_by_node, split_hint};
+use snakepit_machine::wording::{is_start_failure, split_hint};
 use snakepit_report::format::human_ms;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use tokio::time::{Instant, sleep};
@@ -292,18 +292,6 @@ impl Replacement {
             Self::Failed(reason) => Err(failed!("a new worker failed to start: {reason}")),
         }
     }
-}
-
-/// Whether a worker's problem is a failed start, and not the end of a worker that was ready. Nodes report only the text.
-fn is_start_failure(problem: &str) -> bool {
-    let exits = [
-        "exited with code ",
-        "killed by signal ",
-        "ended for an unknown reason",
-    ];
-    let is_crash = exits.iter().any(|exit| problem.starts_with(exit))
-        && !problem.contains(" before it was ready");
-    !problem.is_empty() && !is_crash && !is_kill_by_node(problem)
 }
 
 /// Whether a worker accepts calls. A tainted one does, although its predecessors crashed.

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use snakepit_client::Client;
-use snakepit_evidence::bases::NO_BASE;
-use snakepit_machine::wording::split_hint;
+use snakepit_machine::wording::{NO_BASE, split_hint};
 use snakepit_proto::cluster::ArchiveStatus;
 use snakepit_report::format::{counted, human_ms};
 

@@ -14,8 +14,7 @@ use tokio::runtime::Handle;
 
 use crate::source::LogSource;
 
-/// How the problem of an archive begins if only its bases fail.
-pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";
+pub use snakepit_machine::wording::NO_BASE;
 
 /// A base from a running cluster, for a thread that may block.
 pub struct RemoteBase {

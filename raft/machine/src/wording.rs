@@ -185,6 +185,39 @@ impl MissingObject {
     }
 }
 
+/// The prefix of an archive's problem if only its bases fail. Leaders of earlier releases report nothing but this text.
+pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";
+
+/// Whether a job's reason says that its rate limit is holding it back.
+pub fn is_rate_limited(reason: &str) -> bool {
+    reason.starts_with(WAITS_FOR_RATE)
+}
+
+/// Whether a worker's problem is a failed start, rather than the exit of a worker that was ready. The phrases come from
+/// `snakepit-pool`, and lists of workers have only this text.
+pub fn is_start_failure(problem: &str) -> bool {
+    let exits = [
+        "exited with code ",
+        "killed by signal ",
+        "ended for an unknown reason",
+    ];
+    let is_crash = exits.iter().any(|exit| problem.starts_with(exit))
+        && !problem.contains(" before it was ready");
+    !problem.is_empty() && !is_crash && !is_kill_by_node(problem)
+}
+
+/// Whether a pool's hint promises that its workers will start once the cause is fixed.
+pub fn promises_automatic_start(hint: &str) -> bool {
+    hint.ends_with("start automatically")
+}
+
+/// Rewrite an error that suggests the job option `option` to suggest `--flag`. `None` if it makes no such suggestion.
+pub fn suggest_flag(text: &str, option: &str, flag: &str) -> Option<String> {
+    let suggestion = format!("the option {option}?");
+    text.ends_with(&suggestion)
+        .then(|| text.replace(&suggestion, &format!("--{flag}?")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

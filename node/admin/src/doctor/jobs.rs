@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses};
 use snakepit_local::check::Checks;
-use snakepit_machine::wording::{WAITS_FOR_RATE, split_hint};
+use snakepit_machine::wording::{is_rate_limited, split_hint};
 use snakepit_report::format::{counted, human_ms};
 use tokio::time::sleep;
 
@@ -104,7 +104,7 @@ async fn stuck(client: &Client) -> Result<Vec<(u64, Job)>, ClientError> {
         };
         let now = client.job_status(&job.id()).await.ok();
         let now = now.filter(|now| now.state == "ready" && now.attempt == job.attempt);
-        let now = now.filter(|now| !now.reason.starts_with(WAITS_FOR_RATE));
+        let now = now.filter(|now| !is_rate_limited(&now.reason));
         stuck.extend(now.map(|job| (*ready, job)));
     }
     Ok(stuck)

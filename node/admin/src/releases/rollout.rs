@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use snakepit_client::{Client, STRICT_ROLLOUT, rollout_warnings};
 use snakepit_machine::RELEASE_PART_BYTES;
+use snakepit_machine::wording::promises_automatic_start;
 use snakepit_proto::cluster::{PoolReleases, Release, RolloutProgress};
 use snakepit_proto::release_id;
 use snakepit_report::{Error, Notes, Result, failed, tell};
@@ -273,10 +274,8 @@ impl<'a> Rollout<'a> {
 
 fn node_error(node: &RolloutProgress) -> Error {
     let mut error = Error::failed(&node.problem).after(&format!("node {}", node.node_id));
-    // That hint is for pools that keep trying.
-    error
-        .hint
-        .take_if(|hint| hint.ends_with("start automatically"));
+    // Unlike a pool, a failed rollout does not keep trying.
+    error.hint.take_if(|hint| promises_automatic_start(hint));
     error.hint("fix the cause, and deploy again")
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use snakepit_client::{Client, ClientError, JobId, JobRequest};
+use snakepit_machine::wording::suggest_flag;
 
 use crate::input::{Parameters, duration, pair, start_time_ms};
 use crate::{Context, Error, Result, note};
@@ -124,13 +125,7 @@ pub(super) async fn run(context: &Context, client: &Client, args: Args) -> Resul
 }
 
 fn with_flag(error: ClientError) -> Error {
-    let text = error.to_string();
-    let is_named = |option: &str| text.ends_with(&format!("the option {option}?"));
-    match FLAGS.iter().find(|(option, _)| is_named(option)) {
-        Some((option, flag)) => Error::from(ClientError::Invalid(
-            text.replace(&format!("the option {option}?"), &format!("--{flag}?"))
-                .into(),
-        )),
-        None => error.into(),
-    }
+    let suggest = |(option, flag): &(&str, &str)| suggest_flag(error.message(), option, flag);
+    let rewritten = FLAGS.iter().find_map(suggest);
+    Error::from(rewritten.map_or(error, |text| ClientError::Invalid(text.into())))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use snakepit_client::StatusResponse;
 use snakepit_proto::cluster::LimitUsage;
 
-use crate::status::NodeStatus;
+use crate::status::{NodeStatus, statuses};
 
 /// What to do about full disks.
 pub const DISK_HINT: &str = "add disk space, or archive events to another disk with audit.archive_dir and `snakepit log archive`; \
@@ -18,10 +18,6 @@ pub struct Warning {
     pub problem: String,
     /// What to do.
     pub hint: String,
-}
-
-fn statuses(nodes: &[NodeStatus]) -> impl Iterator<Item = &StatusResponse> {
-    nodes.iter().filter_map(|node| node.status.as_ref())
 }
 
 /// One warning for each limit that is near. The settings of the nodes may differ, and any of them can become the leader,

@@ -301,7 +301,7 @@ pub fn is_serving(worker: &Worker) -> bool {
 
 /// The error of a pool without workers. `remedy` is added to the hint of `reason`.
 pub fn broken_pool(pool: &str, reason: &str, remedy: &str) -> Error {
-    failed!("pool {pool} has no worker: {reason}").further_hint(remedy)
+    failed!("pool {pool} has no worker: {reason}").append_hint(remedy)
 }
 
 #[cfg(test)]

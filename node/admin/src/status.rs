@@ -58,6 +58,11 @@ impl NodeStatus {
     }
 }
 
+/// The statuses of the nodes that answered.
+pub fn statuses(nodes: &[NodeStatus]) -> impl Iterator<Item = &StatusResponse> {
+    nodes.iter().flat_map(|node| &node.status)
+}
+
 /// Check that the cluster serves reads and writes. A leader keeps its role when it loses the majority of the nodes, so
 /// only a read that the majority confirms gives the answer.
 pub async fn check_service(client: &Client) -> Result {
@@ -75,8 +80,7 @@ fn may_ask_again(client: &Client, began: Instant) -> bool {
 }
 
 async fn read_anywhere(client: &Client) -> Result {
-    let timeout = client.options().timeout.min(STATUS_TIMEOUT);
-    let client = client.clone().with_timeout(timeout);
+    let client = client.with_timeout_at_most(STATUS_TIMEOUT);
     let client = client.with_consistency(Consistency::Linearizable);
     // All nodes at once, because one that does not answer would use up the whole time.
     let reads = client.endpoints().into_iter();
@@ -84,9 +88,7 @@ async fn read_anywhere(client: &Client) -> Result {
     let mut problem = String::new();
     for read in join_all(reads).await {
         match read {
-            Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => {
-                error.reason().clone_into(&mut problem)
-            }
+            Err(error) if error.is_outage() => error.reason().clone_into(&mut problem),
             _ => return Ok(()),
         }
     }
@@ -108,10 +110,9 @@ pub async fn fetch(client: &Client, known: &[NodeRecord], are_named: bool) -> Ve
 }
 
 async fn fetch_once(client: &Client, known: &[NodeRecord], are_named: bool) -> Vec<NodeStatus> {
-    let timeout = client.options().timeout.min(STATUS_TIMEOUT);
-    let client = &client.clone().with_timeout(timeout);
+    let client = &client.with_timeout_at_most(STATUS_TIMEOUT);
     let mut answers = ask(client, client.endpoints()).await;
-    let newest = statuses(&answers).max_by_key(|(_, s)| {
+    let newest = answered(&answers).max_by_key(|(_, s)| {
         let rank = s.history.as_ref().map_or(0, |history| history.rank);
         (rank, s.term, s.role == "leader", s.applied_index)
     });
@@ -126,7 +127,7 @@ async fn fetch_once(client: &Client, known: &[NodeRecord], are_named: bool) -> V
         ask_through(&relay, &members, &mut answers).await;
     }
     // The leader knows why a change of its members takes so long, and whom it reaches.
-    let leaders = statuses(&answers).map(|(_, status)| status);
+    let leaders = answered(&answers).map(|(_, status)| status);
     let leaders =
         leaders.filter(|s| s.role == "leader" && members.iter().any(|member| is_member(s, member)));
     if let Some(leader) = leaders.max_by_key(|status| status.term) {
@@ -143,7 +144,7 @@ async fn fetch_once(client: &Client, known: &[NodeRecord], are_named: bool) -> V
 type Answers = Vec<(String, Result<StatusResponse, ClientError>)>;
 
 /// The nodes that have answered.
-fn statuses(answers: &Answers) -> impl Iterator<Item = (&String, &StatusResponse)> {
+fn answered(answers: &Answers) -> impl Iterator<Item = (&String, &StatusResponse)> {
     let answers = answers.iter();
     answers.filter_map(|(at, status)| Some((at, status.as_ref().ok()?)))
 }
@@ -158,7 +159,7 @@ async fn ask(client: &Client, endpoints: Vec<Endpoint>) -> Answers {
 /// Let a node ask the members that have not answered: they may be behind a proxy, or empty and without users.
 async fn ask_through(relay: &Client, members: &[Member], answers: &mut Answers) {
     let is_silent = |member: &&Member| {
-        !statuses(answers)
+        !answered(answers)
             .any(|(at, status)| *at == member.client_address || is_member(status, member))
     };
     let requests = members.iter().filter(is_silent).map(async |member| {
@@ -219,8 +220,8 @@ fn merge(mut answers: Answers, members: &[Member], known: &[NodeRecord]) -> Vec<
         status: status.ok(),
         ..Default::default()
     }));
-    let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
-    let committed = statuses.map(|s| s.committed_index).max().unwrap_or(0);
+    let committed = statuses(&nodes).map(|s| s.committed_index).max();
+    let committed = committed.unwrap_or(0);
     for node in &mut nodes {
         let status = node.status.as_ref().filter(|s| s.role != "leader");
         node.behind = status.map(|s| committed.saturating_sub(s.applied_index));

@@ -9,7 +9,7 @@ use snakepit_proto::cluster::ArchiveStatus;
 use snakepit_report::format::{counted, human_ms};
 
 use crate::capacity::Warning;
-use crate::status::NodeStatus;
+use crate::status::{NodeStatus, statuses};
 
 /// Events are late if they have waited for this many intervals.
 const LATE_INTERVALS: u64 = 2;
@@ -18,8 +18,7 @@ const SECOND_BACKUP_AGE_MAX: Duration = Duration::from_hours(26);
 
 /// What the leader says. `None` if it does not answer, or has no `archive.url`.
 fn of_leader(nodes: &[NodeStatus]) -> Option<&ArchiveStatus> {
-    let statuses = nodes.iter().flat_map(|node| &node.status);
-    let leaders = statuses.filter(|status| status.role == "leader");
+    let leaders = statuses(nodes).filter(|status| status.role == "leader");
     leaders.max_by_key(|status| status.term)?.archive.as_ref()
 }
 
@@ -46,8 +45,7 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
         let hint = hint.to_owned();
         warnings.push(Warning { problem, hint });
     };
-    let statuses = nodes.iter().flat_map(|node| &node.status);
-    let urls = statuses.map(|status| (status.node_id, status.archive.as_ref().map(|own| &own.url)));
+    let urls = statuses(nodes).map(|it| (it.node_id, it.archive.as_ref().map(|own| &own.url)));
     let urls: Vec<_> = urls.collect();
     if let Some([(one, _), (other, _)]) = urls.windows(2).find(|pair| pair[0].1 != pair[1].1) {
         warn(
@@ -55,7 +53,7 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
             "set the same on all nodes, because whichever node leads does the uploads",
         );
     }
-    for status in nodes.iter().flat_map(|node| &node.status) {
+    for status in statuses(nodes) {
         let ((problem, hint), id) = (split_hint(&status.dropping_problem), status.node_id);
         if !problem.is_empty() {
             let hint = hint.unwrap_or("check that it can reach archive.url, and see its log");
@@ -90,8 +88,7 @@ pub fn warnings(nodes: &[NodeStatus]) -> Vec<Warning> {
 
 /// The dropped events that some node can't read, such as `1 to 20`, whose loss was accepted or not.
 pub(crate) fn lost_events(nodes: &[NodeStatus], is_accepted: bool) -> Option<String> {
-    let lost = nodes.iter().flat_map(|node| &node.status);
-    let lost = lost.flat_map(|status| &status.lost_events);
+    let lost = statuses(nodes).flat_map(|status| &status.lost_events);
     let lost = lost.filter(|loss| loss.is_accepted == is_accepted);
     let ranges: BTreeSet<_> = lost.map(|loss| (loss.first, loss.last)).collect();
     let ranges = ranges
@@ -102,9 +99,10 @@ pub(crate) fn lost_events(nodes: &[NodeStatus], is_accepted: bool) -> Option<Str
 
 /// A warning if the archive has had the only copy of dropped events for more than a day.
 pub(crate) fn without_second_backup(nodes: &[NodeStatus]) -> Option<Warning> {
-    let statuses = || nodes.iter().flat_map(|node| &node.status);
-    statuses().find(|status| status.dropped_position > 0)?;
-    let last_ms = statuses().map(|status| status.second_backup_ms).max()?;
+    statuses(nodes).find(|status| status.dropped_position > 0)?;
+    let last_ms = statuses(nodes)
+        .map(|status| status.second_backup_ms)
+        .max()?;
     let age = (UNIX_EPOCH + Duration::from_millis(last_ms)).elapsed();
     age.is_ok_and(|age| age > SECOND_BACKUP_AGE_MAX).then(|| Warning {
         problem: "nodes have dropped events, and no backup outside the archive is recorded for the last 26 hours".into(),
@@ -128,7 +126,7 @@ pub(crate) async fn uncopied_keys(client: &Client, nodes: &[NodeStatus]) -> Opti
             });
         }
     };
-    let reported = nodes.iter().flat_map(|node| &node.status);
+    let reported = statuses(nodes);
     let copied_ms = reported.fold(archive.keys_copied_ms, |ms, it| ms.max(it.keys_copied_ms));
     subjects.retain(|one| one.erased_ms == 0 && one.created_ms > copied_ms);
     (!subjects.is_empty()).then(|| Warning {

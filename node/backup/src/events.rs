@@ -159,7 +159,7 @@ impl Remote {
         }
         if let Some(problem) = outcome.problem {
             let copied = format!("the events up to {size} were copied");
-            return Err(Failure::Other(Error::failed(problem).after(&copied)));
+            return Err(Failure::Other(Error::failed(problem).context(&copied)));
         }
         Ok(Copied {
             first: outcome.first,
@@ -233,11 +233,7 @@ impl backup::Original for Remote {
     }
 
     fn events(&self, from: u64, to: u64) -> Events<'_> {
-        let mut events = self.source.client.read_events(EventQuery {
-            from,
-            to,
-            ..EventQuery::default()
-        });
+        let mut events = self.source.client.read_events(EventQuery::range(from, to));
         let mut positions = from..;
         Box::new(std::iter::from_fn(move || {
             let event = self.wait(positions.next()?, async { events.next().await.transpose() });

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use snakepit_client::{Client, ClientError};
 use snakepit_evidence::bases::RemoteBase;
+use snakepit_evidence::source::blocking;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LogBackupRequest;
 use snakepit_report::notes::Progress;
@@ -93,14 +94,12 @@ impl BackupPlan<'_> {
         };
         report.position = copied.last.position;
         let saved = format!("the events up to {} were copied", report.position);
-        let keys = keys.map_err(|error| error.after(&format!("{saved}, but not all keys")))?;
+        let keys = keys.map_err(|error| error.context(&format!("{saved}, but not all keys")))?;
         copied.keys = keys.map(|keys| keys.0);
         // Every leader finds this in its archive, even if the node that gets the report is gone.
         if keys.is_some() && source.status.archive.is_some() {
             let time_ms = report.keys_copied_ms;
-            let work = move || Folder::record_keys_copied(&store, time_ms);
-            let recorded = tokio::task::spawn_blocking(work).await;
-            recorded.map_err(Error::failed)?.map_err(Error::failed)?;
+            blocking(move || Folder::record_keys_copied(&store, time_ms)).await?;
         }
         if let Some(reason) = &source.unconfirmed {
             return Err(Error::unavailable(format!(
@@ -199,8 +198,7 @@ impl BackupPlan<'_> {
 
 async fn read(store: &Store) -> Result<Folder> {
     let store = store.clone();
-    let folder = tokio::task::spawn_blocking(move || Folder::read(&store)).await;
-    folder.map_err(Error::failed)?.map_err(Error::failed)
+    blocking(move || Folder::read(&store)).await
 }
 
 /// Whether a folder is the cluster's `archive.url`. This machine may know it by another name.
@@ -218,14 +216,14 @@ async fn copy_base(client: &Client, store: Store, notes: Notes) -> Result<Option
         Err(ClientError::Other(_)) => return Ok(None),
         parts => BufReader::new(RemoteBase::new(parts?)),
     };
-    let work = tokio::task::spawn_blocking(move || {
+    let work = blocking(move || {
         let mut progress = Progress::new(notes);
         match input.fill_buf()?.is_empty() {
             true => Ok(None),
             false => Base::receive(&store, input, &mut |bytes| progress.base(bytes)),
         }
     });
-    work.await.map_err(Error::failed)?.map_err(Error::failed)
+    work.await
 }
 
 fn warn_about_keys(keys: &Path, dir: &Path, is_first: bool, notes: Notes) {

@@ -150,9 +150,7 @@ pub(crate) async fn statuses(
     client: &Client,
     endpoints: Vec<Endpoint>,
 ) -> Vec<(Endpoint, StatusResponse)> {
-    let client = client
-        .clone()
-        .with_timeout(STATUS_TIMEOUT.min(client.options().timeout));
+    let client = client.with_timeout_at_most(STATUS_TIMEOUT);
     let answers = endpoints.into_iter().map(async |endpoint| {
         let status = client.status_at(&endpoint).await.ok()?;
         Some((endpoint, status))

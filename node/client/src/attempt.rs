@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::Endpoint;
 use crate::error::{ClientError, ErrorText, rounded};
-use crate::indexed::header;
+use crate::response::header;
 
 /// A failed attempt.
 #[derive(Debug)]
@@ -77,11 +77,10 @@ impl FailedAttempt {
             missing: headers::missing(status),
             limit: headers::limit(status).map(str::to_owned),
         });
-        let may_pass = matches!(error, ClientError::Unavailable(_) | ClientError::Unknown(_));
         Self {
+            transient: error.is_outage() || (is_local && code == Code::Internal),
             error,
             maybe_done,
-            transient: may_pass || (is_local && code == Code::Internal),
             is_timeout: false,
             is_broken: code == Code::Internal && header(metadata, headers::DONE).is_none(),
             is_late: code == Code::DeadlineExceeded,

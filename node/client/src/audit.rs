@@ -1,12 +1,14 @@
 //! Requests of auditors: stored events, digests, proofs and rows.
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use snakepit_machine::Event;
 use snakepit_proto::cluster::archive_events_request::Through;
 use snakepit_proto::cluster::{
-    ArchiveEventsRequest, BasePart, DigestRequest, DigestResponse, GetCheckpointRequest,
-    ListBasesRequest, ListSegmentsRequest, LogBackupRequest, ProveConsistencyRequest,
-    ProveInclusionRequest, ReadBaseRequest, ReadEventsRequest, ReadRowsRequest, RowBytes,
-    audit_client::AuditClient as Audit,
+    ArchiveEventsRequest, BasePart, DigestRequest, DigestResponse, EventFilter,
+    GetCheckpointRequest, GetCheckpointResponse, ListBasesRequest, ListSegmentsRequest,
+    LogBackupRequest, ProveConsistencyRequest, ProveConsistencyResponse, ProveInclusionRequest,
+    ProveInclusionResponse, ReadBaseRequest, ReadEventsRequest, ReadRowsRequest, RowBytes, Segment,
+    StoredEvent, audit_client::AuditClient as Audit,
 };
 use tonic::Streaming;
 
@@ -14,23 +16,12 @@ use crate::attempt::FailedAttempt;
 use crate::call::rpc;
 use crate::error::Result;
 use crate::resumable::{ItemStream, Resumable, stream_of};
-use crate::{Client, Moment};
-
-/// A filter for events. An event must match all given fields.
-pub use snakepit_proto::cluster::EventFilter;
-/// A stored event: its bytes, and the hash of the chain up to this event.
-pub use snakepit_proto::cluster::StoredEvent;
-/// Responses about the tree of events.
-pub use snakepit_proto::cluster::{
-    GetCheckpointResponse, ProveConsistencyResponse, ProveInclusionResponse, Segment,
-};
+use crate::{Client, ClientError, Moment};
 
 /// Events in order. The stream ends after the requested events. With `follow`, it never ends.
 pub type EventStream = ItemStream<StoredEvent>;
 /// The bytes of a base, in parts.
 pub type BaseStream = ItemStream<BasePart>;
-/// Rows as canonical bytes.
-pub type RowStream = ItemStream<RowBytes>;
 
 /// Selects events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +40,52 @@ pub struct EventQuery {
     pub filter: EventFilter,
     /// Only the journal events of this call; empty for all events.
     pub journal_of: String,
+}
+
+impl EventQuery {
+    /// The events from `from` through `to`. 0 leaves that end open.
+    pub fn range(from: u64, to: u64) -> Self {
+        Self {
+            from,
+            to,
+            ..Self::default()
+        }
+    }
+
+    /// All events of a session.
+    pub fn of_session(id: &str) -> Self {
+        Self::default().in_session(id)
+    }
+
+    /// Keep only the events of a session.
+    #[must_use]
+    pub fn in_session(mut self, id: &str) -> Self {
+        self.session = id.to_owned();
+        self
+    }
+
+    /// Keep only the events of a tool call, including its changes.
+    #[must_use]
+    pub fn in_call(mut self, id: &str) -> Self {
+        self.filter.call_id = id.to_owned();
+        self
+    }
+
+    /// Return at most this many events.
+    #[must_use]
+    pub fn with_limit(self, limit: u64) -> Self {
+        Self { limit, ..self }
+    }
+}
+
+/// Decode a stored event.
+///
+/// # Errors
+///
+/// `Data` if it is damaged.
+pub fn decode_event(stored: &StoredEvent) -> Result<Event> {
+    let event = snakepit_proto::events::decode(&stored.event);
+    event.map_err(|error| ClientError::Data(error.to_string().into()))
 }
 
 impl Client {
@@ -73,9 +110,7 @@ impl Client {
             ..query.into()
         };
         let events = self.open_stream(request, rpc!(Audit::read_events)).await?;
-        let endpoint = self.endpoint();
-        let error = |status| FailedAttempt::from_status(&endpoint, &status).error;
-        let mut events: Vec<_> = events.map_err(error).try_collect().await?;
+        let mut events: Vec<_> = self.without_failover(events).try_collect().await?;
         let next = events.pop_if(|last| last.event.is_empty());
         Ok((events, next.map(|next| next.position)))
     }
@@ -84,8 +119,7 @@ impl Client {
     /// waits until it has applied `at_least_index`.
     pub async fn digest(&self, at_least_index: u64) -> Result<DigestResponse> {
         let request = DigestRequest { at_least_index };
-        let answer = self.long_read(request, rpc!(Audit::digest)).await?;
-        Ok(answer.value)
+        self.long_read(request, rpc!(Audit::digest)).await
     }
 
     /// Get the head of the tree of the first `size` events, or of all events if `size` is 0. It is signed if the
@@ -96,8 +130,7 @@ impl Client {
     /// `Invalid` if the log has fewer events.
     pub async fn checkpoint(&self, size: u64) -> Result<GetCheckpointResponse> {
         let request = GetCheckpointRequest { size };
-        let answer = self.long_read(request, rpc!(Audit::get_checkpoint)).await?;
-        Ok(answer.value)
+        self.long_read(request, rpc!(Audit::get_checkpoint)).await
     }
 
     /// Archive events up to a moment: move them to segments, and delete them from the stores of all nodes. Returns the
@@ -114,18 +147,14 @@ impl Client {
                 Moment::TimeMs(time_ms) => Some(Through::TimeMs(time_ms)),
             },
         };
-        let answer = self
-            .long_write(request, rpc!(Audit::archive_events))
-            .await?;
-        Ok(answer.value.segments)
+        let answer = self.long_write(request, rpc!(Audit::archive_events));
+        Ok(answer.await?.value.segments)
     }
 
     /// List the archive segments. Returns the id of the node, and its status for each segment.
     pub async fn segments(&self) -> Result<(u64, Vec<Segment>)> {
-        let response = self
-            .long_read(ListSegmentsRequest {}, rpc!(Audit::list_segments))
-            .await?
-            .value;
+        let request = ListSegmentsRequest {};
+        let response = self.long_read(request, rpc!(Audit::list_segments)).await?;
         Ok((response.node_id, response.segments))
     }
 
@@ -146,10 +175,7 @@ impl Client {
         size: u64,
     ) -> Result<ProveInclusionResponse> {
         let request = ProveInclusionRequest { position, size };
-        let answer = self
-            .long_read(request, rpc!(Audit::prove_inclusion))
-            .await?;
-        Ok(answer.value)
+        self.long_read(request, rpc!(Audit::prove_inclusion)).await
     }
 
     /// Prove that the tree of `old_size` events is the beginning of the tree of `new_size` events, or of all events if
@@ -160,18 +186,14 @@ impl Client {
         new_size: u64,
     ) -> Result<ProveConsistencyResponse> {
         let request = ProveConsistencyRequest { old_size, new_size };
-        let answer = self
-            .long_read(request, rpc!(Audit::prove_consistency))
-            .await?;
-        Ok(answer.value)
+        self.long_read(request, rpc!(Audit::prove_consistency))
+            .await
     }
 
     /// The names of the bases in the cluster's archive, by position.
     pub async fn bases(&self) -> Result<Vec<String>> {
-        let answer = self
-            .read(ListBasesRequest {}, rpc!(Audit::list_bases))
-            .await?;
-        Ok(answer.value.names)
+        let answer = self.read(ListBasesRequest {}, rpc!(Audit::list_bases));
+        Ok(answer.await?.value.names)
     }
 
     /// Read a base. Without a name, it is one of the current state, or nothing unless events are lost.
@@ -184,18 +206,21 @@ impl Client {
             name: name.to_owned(),
         };
         let parts = self.open_stream(request, rpc!(Audit::read_base)).await?;
-        let endpoint = self.endpoint();
-        let error = move |status| FailedAttempt::from_status(&endpoint, &status).error;
-        Ok(Box::pin(parts.map_err(error)))
+        Ok(self.without_failover(parts))
     }
 
     /// Read all rows of the current node at one log index.
-    pub async fn read_rows(&self) -> Result<RowStream> {
+    pub async fn read_rows(&self) -> Result<ItemStream<RowBytes>> {
         let request = ReadRowsRequest {};
         let rows = self.open_stream(request, rpc!(Audit::read_rows)).await?;
+        Ok(self.without_failover(rows))
+    }
+
+    /// Wrap a stream that cannot continue on another node.
+    fn without_failover<T: Send + 'static>(&self, messages: Streaming<T>) -> ItemStream<T> {
         let endpoint = self.endpoint();
         let error = move |status| FailedAttempt::from_status(&endpoint, &status).error;
-        Ok(Box::pin(rows.map_err(error)))
+        Box::pin(messages.map_err(error))
     }
 }
 

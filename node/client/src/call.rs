@@ -12,11 +12,11 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 use uuid::Uuid;
 
-use crate::absence::Absence;
 use crate::attempt::{FailedAttempt, is_timeout, join};
 use crate::error::{Result, rounded};
 use crate::progress::{AttemptChannel, Progress};
-use crate::{Client, ClientError, Indexed, backoff};
+use crate::retry::{self, Absence};
+use crate::{Client, ClientError, Indexed};
 
 /// Maximum size of a response, in bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -126,9 +126,9 @@ impl Client {
         &self,
         request: Q,
         send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<A>, Status>,
-    ) -> Result<Indexed<A>> {
-        self.call(Retry::Read, Timeout::Remaining, request, send)
-            .await
+    ) -> Result<A> {
+        let answer = self.call(Retry::Read, Timeout::Remaining, request, send);
+        Ok(answer.await?.value)
     }
 
     /// Send a request that takes effect only once, even if it is repeated.
@@ -167,10 +167,8 @@ impl Client {
         request: Q,
         send: impl AsyncFn(AttemptChannel, Request<Q>) -> Result<Response<Streaming<A>>, Status>,
     ) -> Result<Streaming<A>> {
-        let answer = self
-            .call(Retry::Read, Timeout::Stream, request, send)
-            .await?;
-        Ok(answer.value)
+        let answer = self.call(Retry::Read, Timeout::Stream, request, send);
+        Ok(answer.await?.value)
     }
 
     /// Send a request until there is a response, a permanent error, or no time left.
@@ -204,9 +202,9 @@ impl Client {
             if let Some(member) = self.relay_to {
                 message.extensions_mut().insert(member);
             }
-            let histories = &self.connections.histories;
+            let lineages = &self.connections.lineages;
             if retry != Retry::Probe {
-                histories.tell(message.metadata_mut());
+                lineages.send(message.metadata_mut());
             }
             let limit = self.attempt_limit(timeout_kind, &attempts);
             if !matches!(timeout_kind, Timeout::Stream | Timeout::Pool) {
@@ -218,12 +216,12 @@ impl Client {
             let mut failure = match progress.wait(answer, limit, remaining).await {
                 Some(Ok(response)) => {
                     self.connections.record_contact();
-                    histories.hear(response.metadata());
+                    lineages.record(response.metadata());
                     self.find_nodes(&node.endpoint, attempts.count > 0);
                     return Ok(Indexed::from_response(response));
                 }
                 Some(Err(status)) if !is_timeout(&status) => {
-                    histories.hear(status.metadata());
+                    lineages.record(status.metadata());
                     FailedAttempt::from_status(&node.endpoint, &status)
                 }
                 _ => FailedAttempt::timeout(&node.endpoint, limit),
@@ -264,7 +262,7 @@ impl Client {
         attempts.add(index, &failure);
         if failure.transient {
             if self.pinned.is_none() && attempts.count >= self.connections.len() {
-                self.connections.add_named();
+                self.connections.add_discovered();
             }
             self.switch_node(index, &failure);
         }
@@ -281,7 +279,7 @@ impl Client {
             });
         }
         let nodes = self.pinned.map_or(self.connections.len(), |_| 1);
-        let delay = backoff::delay(attempts.count, nodes);
+        let delay = retry::backoff(attempts.count, nodes);
         if let Some(error) = attempts.absence.error(self, &failure, delay) {
             return Err(error);
         }

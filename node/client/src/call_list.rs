@@ -7,7 +7,7 @@ use snakepit_proto::cluster::{
 
 use crate::call::rpc;
 use crate::error::Result;
-use crate::{Client, ClientError, EventFilter, EventQuery};
+use crate::{Client, EventFilter, EventQuery, JobId, decode_event};
 
 /// Maximum number of events of one request. They can contain large results.
 const EVENTS_MAX: u64 = 500;
@@ -120,30 +120,30 @@ impl ListedCall {
             id: call.call_id,
             tool: call.tool,
             session: call.session_id,
-            job: String::new(),
             principal: call.principal,
             outcome: if has_worker { "running" } else { "queued" }.to_owned(),
-            error_type: String::new(),
             pool: call.pool,
             worker: call.worker_id,
             code: call.code,
             node: call.node_id,
             duration_ms: Some(call.age_ms),
-            ended_ms: 0,
+            ..Self::default()
         }
     }
 
     /// The calls that an event ends, the last one first.
     fn of_event(event: Event) -> Vec<Self> {
-        let stopped_attempt = |id: String, name: String, tool, outcome| Self {
-            job: format!("{name}@{}", event.session_id),
-            node: snakepit_machine::attempt_node(&id).unwrap_or(0),
-            id,
-            tool,
-            outcome,
-            session: event.session_id,
-            ended_ms: event.time_ms,
-            ..Self::default()
+        let stopped_attempt = |id: String, name: String, tool, outcome| {
+            vec![Self {
+                job: JobId::new(name, &event.session_id).to_string(),
+                node: snakepit_machine::attempt_node(&id).unwrap_or(0),
+                id,
+                tool,
+                outcome,
+                session: event.session_id,
+                ended_ms: event.time_ms,
+                ..Self::default()
+            }]
         };
         match event.payload {
             Payload::CallsRecorded(records) => {
@@ -187,20 +187,10 @@ impl ListedCall {
             Payload::JobPostponed(end)
                 if end.call_position == 0 && end.why != Postponement::Returned.name() =>
             {
-                vec![stopped_attempt(
-                    end.call_id,
-                    end.name,
-                    end.tool,
-                    end.call_outcome,
-                )]
+                stopped_attempt(end.call_id, end.name, end.tool, end.call_outcome)
             }
             Payload::JobEnded(end) if end.call_position == 0 && !end.call_id.is_empty() => {
-                vec![stopped_attempt(
-                    end.call_id,
-                    end.name,
-                    end.tool,
-                    end.call_outcome,
-                )]
+                stopped_attempt(end.call_id, end.name, end.tool, end.call_outcome)
             }
             _ => Vec::new(),
         }
@@ -262,11 +252,7 @@ impl Client {
             ..EventQuery::default()
         };
         let (events, next) = self.newest_events(search).await?;
-        let decoded = events.iter().map(|stored| {
-            let event = snakepit_proto::events::decode(&stored.event);
-            event.map_err(|error| ClientError::Data(error.to_string().into()))
-        });
-        EndedCalls::of(decoded, next, query, limit, from)
+        EndedCalls::of(events.iter().map(decode_event), next, query, limit, from)
     }
 
     /// Like [`Self::find_ended_calls`] from the end of the log, with as many searches as it takes. Also returns whether
@@ -301,7 +287,7 @@ impl EndedCalls {
         from: CallCursor,
     ) -> Result<Self> {
         // The `CallEnded` of an attempt doesn't name its job, but the next event does. A page must not end between them.
-        let (mut page, mut attempt) = (Self::default(), None::<(u64, String)>);
+        let (mut page, mut attempt) = (Self::default(), None::<(u64, JobId)>);
         for event in events {
             let (event, listed) = (event?, page.calls.len());
             let name = match &event.payload {
@@ -309,11 +295,11 @@ impl EndedCalls {
                 Payload::JobEnded(end) if end.call_position > 0 => Some(&end.name),
                 _ => None,
             };
-            let named = name.map(|name| (event.position, format!("{name}@{}", event.session_id)));
+            let named = name.map(|name| (event.position, JobId::new(name, &event.session_id)));
             page.add(event, query, limit, from);
             if let Some((position, job)) = std::mem::replace(&mut attempt, named) {
                 match (page.calls.get_mut(listed), &mut page.next) {
-                    (Some(call), _) => call.job = job,
+                    (Some(call), _) => call.job = job.to_string(),
                     (None, Some(next)) => next.to = position,
                     (None, None) => {}
                 }

@@ -1,19 +1,53 @@
-//! Finds the description of a tool, for example to give arguments the types of its parameters.
+//! Lists the tools of a cluster, and looks up a tool's description.
 
 use std::time::Duration;
 
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_proto::cluster::{ListToolsRequest, cluster_client::ClusterClient as Cluster};
 use snakepit_proto::tools::ANY_TOOL;
 use tokio::time::{Instant, sleep};
 
+use crate::call::rpc;
 use crate::error::Result;
-use crate::{Client, ClientError, Pool, Tool};
+use crate::{Client, ClientError, Indexed, Pool};
 
-/// Maximum time to wait for the tool of a pool that is starting. A call would wait there, too.
+/// Maximum time to wait for a tool whose pool is starting. A call would wait for it too.
 const START_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A tool, and the nodes whose workers offer it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Tool {
+    /// Name, description and parameters of the tool.
+    pub spec: ToolSpec,
+    /// Nodes whose workers offer the tool.
+    pub nodes: Vec<u64>,
+}
+
+/// Whether the calls of a tool are queued as jobs, because it is serial or rate-limited.
+pub fn is_queued_as_job(spec: &ToolSpec) -> bool {
+    spec.is_serial() || spec.durable.as_ref().is_some_and(|it| it.rate_runs > 0)
+}
+
 impl Client {
+    /// List the tools of all nodes that the current node can reach.
+    pub async fn list_tools(&self) -> Result<Indexed<Vec<Tool>>> {
+        let (mut tools, mut page_token) = (Vec::new(), String::new());
+        loop {
+            let request = ListToolsRequest { page_token };
+            let mut answer = self.read(request, rpc!(Cluster::list_tools)).await?;
+            tools.extend(answer.value.tools.drain(..).map(|tool| Tool {
+                spec: tool.spec.unwrap_or_default(),
+                nodes: tool.nodes,
+            }));
+            page_token = std::mem::take(&mut answer.value.next_page_token);
+            if page_token.is_empty() {
+                tools.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+                return Ok(answer.map(|_| tools));
+            }
+        }
+    }
+
     /// The description of a tool. `None` if the cluster does not know it, for example because a session or an adapter
     /// dispatches its calls.
     pub async fn find_tool(&self, name: &str) -> Result<Option<ToolSpec>> {

@@ -1,4 +1,4 @@
-//! The client handle, which is cheap to clone.
+//! The client handle, which is cheap to clone, and its options.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use crate::attempt::FailedAttempt;
 use crate::connections::{Connections, Node};
 use crate::endpoint::RelayTo;
 use crate::error::Result;
-use crate::{ClientOptions, Consistency, Endpoint};
+use crate::{Access, Endpoint};
 
 /// A client of a cluster. It can use any node. Clones share their connections. It must be used within a tokio runtime.
 #[derive(Clone, Debug)]
@@ -81,6 +81,12 @@ impl Client {
         self
     }
 
+    /// A clone whose timeout is at most `limit`.
+    #[must_use]
+    pub fn with_timeout_at_most(&self, limit: Duration) -> Self {
+        self.clone().with_timeout(self.options.timeout.min(limit))
+    }
+
     /// The same client with a different consistency of reads.
     #[must_use]
     pub fn with_consistency(mut self, consistency: Consistency) -> Self {
@@ -149,5 +155,54 @@ impl Client {
     /// The settings of the client.
     pub fn options(&self) -> &ClientOptions {
         &self.options
+    }
+}
+
+snakepit_machine::text_enum! {
+    /// The consistency of reads. The text is the value of `x-snakepit-consistency`.
+    #[derive(Default)]
+    pub enum Consistency as name {
+        /// A read sees all writes that were acknowledged before it began.
+        #[default]
+        Linearizable = "linearizable",
+        /// The same, if the clocks of the nodes run at nearly the same speed.
+        Lease = "lease",
+        /// A read may miss writes that the node has not applied yet.
+        Stale = "stale",
+    }
+}
+
+/// Settings of a client.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// How to connect to nodes.
+    pub access: Access,
+    /// Name of the caller, which nodes do not verify. Empty for none.
+    pub principal: String,
+    /// Timeout of a call, including all retries.
+    pub timeout: Duration,
+    /// Timeout for one attempt of a retryable call, after which the client tries another node. An attempt continues
+    /// while its response is arriving, and later attempts of a large request get more time.
+    pub attempt_timeout: Duration,
+    /// Consistency of reads.
+    pub consistency: Consistency,
+    /// Ask a node for the addresses of the others, and use them if no other node responds.
+    pub finds_nodes: bool,
+    /// Fail fast if no cluster runs on this machine. The function returns whether one is starting, so that waiting
+    /// helps. `None` always retries until the timeout.
+    pub is_starting: Option<fn() -> bool>,
+}
+
+impl Default for ClientOptions {
+    fn default() -> Self {
+        Self {
+            access: Access::default(),
+            principal: String::new(),
+            timeout: Duration::from_secs(30),
+            attempt_timeout: Duration::from_secs(4),
+            consistency: Consistency::Linearizable,
+            finds_nodes: false,
+            is_starting: None,
+        }
     }
 }

@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use snakepit_machine::wording::{join_hint, split_hint};
-use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::{
     ChangeNodesRequest, ChangeNodesResponse, DescribeNodeRequest, InitializeRequest, JoinRequest,
-    JoinResponse, ListToolsRequest, Member, ReplaceNodeRequest, ReplaceNodeResponse, StatusRequest,
-    StatusResponse, TakeSnapshotRequest, TransferLeaderRequest, TransferLeaderResponse,
-    cluster_client::ClusterClient as Cluster,
+    JoinResponse, ListSamplesRequest, Member, ReplaceNodeRequest, ReplaceNodeResponse, Sample,
+    StatusRequest, StatusResponse, TakeSnapshotRequest, TransferLeaderRequest,
+    TransferLeaderResponse, cluster_client::ClusterClient as Cluster,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::call::{Retry, Timeout, rpc};
 use crate::error::{Result, rounded};
-use crate::{Client, ClientError, Endpoint, Indexed, backoff};
+use crate::{Client, ClientError, Endpoint, Indexed, retry};
 
 /// Timeout for each member when all members are called.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,49 +22,16 @@ pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Wait before the nodes of a new cluster are called again.
 const MEMBERS_RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// One page of a list.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Page<T> {
-    /// Items of the page.
-    pub items: Vec<T>,
-    /// Token of the next page; empty on the last page.
-    pub next: String,
-}
-
-impl<T> Page<T> {
-    pub(crate) fn new<M>(messages: Vec<M>, next: String) -> Result<Self>
-    where
-        T: TryFrom<M, Error = ClientError>,
-    {
-        let items = messages
-            .into_iter()
-            .map(T::try_from)
-            .collect::<Result<_>>()?;
-        Ok(Self { items, next })
-    }
-}
-
-/// A tool, and the nodes whose workers offer it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Tool {
-    /// Name, description and parameters of the tool.
-    pub spec: ToolSpec,
-    /// Nodes whose workers offer the tool.
-    pub nodes: Vec<u64>,
-}
-
 impl Client {
     /// Get the status of the current node. If it has not joined a cluster but another endpoint has, get the status of
     /// that node, because only it knows the members and the log.
     pub async fn status(&self) -> Result<StatusResponse> {
-        let answer = self
-            .read(StatusRequest::default(), rpc!(Cluster::status))
-            .await?;
+        let request = StatusRequest::default();
+        let answer = self.read(request, rpc!(Cluster::status)).await?;
         if !answer.value.members.is_empty() || self.pinned.is_some() {
             return Ok(answer.value);
         }
-        let timeout = self.options.timeout.min(MEMBER_TIMEOUT);
-        let all = self.clone().with_timeout(timeout).status_all().await;
+        let all = self.impatient().status_all().await;
         let mut others = all.into_iter().filter_map(|(_, status)| status.ok());
         let joined = others.find(|status| !status.members.is_empty());
         Ok(joined.unwrap_or(answer.value))
@@ -89,14 +55,10 @@ impl Client {
 
     /// Get the status of the current node, with a single attempt.
     pub(crate) async fn probe(&self) -> Result<StatusResponse> {
-        let (retry, limit) = (Retry::Probe, Timeout::Attempt);
-        let request = self.call(
-            retry,
-            limit,
-            StatusRequest::default(),
-            rpc!(Cluster::status),
-        );
-        Ok(request.await?.value)
+        let send = rpc!(Cluster::status);
+        let request = StatusRequest::default();
+        let answer = self.call(Retry::Probe, Timeout::Attempt, request, send);
+        Ok(answer.await?.value)
     }
 
     /// Get the status of whichever node has the address of a member, through the current node. This also works from behind
@@ -120,10 +82,8 @@ impl Client {
     pub async fn describe_node(&self, endpoint: &Endpoint) -> Result<StatusResponse> {
         let client_address = endpoint.to_string();
         let request = DescribeNodeRequest { client_address };
-        Ok(self
-            .read(request, rpc!(Cluster::describe_node))
-            .await?
-            .value)
+        let answer = self.read(request, rpc!(Cluster::describe_node)).await?;
+        Ok(answer.value)
     }
 
     /// Get the status of all known nodes concurrently, in the order of `endpoints()`.
@@ -160,7 +120,7 @@ impl Client {
                 }
                 Err(error) => return Err(error),
             }
-            sleep(backoff::delay(attempts, 1)).await;
+            sleep(retry::backoff(attempts, 1)).await;
         };
         let members = initial_members(&nodes)?;
         let request = InitializeRequest {
@@ -300,8 +260,8 @@ impl Client {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let leader = self.leader().await?.with_timeout(remaining);
             match send(leader, request.clone()).await {
-                Err(ClientError::Unavailable(_) | ClientError::Unknown(_))
-                    if Instant::now() + MEMBERS_RETRY_AFTER < deadline =>
+                Err(error)
+                    if error.is_outage() && Instant::now() + MEMBERS_RETRY_AFTER < deadline =>
                 {
                     sleep(MEMBERS_RETRY_AFTER).await;
                 }
@@ -333,37 +293,21 @@ impl Client {
             forwarded: false,
         };
         // A repeated transfer is harmless.
-        let answer = leader
-            .write(request, rpc!(Cluster::transfer_leader))
-            .await?;
-        Ok(answer.map(|_| ()))
+        let answer = leader.write(request, rpc!(Cluster::transfer_leader));
+        Ok(answer.await?.map(|_| ()))
     }
 
     /// Take a snapshot on the current node. Returns the last log index of the snapshot.
     pub async fn take_snapshot(&self) -> Result<u64> {
         let request = TakeSnapshotRequest {};
-        let answer = self
-            .long_write(request, rpc!(Cluster::take_snapshot))
-            .await?;
-        Ok(answer.value.index)
+        let answer = self.long_write(request, rpc!(Cluster::take_snapshot));
+        Ok(answer.await?.value.index)
     }
 
-    /// List the tools of all nodes that the current node can reach.
-    pub async fn list_tools(&self) -> Result<Indexed<Vec<Tool>>> {
-        let (mut tools, mut page_token) = (Vec::new(), String::new());
-        loop {
-            let request = ListToolsRequest { page_token };
-            let mut answer = self.read(request, rpc!(Cluster::list_tools)).await?;
-            tools.extend(answer.value.tools.drain(..).map(|tool| Tool {
-                spec: tool.spec.unwrap_or_default(),
-                nodes: tool.nodes,
-            }));
-            page_token = std::mem::take(&mut answer.value.next_page_token);
-            if page_token.is_empty() {
-                tools.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
-                return Ok(answer.map(|_| tools));
-            }
-        }
+    /// Get the activity of the current node in the last hour.
+    pub async fn list_samples(&self) -> Result<Vec<Sample>> {
+        let answer = self.read(ListSamplesRequest {}, rpc!(Cluster::list_samples));
+        Ok(answer.await?.value.samples)
     }
 
     /// Send a request to all members concurrently, each with its own timeout. Returns a response or an error for each

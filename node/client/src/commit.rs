@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde_json::Value as Json;
 use snakepit_proto::bridge::{self, SessionState};
 use snakepit_proto::session::change::Change as Action;
@@ -18,13 +19,7 @@ use crate::{Client, Indexed, JobRequest, Session, Variable};
 
 /// Changes that are made together or not at all, and what they depend on.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Commit {
-    changes: Vec<Change>,
-    seen: Vec<Seen>,
-    /// The session, if the commit depends on all its values.
-    session: Option<SessionState>,
-    submits: Vec<session::Submit>,
-}
+pub struct Commit(CommitRequest);
 
 /// A variable after a commit.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,14 +63,9 @@ pub struct ListPart {
 impl Commit {
     /// Set a variable, or create it.
     #[must_use]
-    pub fn set(mut self, name: &str, value: &Json) -> Self {
+    pub fn set(self, name: &str, value: &Json) -> Self {
         let (any, binary) = any_from_json(value, None);
-        let change = Change {
-            binary,
-            ..change(name, Action::Set(any))
-        };
-        self.changes.push(change);
-        self
+        self.with_change(name, Action::Set(any), binary)
     }
 
     /// Create a variable. Refuse the commit if it exists.
@@ -86,27 +76,22 @@ impl Commit {
 
     /// Set a variable to its value in an export, or create it.
     #[must_use]
-    pub fn restore(mut self, variable: &bridge::Variable) -> Self {
+    pub fn restore(self, variable: &bridge::Variable) -> Self {
         let value = variable.value.clone().unwrap_or_default();
-        let change = Change {
-            binary: variable.binary_value.clone(),
-            ..change(&variable.name, Action::Set(value))
-        };
-        self.changes.push(change);
-        self
+        let binary = variable.binary_value.clone();
+        self.with_change(&variable.name, Action::Set(value), binary)
     }
 
     /// Add to a number. A missing variable counts as 0.
     #[must_use]
-    pub fn add(mut self, name: &str, amount: &Json) -> Self {
+    pub fn add(self, name: &str, amount: &Json) -> Self {
         let (any, _) = any_from_json(amount, None);
-        self.changes.push(change(name, Action::Add(any)));
-        self
+        self.with_change(name, Action::Add(any), Bytes::new())
     }
 
     /// Change the end of a list.
     #[must_use]
-    pub fn change_list(mut self, name: &str, list: ListChange) -> Self {
+    pub fn change_list(self, name: &str, list: ListChange) -> Self {
         let (items, keep_last) = (list.items.iter(), list.keep_last);
         let items = items.map(|item| from_item_text(item.to_string()));
         let list = session::ListChange {
@@ -122,38 +107,35 @@ impl Commit {
                 keep_last,
             }),
         };
-        self.changes.push(change(name, action));
-        self
+        self.with_change(name, action, Bytes::new())
     }
 
     /// Remove items from the end of a list without returning them, and add others, which are given as stored JSON texts.
     #[must_use]
-    pub fn replace_end(mut self, name: &str, remove_last: u64, items: &[String]) -> Self {
+    pub fn replace_end(self, name: &str, remove_last: u64, items: &[String]) -> Self {
         let list = session::ListChange {
             remove_last,
             items: items.iter().cloned().map(from_item_text).collect(),
             ..session::ListChange::default()
         };
-        self.changes.push(change(name, Action::List(list)));
-        self
+        self.with_change(name, Action::List(list), Bytes::new())
     }
 
     /// Delete a variable.
     #[must_use]
-    pub fn delete(mut self, name: &str) -> Self {
-        self.changes.push(change(name, Action::Delete(true)));
-        self
+    pub fn delete(self, name: &str) -> Self {
+        self.with_change(name, Action::Delete(true), Bytes::new())
     }
 
     /// Submit a job together with the changes. It belongs to the session of the commit, whichever session it names.
     pub fn submit(mut self, job: JobRequest) -> Result<Self> {
-        self.submits.push(job.into_message()?);
+        self.0.submits.push(job.into_message()?);
         Ok(self)
     }
 
     /// Refuse the commit if a variable has changed since it was read.
     pub fn if_unchanged(mut self, variable: &Variable) -> Result<Self> {
-        self.seen.push(Seen {
+        self.0.seen.push(Seen {
             name: variable.name.clone(),
             variable_id: variable.id.clone(),
             version: request_version(Some(variable.version))?,
@@ -165,7 +147,7 @@ impl Commit {
     /// Refuse the commit if a variable exists.
     #[must_use]
     pub fn if_missing(mut self, name: &str) -> Self {
-        self.seen.push(Seen {
+        self.0.seen.push(Seen {
             name: name.to_owned(),
             ..Seen::default()
         });
@@ -175,20 +157,23 @@ impl Commit {
     /// Refuse the commit if any value of the session has changed since the session was read.
     #[must_use]
     pub fn if_session_unchanged(mut self, session: &Session) -> Self {
-        self.session = Some(SessionState {
+        self.0.whole = true;
+        self.0.state = Some(SessionState {
             created_ms: session.created_ms,
             variables: session.variables,
             updates: session.updates,
         });
         self
     }
-}
 
-fn change(name: &str, action: Action) -> Change {
-    Change {
-        name: name.to_owned(),
-        change: Some(action),
-        ..Change::default()
+    fn with_change(mut self, name: &str, action: Action, binary: Bytes) -> Self {
+        self.0.changes.push(Change {
+            name: name.to_owned(),
+            change: Some(action),
+            binary,
+            ..Change::default()
+        });
+        self
     }
 }
 
@@ -205,11 +190,7 @@ impl Client {
     ) -> Result<Indexed<BTreeMap<String, Committed>>> {
         let request = CommitRequest {
             session_id: session.to_owned(),
-            seen: commit.seen,
-            whole: commit.session.is_some(),
-            state: commit.session,
-            changes: commit.changes,
-            submits: commit.submits,
+            ..commit.0
         };
         let changed = if request.submits.is_empty() {
             let answer = self.write(request, rpc!(Sessions::commit)).await?;

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use snakepit_proto::transport;
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 
-use crate::discovery::Discovery;
 use crate::error::Result;
-use crate::histories::Histories;
+use crate::lineage::Lineages;
 use crate::{Access, ClientError, Endpoint};
 
 /// Maximum number of nodes, including leaders that the client learned from other nodes.
@@ -36,7 +35,7 @@ pub(crate) struct Connections {
     patient: Mutex<BTreeMap<Endpoint, Channel>>,
     current: AtomicUsize,
     pub discovery: Discovery,
-    pub histories: Histories,
+    pub lineages: Lineages,
     /// Whether an endpoint has accepted a connection.
     had_contact: AtomicBool,
 }
@@ -64,12 +63,12 @@ impl Connections {
 
     /// The node at an index.
     pub fn node(&self, index: usize) -> Node {
-        self.nodes()[index].clone()
+        lock(&self.nodes)[index].clone()
     }
 
     /// A channel for large requests to a known node, which waits long for the answers to its pings.
     pub fn patient_channel(&self, endpoint: &Endpoint) -> Result<Channel> {
-        let mut channels = self.patient.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = lock(&self.patient);
         if let Some(channel) = channels.get(endpoint) {
             return Ok(channel.clone());
         }
@@ -79,7 +78,7 @@ impl Connections {
     }
 
     pub fn len(&self) -> usize {
-        self.nodes().len()
+        lock(&self.nodes).len()
     }
 
     pub fn record_contact(&self) {
@@ -91,7 +90,7 @@ impl Connections {
     }
 
     pub fn endpoints(&self) -> Vec<Endpoint> {
-        let nodes = self.nodes();
+        let nodes = lock(&self.nodes);
         nodes.iter().map(|node| node.endpoint.clone()).collect()
     }
 
@@ -107,9 +106,10 @@ impl Connections {
         let _ = self.current.compare_exchange(failed, next, order, order);
     }
 
-    /// Add the nodes that another one has named.
-    pub fn add_named(&self) {
-        for endpoint in self.discovery.take() {
+    /// Add the nodes that discovery has found.
+    pub fn add_discovered(&self) {
+        let discovered = std::mem::take(&mut *lock(&self.discovery.endpoints));
+        for endpoint in discovered {
             // There may be too many, or one may be invalid. The others are still useful.
             let _ = self.add(&endpoint);
         }
@@ -123,7 +123,9 @@ impl Connections {
 
     /// Check that the client may connect to an address, which a node may have named.
     pub fn check_trust(&self, endpoint: &Endpoint) -> Result<()> {
-        let is_known = self.nodes().iter().any(|node| node.endpoint == *endpoint);
+        let is_known = lock(&self.nodes)
+            .iter()
+            .any(|node| node.endpoint == *endpoint);
         if is_known || self.access.trusts_other_addresses() {
             return Ok(());
         }
@@ -133,7 +135,7 @@ impl Connections {
     }
 
     fn add(&self, endpoint: &Endpoint) -> Result<usize> {
-        let mut nodes = self.nodes();
+        let mut nodes = lock(&self.nodes);
         if let Some(index) = nodes.iter().position(|node| node.endpoint == *endpoint) {
             return Ok(index);
         }
@@ -143,10 +145,6 @@ impl Connections {
         }
         nodes.push(connect(endpoint, &self.access, KEEP_ALIVE_TIMEOUT)?);
         Ok(nodes.len() - 1)
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, Vec<Node>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -165,6 +163,36 @@ fn connect(endpoint: &Endpoint, access: &Access, ping_timeout: Duration) -> Resu
         endpoint: endpoint.clone(),
         channel: transport::connect(address, access.security().clone()),
     })
+}
+
+/// Minimum time between two requests for the members' addresses.
+const INTERVAL: Duration = Duration::from_secs(300);
+
+/// The addresses of all members, as reported by one of them. The client falls back to them if its own endpoints fail.
+#[derive(Debug, Default)]
+pub(crate) struct Discovery {
+    asked: Mutex<Option<Instant>>,
+    endpoints: Mutex<Vec<Endpoint>>,
+}
+
+impl Discovery {
+    /// Whether to ask a node now. Returns true at most once per interval.
+    pub fn begin(&self, now: Instant) -> bool {
+        let mut asked = lock(&self.asked);
+        let is_due = asked.is_none_or(|asked| now >= asked + INTERVAL);
+        if is_due {
+            *asked = Some(now);
+        }
+        is_due
+    }
+
+    pub fn set(&self, endpoints: Vec<Endpoint>) {
+        *lock(&self.endpoints) = endpoints;
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -189,5 +217,14 @@ mod tests {
         assert!(matches!(client.at(&other), Err(ClientError::Refused(_))));
         let status = client.status_at(&other).await;
         assert!(matches!(status, Err(ClientError::Refused(_))), "{status:?}");
+    }
+
+    #[test]
+    fn nodes_are_asked_at_most_every_five_minutes() {
+        let (discovery, start) = (Discovery::default(), Instant::now());
+        assert!(discovery.begin(start));
+        assert!(!discovery.begin(start + INTERVAL / 2));
+        assert!(discovery.begin(start + INTERVAL));
+        assert!(!discovery.begin(start + INTERVAL));
     }
 }

@@ -14,9 +14,8 @@ use snakepit_proto::bridge::{self, Dependency, SessionConfig, variable::Source};
 use snakepit_proto::session;
 use snakepit_proto::values::TYPE_URL_PREFIX;
 
-use crate::ClientError;
 use crate::error::Result;
-use crate::export::SessionExport;
+use crate::{ClientError, SessionExport};
 
 /// Convert an export to JSON text.
 ///
@@ -173,13 +172,11 @@ impl Variable {
             last_updated_at: timestamp(self.last_updated_at)?,
             version: self.version,
             access_control_json: self.access_control_json,
-            optimization_status: None,
             binary_value,
             created_at: timestamp(self.created_at)?,
             dependencies: self.dependencies,
             dependents: self.dependents,
             free_type: self.free_type,
-            unsent_items: 0,
             ..Default::default()
         })
     }

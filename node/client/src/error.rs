@@ -127,6 +127,11 @@ impl ClientError {
         }
     }
 
+    /// Whether no node gave a definite answer, so that a retry may succeed.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Unknown(_))
+    }
+
     /// Whether the request may have taken effect despite the error.
     pub fn maybe_done(&self) -> bool {
         matches!(

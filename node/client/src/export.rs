@@ -2,16 +2,13 @@
 
 mod parts;
 
-use snakepit_proto::session::{self, sessions_client::SessionsClient as Sessions};
+use snakepit_proto::session::{
+    self, ImportSessionResponse, SessionExport, sessions_client::SessionsClient as Sessions,
+};
 
-use crate::call::rpc;
+use crate::call::{Retry, Timeout, rpc};
 use crate::error::Result;
 use crate::{Client, ClientError, Indexed};
-
-/// The result of an import.
-pub use snakepit_proto::session::ImportSessionResponse;
-/// The state of a session at one point in time. Arrays are exact copies.
-pub use snakepit_proto::session::SessionExport;
 
 /// A point in the history of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +52,9 @@ impl Client {
             at_ms,
         };
         let client = self.clone().with_raw_arrays();
-        let whole = client
-            .long_read(request.clone(), rpc!(Sessions::export_session))
-            .await;
-        match whole {
+        let send = rpc!(Sessions::export_session);
+        let whole = client.call(Retry::Read, Timeout::Remaining, request.clone(), send);
+        match whole.await {
             // It may be too large for one message.
             Err(ClientError::Exhausted(message)) => match parts::export(&client, request).await {
                 // Earlier releases have no such call.

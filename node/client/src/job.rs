@@ -13,23 +13,18 @@ use snakepit_machine::wording::{join_hint, without_hint};
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::{
     CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
-    StopJobRequest,
+    StopJobRequest, ToolJobs,
 };
 use tokio::time::Instant;
 
-use self::request::millis;
-use crate::call::rpc;
-use crate::error::Result;
-use crate::{Client, ClientError, EventQuery};
-
-pub use self::id::JobId;
+pub use self::id::{JobId, JobState};
 pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
+use self::request::millis;
 pub use self::status::Job;
-/// A message in the stream of a job.
-pub use snakepit_proto::session::JobUpdate;
-/// The messages for an attempt of a job, and for the numbers of a tool's jobs.
-pub use snakepit_proto::session::{JobAttempt, ToolJobs};
+use crate::call::rpc;
+use crate::error::Result;
+use crate::{Client, ClientError, EventQuery, decode_event};
 
 /// Maximum number of jobs that a node puts on a page.
 const PAGE_MAX: u32 = 1_000;
@@ -39,7 +34,7 @@ const PAGE_MAX: u32 = 1_000;
 pub struct JobQuery {
     /// Empty for all sessions that the caller may use.
     pub session: String,
-    /// Some of [`Job::STATES`]; none for all.
+    /// Names of states, or `open`; none for all. The node validates them.
     pub states: Vec<String>,
     /// Empty for all tools.
     pub tool: String,
@@ -49,10 +44,26 @@ pub struct JobQuery {
 
 impl JobQuery {
     /// Selects all jobs in these states.
-    pub fn in_states(states: &[&str]) -> Self {
+    pub fn in_states(states: &[JobState]) -> Self {
         Self {
-            states: states.iter().map(|&state| state.to_owned()).collect(),
+            states: states.iter().copied().map(String::from).collect(),
             ..Self::default()
+        }
+    }
+
+    /// Selects the open jobs of a session, or of all sessions if it is empty.
+    pub fn open_in(session: &str) -> Self {
+        Self {
+            session: session.to_owned(),
+            ..Self::in_states(&Job::OPEN)
+        }
+    }
+
+    /// Selects the jobs that are running on a node, or on any node with 0.
+    pub fn running_on(node: u64) -> Self {
+        Self {
+            node,
+            ..Self::in_states(&[JobState::Running])
         }
     }
 }
@@ -123,13 +134,9 @@ impl Client {
     ///
     /// `Denied` if the caller may not read the log.
     pub async fn retried_position(&self, job: &Job) -> Result<Option<u64>> {
-        let query = EventQuery {
-            to: job.position,
-            limit: 1,
-            ..EventQuery::default()
-        };
+        let query = EventQuery::range(0, job.position).with_limit(1);
         let stored = self.newest_events(query).await?.0.pop();
-        let event = stored.and_then(|stored| snakepit_proto::events::decode(&stored.event).ok());
+        let event = stored.and_then(|stored| decode_event(&stored).ok());
         Ok(match event.map(|event| event.payload) {
             Some(Payload::JobSubmitted(submit)) if submit.retried > 0 => Some(submit.retried),
             _ => None,

@@ -3,9 +3,7 @@
 use prost_types::Any;
 use serde_json::Value as Json;
 use snakepit_proto::values;
-
-pub(crate) use snakepit_proto::values::anys_from_json;
-pub use snakepit_proto::values::{any_from_json, bytes_to_json, parse_json, type_name_of};
+pub(crate) use snakepit_proto::values::{any_from_json, anys_from_json, type_name_of};
 
 use crate::ClientError;
 use crate::error::Result;

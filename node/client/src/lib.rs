@@ -10,11 +10,9 @@
 //! This crate contains no logic about state. Its requests and responses are the messages of `snakepit-proto`, with
 //! values as JSON.
 
-mod absence;
 mod access;
 mod attempt;
 mod audit;
-mod backoff;
 mod call;
 mod call_list;
 mod catalog;
@@ -23,74 +21,70 @@ mod cluster;
 mod commit;
 mod connection_string;
 mod connections;
-mod discovery;
 mod document;
 mod endpoint;
 mod error;
 mod export;
-mod histories;
-mod history;
-mod indexed;
 mod job;
 mod json;
+mod lineage;
 mod lists;
 pub mod local_user;
 mod optimization;
-mod options;
 mod program;
 mod progress;
 mod relay;
 mod releases;
+mod response;
 mod resumable;
+mod retry;
 mod session;
 mod stream;
-mod subject;
 mod tool;
 mod user;
 mod variable;
-mod view;
+mod versions;
 mod watch;
-mod worker_pools;
 mod workers;
 
 pub use access::Access;
-pub use audit::{
-    BaseStream, EventFilter, EventQuery, EventStream, GetCheckpointResponse,
-    ProveConsistencyResponse, ProveInclusionResponse, RowStream, Segment, StoredEvent,
-};
+pub use audit::{BaseStream, EventQuery, EventStream, decode_event};
 pub use call_list::{CallCursor, CallQuery, EndedCalls, ListedCall, OpenCalls};
-pub use client::Client;
-pub use cluster::{Page, Tool, is_member};
+pub use catalog::{Tool, is_queued_as_job};
+pub use client::{Client, ClientOptions, Consistency};
+pub use cluster::is_member;
 pub use commit::{Commit, Committed, ListChange, ListPart};
 pub use connection_string::ConnectionString;
 pub use document::{export_from_json, export_to_json};
 pub use endpoint::{Endpoint, parse_endpoints};
 pub use error::{ClientError, ErrorText};
-pub use export::{ImportSessionResponse, Moment, SessionExport};
-pub use history::{HistoryEntry, HistoryPage, Rollback};
-pub use indexed::Indexed;
-pub use job::{Job, JobAttempt, JobId, JobPage, JobQuery, JobRequest, JobUpdate, Pauses, ToolJobs};
-pub use json::{
-    any_from_json, any_to_json, argument_from_text, bytes_to_json, parse_json, type_name_of,
-};
+pub use export::Moment;
+pub use job::{Job, JobId, JobPage, JobQuery, JobRequest, JobState, Pauses};
+pub use json::{any_to_json, argument_from_text};
 pub use optimization::{Lock, Optimization, Optimizing, Stopped};
-pub use options::{ClientOptions, Consistency};
 pub use program::{Program, PutProgram};
 pub use relay::Reached;
 pub use releases::{STRICT_ROLLOUT, rollout_warnings};
+pub use response::{Indexed, Page};
 pub use resumable::ItemStream;
 pub use session::{NewSession, Session, SessionQuery};
 pub use stream::{Chunk, ChunkStream};
-pub use subject::{EraseSubjectResponse, Subject};
-pub use tool::{CallAnswer, CallRequest, StreamPosition, ToolError};
-pub use user::{ListUsersResponse, PutUserRequest, User};
-pub use variable::{Assigned, Assignment, Dependency, Registration, SetMany, Variable};
-pub use view::{Sample, SessionView, VariableView, ViewSessionRequest};
-pub use watch::{ChangeCause, Update, UpdateStream, WatchQuery};
-pub use worker_pools::{Circuit, Pool};
-pub use workers::{ReadWorkerLogsResponse, Worker, WorkerAction, WorkerLogCursor, WorkerLogLine};
+pub use tool::{CallAnswer, CallRequest, StreamPosition};
+pub use variable::{Assigned, Assignment, Registration, SetMany, Variable};
+pub use versions::{HistoryEntry, HistoryPage, Rollback};
+pub use watch::{Update, UpdateStream, WatchQuery};
+pub use workers::WorkerAction;
 
-/// The type of variables that accept all values.
+// These need no conversion, so callers use them as they are.
 pub use snakepit_machine::types::ANY;
-/// The messages for the status of a node and the digest of its rows.
-pub use snakepit_proto::cluster::{DigestResponse, JoinResponse, Member, StatusResponse};
+pub use snakepit_proto::bridge::{ChangeCause, Dependency, ToolError};
+pub use snakepit_proto::cluster::{
+    Circuit, DigestResponse, EventFilter, GetCheckpointResponse, JoinResponse, Member, Pool,
+    PutUserRequest, ReadWorkerLogsResponse, Sample, Segment, StatusResponse, StoredEvent, User,
+    Worker, WorkerLogCursor, WorkerLogLine,
+};
+pub use snakepit_proto::session::{
+    JobAttempt, JobUpdate, SessionExport, SessionView, Subject, ToolJobs, VariableView,
+    ViewSessionRequest,
+};
+pub use snakepit_proto::values::{any_from_json, bytes_to_json, parse_json, type_name_of};

@@ -9,12 +9,11 @@ use snakepit_proto::session::{self, sessions_client::SessionsClient as Sessions}
 use snakepit_proto::times;
 
 use crate::call::rpc;
-use crate::cluster::Page;
 use crate::error::Result;
 use crate::json::{any_from_json, any_to_json};
 use crate::session::seconds;
 use crate::variable::{request_version, version};
-use crate::{Client, ClientError, Indexed};
+use crate::{Client, ClientError, Indexed, Page};
 
 /// A program.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -124,7 +123,11 @@ impl Client {
             page_token: page_token.to_owned(),
         };
         let answer = self.read(request, rpc!(Sessions::list_programs)).await?;
-        answer.try_map(|answer| Page::new(answer.programs, answer.next_page_token))
+        answer.try_map(|answer| {
+            let items = answer.programs.into_iter().map(Program::try_from);
+            let (items, next) = (items.collect::<Result<_>>()?, answer.next_page_token);
+            Ok(Page { items, next })
+        })
     }
 
     /// Delete a program. Returns false if it did not exist.

@@ -101,9 +101,8 @@ impl Client {
         Ok(Reached { client, status })
     }
 
-    fn impatient(&self) -> Self {
-        let timeout = self.options.timeout.min(MEMBER_TIMEOUT);
-        self.clone().with_timeout(timeout)
+    pub(crate) fn impatient(&self) -> Self {
+        self.with_timeout_at_most(MEMBER_TIMEOUT)
     }
 }
 

@@ -37,7 +37,9 @@ pub(crate) trait Resumable: Send + 'static {
     fn receive(&mut self, message: Self::Message) -> Result<Option<Self::Item>>;
 
     /// Whether a node ends the stream after the last message. If not, the end means that the node stops.
-    fn is_finite(&self) -> bool;
+    fn is_finite(&self) -> bool {
+        false
+    }
 
     /// Whether the stream can continue after a transient failure.
     fn can_continue(&mut self, _: &FailedAttempt) -> bool {

@@ -1,16 +1,19 @@
-//! Sessions.
+//! Sessions, and the subjects whose keys encrypt sealed ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use snakepit_proto::bridge::{self, bridge_service_client::BridgeServiceClient as Bridge};
 use snakepit_proto::cluster::{ListSessionsRequest, cluster_client::ClusterClient as Cluster};
+use snakepit_proto::session::{
+    EraseSubjectRequest, EraseSubjectResponse, ListSubjectsRequest, SessionView, Subject,
+    ViewSessionRequest, sessions_client::SessionsClient as Sessions,
+};
 use snakepit_proto::times;
 
 use crate::call::rpc;
-use crate::cluster::Page;
 use crate::error::{Result, check_success};
-use crate::{Client, Indexed};
+use crate::{Client, Indexed, Page};
 
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -174,7 +177,6 @@ impl Client {
     pub async fn heartbeat(&self, id: &str) -> Result<Indexed<bool>> {
         let request = bridge::HeartbeatRequest {
             session_id: id.to_owned(),
-            client_time: None,
             ..Default::default()
         };
         let answer = self.write(request, rpc!(Bridge::heartbeat)).await?;
@@ -201,6 +203,39 @@ impl Client {
             items: answer.sessions.into_iter().map(Session::from).collect(),
             next: answer.next_page_token,
         }))
+    }
+
+    /// Get a page of a session's variables at any point in time, as text and with their authors.
+    pub async fn view_session(&self, request: ViewSessionRequest) -> Result<SessionView> {
+        let answer = self.read(request, rpc!(Sessions::view_session)).await?;
+        Ok(answer.value)
+    }
+
+    /// Destroy a subject's key, which makes the values of its sessions unreadable.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if the subject does not exist.
+    pub async fn erase_subject(&self, subject: &str) -> Result<EraseSubjectResponse> {
+        let request = EraseSubjectRequest {
+            subject: subject.to_owned(),
+        };
+        let answer = self.long_write(request, rpc!(Sessions::erase_subject));
+        Ok(answer.await?.value)
+    }
+
+    /// List all subjects, sorted by name.
+    pub async fn list_subjects(&self) -> Result<Vec<Subject>> {
+        let (mut subjects, mut request) = (Vec::new(), ListSubjectsRequest::default());
+        loop {
+            let page = self.read(request.clone(), rpc!(Sessions::list_subjects));
+            let page = page.await?.value;
+            subjects.extend(page.subjects);
+            if page.next_page_token.is_empty() {
+                return Ok(subjects);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 }
 

@@ -63,15 +63,8 @@ impl Resumable for Chunks {
         }
         let timeout = self.call.timeout();
         let request = self.call.clone().into_message(true);
-        let result = client
-            .call(
-                retry,
-                timeout,
-                request,
-                rpc!(Bridge::execute_streaming_tool),
-            )
-            .await;
-        match result {
+        let send = rpc!(Bridge::execute_streaming_tool);
+        match client.call(retry, timeout, request, send).await {
             Ok(answer) => Ok(answer.value),
             // Return the original error, not the failure to continue.
             Err(error) => Err(self.last_error.take().unwrap_or(error)),

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::Value as Json;
 use snakepit_proto::bridge::{
-    ExecuteToolRequest, ExecuteToolResponse, bridge_service_client::BridgeServiceClient as Bridge,
+    ExecuteToolRequest, ExecuteToolResponse, ToolError,
+    bridge_service_client::BridgeServiceClient as Bridge,
 };
 use snakepit_proto::values::is_raw;
 
@@ -14,9 +15,6 @@ use crate::call::{Retry, Timeout, rpc};
 use crate::error::Result;
 use crate::json::{any_to_json, anys_from_json};
 use crate::{Client, ClientError, Indexed};
-
-/// An exception that a tool raised.
-pub use snakepit_proto::bridge::ToolError;
 
 /// A tool call.
 #[derive(Clone, Debug, Default, PartialEq)]

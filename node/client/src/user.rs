@@ -1,14 +1,13 @@
 //! Users: people and services that connect with a token.
 
 use snakepit_proto::cluster::{
-    ListUsersRequest, RemoveUserRequest, cluster_client::ClusterClient as Cluster,
+    ListUsersRequest, ListUsersResponse, PutUserRequest, RemoveUserRequest,
+    cluster_client::ClusterClient as Cluster,
 };
 
 use crate::call::rpc;
 use crate::error::Result;
 use crate::{Client, Indexed};
-
-pub use snakepit_proto::cluster::{ListUsersResponse, PutUserRequest, User};
 
 impl Client {
     /// Add a user, give it a new token, or change what it may do. Returns when its newest token ends, in milliseconds

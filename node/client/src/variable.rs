@@ -5,19 +5,17 @@ use std::collections::BTreeMap;
 use serde_json::Value as Json;
 use snakepit_machine::types::ANY;
 use snakepit_machine::wording::MissingObject;
-use snakepit_proto::bridge::{self, bridge_service_client::BridgeServiceClient as Bridge};
+use snakepit_proto::bridge::{
+    self, Dependency, bridge_service_client::BridgeServiceClient as Bridge,
+};
 use snakepit_proto::session::{self, sessions_client::SessionsClient as Sessions};
 use snakepit_proto::times;
 
 use crate::call::rpc;
-use crate::cluster::Page;
 use crate::error::{Result, check_success};
 use crate::json::{any_from_json, any_to_json, anys_from_json, type_name_of};
 use crate::optimization::Lock;
-use crate::{Client, ClientError, Indexed};
-
-/// A dependency: the name of the other variable, and the kind.
-pub use snakepit_proto::bridge::Dependency;
+use crate::{Client, ClientError, Indexed, Page};
 
 /// A variable.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -234,9 +232,8 @@ impl Client {
         };
         let Indexed { value, index } = self.read(request, rpc!(Bridge::get_variable)).await?;
         let missing = || ClientError::not_found(MissingObject::Variable, identifier);
-        let value = self
-            .whole_variable(session, value.variable.ok_or_else(missing)?)
-            .await?;
+        let variable = value.variable.ok_or_else(missing)?;
+        let value = self.whole_variable(session, variable).await?;
         Ok(Indexed { value, index })
     }
 
@@ -254,10 +251,8 @@ impl Client {
             bypass_cache: false,
             allow_unsent: true,
         };
-        let Indexed {
-            value: answer,
-            index,
-        } = self.read(request, rpc!(Bridge::get_variables)).await?;
+        let answer = self.read(request, rpc!(Bridge::get_variables)).await?;
+        let (index, answer) = (answer.index, answer.value);
         if !answer.unsent_variables.is_empty() {
             return Err(ClientError::Exhausted(
                 "the values exceed message_bytes_max together; hint: request less at once".into(),
@@ -286,10 +281,8 @@ impl Client {
             page_token: page_token.to_owned(),
             ..Default::default()
         };
-        let Indexed {
-            value: answer,
-            index,
-        } = self.read(request, rpc!(Bridge::list_variables)).await?;
+        let answer = self.read(request, rpc!(Bridge::list_variables)).await?;
+        let (index, answer) = (answer.index, answer.value);
         let mut items = Vec::new();
         for variable in answer.variables {
             items.push(self.whole_variable(session, variable).await?);
@@ -372,10 +365,8 @@ impl Client {
             from_variable: from.to_owned(),
             to_variable: to.to_owned(),
         };
-        let answer = self
-            .write(request, rpc!(Sessions::remove_dependency))
-            .await?;
-        Ok(answer.map(|answer| answer.existed))
+        let answer = self.write(request, rpc!(Sessions::remove_dependency));
+        Ok(answer.await?.map(|answer| answer.existed))
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use futures_util::{TryStreamExt as _, stream};
 use snakepit_proto::bridge::{
-    VariableUpdate, WatchVariablesRequest, bridge_service_client::BridgeServiceClient as Bridge,
+    ChangeCause, VariableUpdate, WatchVariablesRequest,
+    bridge_service_client::BridgeServiceClient as Bridge,
 };
 use snakepit_proto::session::WatchUpdate;
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
@@ -15,9 +16,6 @@ use crate::call::{Retry, Timeout, rpc};
 use crate::error::Result;
 use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::{Client, Job, Variable};
-
-/// The origin of a change: the caller, and the tool call or request.
-pub use snakepit_proto::bridge::ChangeCause;
 
 const INITIAL: &str = "initial_value";
 
@@ -161,6 +159,12 @@ impl Watch {
         }
         Ok(request)
     }
+
+    /// Record how far the watch has come, so that it can resume from there.
+    fn advance(&mut self, position: u64, index: u64) {
+        self.query.after_position = self.query.after_position.max(position);
+        self.known_index = self.known_index.max(index);
+    }
 }
 
 impl Resumable for WatchWithJobs {
@@ -170,30 +174,19 @@ impl Resumable for WatchWithJobs {
     async fn open(&mut self, client: &Client) -> Result<Streaming<WatchUpdate>> {
         self.initial.clear();
         let request = self.watch.request(client).await?;
-        let opened = client.call(
-            Retry::Read,
-            Timeout::Stream,
-            request,
-            rpc!(Jobs::watch_with_jobs),
-        );
+        let send = rpc!(Jobs::watch_with_jobs);
+        let opened = client.call(Retry::Read, Timeout::Stream, request, send);
         let opened = opened.await?;
-        self.watch.known_index = self.watch.known_index.max(opened.index);
+        self.watch.advance(0, opened.index);
         Ok(opened.value)
     }
 
     fn receive(&mut self, message: WatchUpdate) -> Result<Option<Vec<WatchUpdate>>> {
-        let (position, index) = message
-            .update
-            .as_ref()
-            .map_or((0, 0), |it| (it.position, it.raft_index));
-        self.watch.query.after_position = position.max(self.watch.query.after_position);
-        self.watch.known_index = index.max(self.watch.known_index);
+        let update = message.update.as_ref();
+        let (position, index) = update.map_or((0, 0), |it| (it.position, it.raft_index));
+        self.watch.advance(position, index);
         self.initial.push(message);
         Ok((position > 0).then(|| std::mem::take(&mut self.initial)))
-    }
-
-    fn is_finite(&self) -> bool {
-        false
     }
 }
 
@@ -206,26 +199,18 @@ impl Resumable for Watch {
         let (retry, limit) = (Retry::Read, Timeout::Stream);
         let opened = client.call(retry, limit, request, rpc!(Bridge::watch_variables));
         let opened = opened.await?;
-        self.known_index = self.known_index.max(opened.index);
+        self.advance(0, opened.index);
         Ok(opened.value)
     }
 
     fn receive(&mut self, update: VariableUpdate) -> Result<Option<VariableUpdate>> {
-        self.query.after_position = update.position.max(self.query.after_position);
-        self.known_index = update.raft_index.max(self.known_index);
-        let version = update
-            .variable
-            .as_ref()
-            .map_or(0, |variable| variable.version);
+        self.advance(update.position, update.raft_index);
+        let version = update.variable.as_ref().map_or(0, |it| it.version);
         let version = (update.variable_id.clone(), version);
         let is_new = update.update_type != INITIAL || self.returned.insert(version);
         if update.update_type != INITIAL || update.position > 0 {
             self.returned = HashSet::new();
         }
         Ok(is_new.then_some(update))
-    }
-
-    fn is_finite(&self) -> bool {
-        false
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt as _;
-use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, StoredEvent};
+use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, decode_event};
 use snakepit_evidence::journal::Journal;
 use snakepit_machine::{Event, Payload, attempt_node};
 use snakepit_report::terminal::escape_name;
@@ -17,24 +17,20 @@ const COLUMNS: &[&str] = &[
     "Position", "Time", "Session", "Event", "Change", "Who", "Through",
 ];
 
-pub(crate) fn decode(stored: &StoredEvent) -> Result<Event, ClientError> {
-    let event = snakepit_proto::events::decode(&stored.event);
-    event.map_err(|error| ClientError::Data(error.to_string().into()))
-}
-
 /// The newest events, and where the search for earlier ones continues.
 pub(crate) async fn newest(
     client: &Client,
     query: EventQuery,
 ) -> Result<(Vec<Event>, Option<u64>), ClientError> {
     let (events, next) = client.newest_events(query).await?;
-    Ok((events.iter().map(decode).collect::<Result<_, _>>()?, next))
+    let events = events.iter().map(decode_event);
+    Ok((events.collect::<Result<_, _>>()?, next))
 }
 
 /// Events in the order of the log.
 pub(crate) async fn read(client: &Client, query: EventQuery) -> Result<Vec<Event>, ClientError> {
     let stored: Vec<_> = client.read_events(query).try_collect().await?;
-    stored.iter().map(decode).collect()
+    stored.iter().map(decode_event).collect()
 }
 
 /// The journal of a call, without the chunks of a stream.

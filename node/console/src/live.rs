@@ -74,11 +74,7 @@ async fn version(client: &Client, status: &StatusResponse, subject: Subject<'_>)
 
 /// The position of the newest event of a session.
 async fn last_event(client: &Client, status: &StatusResponse, session: &str) -> u64 {
-    let query = EventQuery {
-        session: session.to_owned(),
-        limit: 1,
-        ..EventQuery::default()
-    };
+    let query = EventQuery::of_session(session).with_limit(1);
     // Without the right to read events, any event may be one of this session.
     let newest = client.newest_events(query).await;
     let position = newest.map(|(events, _)| events.first().map_or(0, |event| event.position));

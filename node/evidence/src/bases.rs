@@ -12,7 +12,7 @@ use snakepit_storage::base::{Base, Claims, OnRead};
 use snakepit_storage::file_store::is_outage;
 use tokio::runtime::Handle;
 
-use crate::source::LogSource;
+use crate::source::{LogSource, blocking};
 
 pub use snakepit_machine::wording::NO_BASE;
 
@@ -68,13 +68,8 @@ impl LogSource {
     ) -> Replay {
         let mut progress = Progress::new(notes);
         let search = async {
-            for base in self
-                .bases()
-                .await?
-                .iter()
-                .rev()
-                .filter(|base| is_early(base))
-            {
+            let bases = self.bases().await?;
+            for base in bases.iter().rev().filter(|base| is_early(base)) {
                 match self.read_base(base, &mut progress, Base::replay).await {
                     Ok(None) => {}
                     Ok(Some(replay)) => return Ok(replay),
@@ -99,12 +94,8 @@ impl LogSource {
     ) -> Result {
         let mut progress = Progress::new(notes);
         let check = async {
-            for base in self
-                .bases()
-                .await?
-                .into_iter()
-                .filter(|base| base.position > after)
-            {
+            let bases = self.bases().await?;
+            for base in bases.into_iter().filter(|base| base.position > after) {
                 match self.read_base(&base, &mut progress, Base::check).await {
                     Ok(Some(content)) => claims.add(base, content),
                     // The leader thins out old bases at any time.
@@ -131,13 +122,13 @@ impl LogSource {
             return Ok(());
         };
         let backup = backup.clone();
-        let check = tokio::task::spawn_blocking(move || {
+        let check = blocking(move || {
             let last = backup.manifest().position;
             backup.check_indexes(after, |position| {
                 progress.events("checked the indexes of", position, last)
             })
         });
-        if let Some(name) = check.await.map_err(Error::failed)?.map_err(Error::failed)? {
+        if let Some(name) = check.await? {
             tell!(
                 notes,
                 "warning: {name} is incomplete; the leader writes it again with its next upload"

@@ -4,7 +4,7 @@
 use futures_util::TryStreamExt as _;
 use prost::Message as _;
 use serde_json::{Map, Value as Json};
-use snakepit_client::{Client, EventQuery};
+use snakepit_client::{Client, EventQuery, JobId};
 use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX, stored};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::values;
@@ -72,11 +72,8 @@ impl Journal {
 
     /// If the call is the attempt of a job, the query for its submit. Add this event too, after those of the call.
     pub fn submit_query(&self) -> Option<EventQuery> {
-        self.job.as_ref().map(|job| EventQuery {
-            from: job.submit_position,
-            to: job.submit_position,
-            ..Default::default()
-        })
+        let position = self.job.as_ref()?.submit_position;
+        Some(EventQuery::range(position, position))
     }
 
     /// The encoded request, if the log has it and it is not encrypted.
@@ -142,7 +139,7 @@ impl Journal {
             }
             Payload::JobStarted(start) => {
                 self.job = Some(JournalJob {
-                    id: format!("{}@{}", start.name, event.session_id),
+                    id: JobId::new(start.name, &event.session_id).to_string(),
                     attempt: start.attempt,
                     submit_position: start.submitted,
                     submit_call_id: String::new(),
@@ -201,13 +198,11 @@ pub async fn journal(client: &Client, call_id: &str) -> Result<Journal> {
     if call_id.is_empty() {
         return Ok(journal);
     }
-    let mut events = decoded(
-        client,
-        EventQuery {
-            journal_of: call_id.to_owned(),
-            ..Default::default()
-        },
-    );
+    let query = EventQuery {
+        journal_of: call_id.to_owned(),
+        ..Default::default()
+    };
+    let mut events = decoded(client, query);
     while let Some(event) = events.try_next().await? {
         journal.add(call_id, event);
     }

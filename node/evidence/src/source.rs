@@ -114,6 +114,14 @@ pub(crate) fn offline(log: impl EventLog + Send + 'static, query: EventQuery) ->
     Ok(Box::pin(batches.flatten().flat_map(stream::iter)))
 }
 
+/// Run blocking I/O on another thread.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(Error::failed)?.map_err(Error::failed)
+}
+
 /// The next events; `None` at the end.
 type Batch = std::io::Result<Option<Vec<snakepit_storage::StoredEvent>>>;
 

@@ -91,10 +91,7 @@ async fn replay_until(source: &LogSource, moment: Moment, notes: Notes) -> Resul
     let mut replay = source
         .replay_from(|base| is_before(base, moment), notes)
         .await;
-    let mut events = source.events(EventQuery {
-        from: replay.position() + 1,
-        ..EventQuery::default()
-    })?;
+    let mut events = source.events(EventQuery::range(replay.position() + 1, 0))?;
     let mut progress = Progress::new(notes);
     while let Some(stored) = events.next().await {
         let stored = stored?;

@@ -163,8 +163,7 @@ pub async fn running_nodes(
 
 async fn running_node(client: Client, at_least_index: u64) -> Result<NodeLog> {
     // Computing the digest takes long. The short status request finds out quickly whether the node is reachable.
-    let timeout = client.options().timeout.min(PROBE_TIMEOUT);
-    client.clone().with_timeout(timeout).status().await?;
+    client.with_timeout_at_most(PROBE_TIMEOUT).status().await?;
     let digest = client.digest(at_least_index).await?;
     let position = digest.position;
     Ok(NodeLog {
@@ -296,8 +295,7 @@ async fn begin(
     {
         from = backup.first();
         let own = backup.clone();
-        let first = tokio::task::spawn_blocking(move || own.folder().first_base(own.manifest()));
-        let first = first.await.map_err(Error::failed)?.map_err(Error::failed)?;
+        let first = source::blocking(move || own.folder().first_base(own.manifest())).await?;
         let first = first.filter(|first| first.position <= start_max);
         let is_first = |base: &Base| first.as_ref().is_some_and(|own| own.marker == base.marker);
         node.start = source.replay_from(is_first, notes).await;
@@ -313,11 +311,7 @@ async fn begin(
         );
     }
     let (base, to) = (node.start.position(), node.state.position);
-    let events = source.events(EventQuery {
-        from,
-        to,
-        ..EventQuery::default()
-    })?;
+    let events = source.events(EventQuery::range(from, to))?;
     // The end 0 would be none.
     let events = events.take(usize::try_from((to + 1).saturating_sub(from)).unwrap_or(usize::MAX));
     let mut progress = Progress::new(notes);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{Stream, TryStreamExt as _};
 use serde_json::Value as Json;
-use snakepit_client::{Client, EventFilter, EventQuery};
+use snakepit_client::{Client, EventQuery};
 use snakepit_machine::{Event, ListItems, Payload, Value, json, stored};
 use snakepit_report::Result;
 
@@ -111,17 +111,8 @@ fn writes(
     session: &str,
     variable: &str,
 ) -> impl Stream<Item = Result<Event>> + Unpin {
-    let filter = EventFilter {
-        events: WRITES.map(str::to_owned).to_vec(),
-        variable: variable.to_owned(),
-        ..Default::default()
-    };
-    decoded(
-        client,
-        EventQuery {
-            session: session.to_owned(),
-            filter,
-            ..Default::default()
-        },
-    )
+    let mut query = EventQuery::of_session(session);
+    query.filter.events = WRITES.map(str::to_owned).to_vec();
+    query.filter.variable = variable.to_owned();
+    decoded(client, query)
 }

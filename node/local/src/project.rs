@@ -29,7 +29,7 @@ impl Project {
     pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(MANIFEST);
         let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
-        Self::parse(&text).map_err(|error| error.after(MANIFEST))
+        Self::parse(&text).map_err(|error| error.context(MANIFEST))
     }
 
     fn parse(text: &str) -> Result<Self> {

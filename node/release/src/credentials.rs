@@ -36,7 +36,7 @@ pub(crate) fn check_file(path: &Path) -> Result {
     let text = String::from_utf8_lossy(&bytes).replace('\0', "");
     let checked = check(&path.display().to_string(), &text);
     checked.map_err(|error| {
-        error.further_hint("if they are no secret, name the file in `include` in [tool.snakepit]")
+        error.append_hint("if they are no secret, name the file in `include` in [tool.snakepit]")
     })
 }
 

@@ -1,4 +1,4 @@
-//! Builds the virtual environment of a release.
+//! Builds the virtual environment of a release, on top of the node's interpreter and worker runtime.
 //!
 //! The node's runtime and its dependencies come after the project's packages on Python's path, as a folder of links. So a
 //! project without dependencies needs neither uv nor an index, and neither does an upgrade of the node.
@@ -8,6 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use serde::Deserialize;
 use snakepit_proto::files::{self, Readers};
 use snakepit_report::{Error, Result, failed};
 
@@ -16,7 +17,7 @@ use crate::credentials::without_users;
 use crate::indexes::{LOGIN, expand};
 use crate::lock::{self, Package};
 use crate::workspace::SIBLINGS;
-use crate::{Runtime, disk, fingerprint, programs};
+use crate::{disk, fingerprint, programs};
 
 /// What an environment contains.
 pub(crate) struct Plan {
@@ -103,7 +104,7 @@ impl Plan {
             };
             uv.args(origin.starts_with("--find-links").then_some("--no-index"));
             let installed = programs::run_in_background(uv).await;
-            installed.map_err(|error| error.after("cannot install the dependencies"))?;
+            installed.map_err(|error| error.context("cannot install the dependencies"))?;
         }
         Ok(())
     }
@@ -147,4 +148,44 @@ pub(crate) fn link_runtime(venv: &Path, runtime: &Runtime) -> io::Result<()> {
     }
     disk::sync_tree(&folder)?;
     files::replace(&path, name.as_bytes(), Readers::Usual)
+}
+
+/// A node's interpreter, and its copy of the worker runtime.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Runtime {
+    /// Such as `3.11`.
+    pub python_version: String,
+    /// What the runtime requires, such as `protobuf<8,>=7.35.1`.
+    pub requirements: Vec<String>,
+    pub(crate) executable: PathBuf,
+    /// The interpreter itself, outside any virtual environment.
+    pub(crate) base_executable: PathBuf,
+    /// Relative to a virtual environment.
+    pub(crate) site_packages: PathBuf,
+    /// The modules and metadata of the runtime and its dependencies: their paths in a package folder, and on this node.
+    pub(crate) links: BTreeMap<String, PathBuf>,
+}
+
+impl Runtime {
+    /// Inspect an interpreter. Call this again to detect an upgrade.
+    pub async fn detect(python: &str) -> Result<Self> {
+        let mut command = programs::command(python);
+        command.args(["-Pc", include_str!("runtime.py")]);
+        let runtime = programs::run(command).await.and_then(|output| {
+            let description = output.lines().last().unwrap_or_default();
+            serde_json::from_str(description).map_err(Error::failed)
+        });
+        runtime.map_err(|error| {
+            error.context(&format!("cannot use {python}")).hint(
+                "install Python 3.11 or later and Snakepit's Python package on the node, or choose another interpreter with SNAKEPIT_PYTHON on the node or with the `python` setting; `snakepit doctor` shows what is missing",
+            )
+        })
+    }
+
+    /// Changes with every upgrade, because the names of metadata folders contain versions.
+    pub(crate) fn key(&self) -> String {
+        let interpreter = [&self.executable, &self.base_executable];
+        let paths = self.links.values().chain(interpreter);
+        fingerprint(paths.map(|path| path.as_os_str().as_encoded_bytes()))
+    }
 }

@@ -51,7 +51,7 @@ pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result
         let is_outdated = ["--locked", "network", "No solution"];
         match is_outdated.iter().any(|it| error.message.contains(it)) {
             true => failed!("{UV_LOCK} is out of date").hint("run `uv lock`"),
-            false => error.after(&format!("cannot read {UV_LOCK}")),
+            false => error.context(&format!("cannot read {UV_LOCK}")),
         }
     })
 }
@@ -80,7 +80,7 @@ pub(crate) async fn poetry(dir: &Path, extras: &[String]) -> Result<String> {
     uv.args(["--with=poetry-plugin-export", "poetry"]);
     export(uv).await.map_err(|error| {
         let error = error.hint("check that `poetry export` works; it needs `poetry self add poetry-plugin-export`, and an up-to-date `poetry lock`");
-        error.after(&format!("cannot read {POETRY_LOCK}"))
+        error.context(&format!("cannot read {POETRY_LOCK}"))
     })
 }
 

@@ -14,7 +14,6 @@ mod lock;
 mod programs;
 mod resolve;
 mod review;
-mod runtime;
 mod selection;
 mod source;
 mod versions;
@@ -29,8 +28,8 @@ use snakepit_report::{Error, Result, failed};
 
 use crate::archive::{Archive, Files};
 pub use crate::cache::{Cache, Installed};
+pub use crate::environment::Runtime;
 pub use crate::resolve::Target;
-pub use crate::runtime::Runtime;
 use crate::selection::{Patterns, Selection};
 pub use crate::source::Listing;
 use crate::workspace::SIBLINGS;

@@ -412,7 +412,7 @@ impl<'a> Project<'a> {
             } else if !needs.is_empty() {
                 error = error.hint(format!("Snakepit's workers need {}", needs.join(" and ")));
             }
-            error.after(&format!("cannot resolve the dependencies in {input}"))
+            error.context(&format!("cannot resolve the dependencies in {input}"))
         })
     }
 

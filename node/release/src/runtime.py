@@ -1,4 +1,4 @@
-"""Describes this interpreter and its copy of the worker runtime, for runtime.rs."""
+"""Describes this interpreter and its copy of the worker runtime, for environment.rs."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-//! The error of an operation: what went wrong, how to correct it, and its kind.
+//! The error type of the CLI and its libraries: a message, a hint, and a kind.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -19,16 +19,16 @@ macro_rules! failed {
     };
 }
 
-/// Why an operation has ended.
+/// The kind of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It was refused, or has failed.
+    /// The operation was rejected or failed.
     Failed,
-    /// Its arguments are invalid.
+    /// The arguments are invalid.
     Usage,
-    /// No node could serve it.
+    /// No node could serve the request.
     Unavailable,
-    /// There is nothing more to say. The process ends with this exit code.
+    /// Exit with this code, and print nothing.
     Silent(u8),
 }
 
@@ -37,14 +37,14 @@ pub enum Kind {
 pub struct Error {
     /// What went wrong.
     pub message: String,
-    /// How to correct it.
+    /// How to fix it.
     pub hint: Option<String>,
-    /// Its kind, from which a command takes its exit code.
+    /// Determines the exit code.
     pub kind: Kind,
 }
 
 impl Error {
-    /// A failure. A hint at the end of the message becomes its hint.
+    /// A general failure. A hint at the end of `message` is split off.
     pub fn failed(message: impl fmt::Display) -> Self {
         Self::new(Kind::Failed, message)
     }
@@ -79,29 +79,29 @@ impl Error {
         move |error| failed!("cannot {action} {}: {error}", path.display())
     }
 
-    /// Add a hint, unless the error has one.
+    /// Set the hint, unless the error already has one.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint.get_or_insert(hint.into());
         self
     }
 
-    /// Add a hint after the one that the error has.
+    /// Append to the existing hint, or set it.
     #[must_use]
-    pub fn further_hint(mut self, hint: &str) -> Self {
+    pub fn append_hint(mut self, hint: &str) -> Self {
         self.hint = self.hint.map(|first| format!("{first}; {hint}"));
         self.hint(hint)
     }
 
-    /// Begin the message with what this error means for the whole operation.
+    /// Prefix the message with what this error means for the whole operation.
     #[must_use]
-    pub fn after(mut self, consequence: &str) -> Self {
+    pub fn context(mut self, consequence: &str) -> Self {
         self.message = format!("{consequence}: {}", self.message);
         self
     }
 
-    /// Give the error to `notes`, after a label such as `warning`. Others can choose parts of it, so its further lines
-    /// are indented. Then they cannot pass for lines of this program.
+    /// Report the error to `notes`, with a label such as `warning`. It may contain untrusted text, so continuation
+    /// lines are indented and cannot pass for this program's own output.
     pub fn tell(&self, label: &str, notes: Notes) {
         let indented = |text: &str| text.replace('\n', "\n  ");
         notes(&format!("{label}: {}", indented(&self.message)));
@@ -143,8 +143,7 @@ impl From<ClientError> for Error {
     }
 }
 
-/// Change the first letter to lower case, unless the message begins with a name such as `TLS` or `KeyError`, or with a
-/// traceback.
+/// Lowercase the first letter, unless the message starts with a name such as `TLS` or `KeyError`, or with a traceback.
 fn lower_first(text: &str) -> String {
     let mut letters = text.chars();
     let mut word = text.chars().skip(1).take_while(|it| it.is_alphanumeric());

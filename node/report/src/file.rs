@@ -1,4 +1,4 @@
-//! Writes files so that a failure leaves the previous one as it was.
+//! Atomic file writes: if one fails, the previous file is left intact.
 
 use std::fs::{self, File};
 use std::io::ErrorKind::{PermissionDenied, ResourceBusy};
@@ -7,36 +7,36 @@ use std::path::{Path, PathBuf};
 
 use crate::{Error, Result};
 
-/// Write a file. If this fails, the previous file stays as it was.
+/// Write a whole file atomically.
 pub fn write(path: &Path, bytes: &[u8]) -> Result {
     let write = || {
-        let mut new = NewFile::create(path)?;
+        let mut new = AtomicFile::create(path)?;
         new.write_all(bytes)?;
         new.finish()
     };
     write().map_err(Error::file("write", path))
 }
 
-/// A file that takes the place of an existing one when it is complete.
-pub struct NewFile {
+/// A temporary file that replaces its target once it is complete.
+pub struct AtomicFile {
     path: PathBuf,
     /// `None` if `path` is written directly.
     temporary: Option<PathBuf>,
     out: BufWriter<File>,
 }
 
-impl NewFile {
-    /// Begin a file. Devices and pipes such as `/dev/stdout` cannot be replaced, and are written directly. So are files
-    /// in a folder in which the user may not create files.
+impl AtomicFile {
+    /// Start writing. Devices and pipes such as `/dev/stdout` cannot be replaced, so they are written directly, as are
+    /// files in a directory in which the user may not create files.
     pub fn create(path: &Path) -> io::Result<Self> {
-        // A link stays a link.
+        // Replace the target of a symlink, not the link.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let existing = fs::metadata(&path).ok();
         if existing.as_ref().is_some_and(|file| !file.is_file()) {
             return Self::direct(path);
         }
         if existing.is_some() {
-            // A file that the user may not write is refused, not replaced.
+            // Fail on a read-only file instead of replacing it.
             File::options().write(true).open(&path)?;
         }
         let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
@@ -66,7 +66,7 @@ impl NewFile {
         })
     }
 
-    /// Write everything to the disk, and put the file in its place.
+    /// Sync the file to disk, and rename it into place.
     pub fn finish(mut self) -> io::Result<()> {
         self.out.flush()?;
         let Some(temporary) = &self.temporary else {
@@ -75,7 +75,7 @@ impl NewFile {
         self.out.get_ref().sync_all()?;
         match fs::rename(temporary, &self.path) {
             Ok(()) => self.temporary = None,
-            // A file that is mounted by itself, or belongs to somebody else in a shared folder.
+            // The file is a mount point, or belongs to someone else in a shared directory.
             Err(error) if matches!(error.kind(), ResourceBusy | PermissionDenied) => {
                 io::copy(&mut File::open(temporary)?, &mut File::create(&self.path)?)?;
             }
@@ -85,7 +85,7 @@ impl NewFile {
     }
 }
 
-impl io::Write for NewFile {
+impl io::Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.out.write(bytes)
     }
@@ -95,7 +95,7 @@ impl io::Write for NewFile {
     }
 }
 
-impl Drop for NewFile {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
         if let Some(temporary) = &self.temporary {
             let _ = fs::remove_file(temporary);
@@ -116,7 +116,7 @@ mod tests {
         write(&path, b"old").unwrap();
         let private = fs::Permissions::from_mode(0o600);
         fs::set_permissions(&path, private.clone()).unwrap();
-        let mut new = NewFile::create(&path).unwrap();
+        let mut new = AtomicFile::create(&path).unwrap();
         new.write_all(&[b'x'; 100_000]).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"old");
         // The disk is full, or the user presses Ctrl-C.

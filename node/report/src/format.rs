@@ -1,14 +1,13 @@
-//! Hashes, times and durations as text.
+//! Formats times, durations, sizes and hashes for display, and truncates text.
 
 use snakepit_proto::hex;
 
 /// Units of durations with their length in milliseconds, longest first.
-pub const UNITS: &[(&str, u64)] = &[
+const UNITS: &[(&str, u64)] = &[
     ("d", 86_400_000),
     ("h", 3_600_000),
     ("m", 60_000),
     ("s", 1_000),
-    ("ms", 1),
 ];
 
 /// Milliseconds since 1970 as a date and time in UTC; empty for 0.
@@ -31,7 +30,7 @@ pub fn human_ms(ms: u64) -> String {
     let mut rest = ms;
     let mut text = String::new();
     let mut parts = 0;
-    for (name, unit_ms) in UNITS.iter().filter(|(_, unit_ms)| *unit_ms >= 1_000) {
+    for (name, unit_ms) in UNITS {
         if rest >= *unit_ms && parts < 2 {
             text += &format!("{}{name}", rest / unit_ms);
             parts += 1;
@@ -54,7 +53,7 @@ pub fn cut(text: &str, chars_max: usize) -> String {
     }
 }
 
-/// Shorten a text to `chars_max` characters, including an ellipsis in its middle.
+/// Truncate text to `chars_max` characters by replacing its middle with `…`.
 pub fn cut_middle(text: &str, chars_max: usize) -> String {
     if fits(text, chars_max) {
         return text.to_owned();
@@ -87,7 +86,7 @@ pub fn last_chars(text: &str, count: usize) -> &str {
     &text[rest.as_str().len()..]
 }
 
-/// A time in seconds.
+/// Drop the fractional seconds from the result of [`time`].
 pub fn without_fraction(time: &str) -> String {
     time.split_once('.')
         .map_or(String::new(), |(seconds, _)| format!("{seconds}Z"))
@@ -109,7 +108,7 @@ pub fn first_names(names: &[String], count_max: usize) -> String {
     names[..names.len().min(count_max)].join(", ") + more
 }
 
-/// A size, for people.
+/// A size in B, KiB or MiB.
 pub fn human_bytes(bytes: u64) -> String {
     match bytes {
         ..10_240 => format!("{bytes} B"),

@@ -1,4 +1,4 @@
-//! How commands and nodes report to people.
+//! How commands and nodes report errors, warnings and progress to the user.
 //!
 //! | Module | |
 //! |---|---|

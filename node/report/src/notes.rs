@@ -1,17 +1,17 @@
-//! What an operation says on its way, such as warnings and progress. Its caller decides where this goes.
+//! Warnings and progress messages. Libraries pass them to a callback, so that their caller decides where they go.
 
 use std::time::{Duration, Instant};
 
 use crate::format::human_bytes;
 use crate::terminal::{Keep, escape};
 
-/// Time between two notes about the progress.
+/// Minimum time between two progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Receives notes. Each one may have several lines.
+/// The callback for warnings and progress. A message may have several lines.
 pub type Notes = fn(&str);
 
-/// Give a note to [`Notes`]. The further arguments are those of `format!`. Only the format can begin a new line.
+/// Send a message to [`Notes`], formatted like `format!`. Line breaks in the arguments are escaped.
 #[macro_export]
 macro_rules! tell {
     ($notes:expr, $format:literal $($arguments:tt)*) => {
@@ -19,7 +19,7 @@ macro_rules! tell {
     };
 }
 
-/// Pass on the text of [`tell`]. If it has more lines than its format, the arguments have line breaks.
+/// Implements [`tell`]. If the text has more lines than its format string, an argument contains a line break.
 pub fn tell_formatted(notes: Notes, format: &str, text: &str) {
     match text.matches('\n').count() > format.matches('\n').count() {
         true => notes(&escape(text, Keep::Nothing)),
@@ -27,7 +27,7 @@ pub fn tell_formatted(notes: Notes, format: &str, text: &str) {
     }
 }
 
-/// Tells how far an operation has come, if it takes long.
+/// Reports the progress of a long operation, at most every ten seconds.
 #[derive(Clone, Debug)]
 pub struct Progress {
     notes: Notes,
@@ -35,13 +35,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// An operation that begins now.
+    /// Start the timer.
     pub fn new(notes: Notes) -> Self {
         let shown = Instant::now();
         Self { notes, shown }
     }
 
-    /// It has reached a position. `last` is 0 if the end is unknown.
+    /// Report the position reached. `last` is 0 if the end is unknown.
     pub fn events(&mut self, verb: &str, position: u64, last: u64) {
         self.tell(|| match last {
             0 => format!("{verb} {position} events"),
@@ -49,12 +49,12 @@ impl Progress {
         });
     }
 
-    /// It has read this many bytes of a base.
+    /// Report how many bytes of a base have been read.
     pub fn base(&mut self, bytes: u64) {
         self.tell(|| format!("read {} of a base", human_bytes(bytes)));
     }
 
-    /// It has read this many index files.
+    /// Report how many index files have been read.
     pub fn indexes(&mut self, count: u64) {
         self.tell(|| format!("read {count} index files"));
     }

@@ -1,16 +1,16 @@
-//! The only way to standard output and standard error, for commands and nodes. A test checks that there is no other.
+//! All writes of commands and nodes to standard output and standard error go through here; a test enforces that.
 //!
-//! Names, values and errors come from other users. With control characters, they could clear a terminal, or forge lines
-//! of a table or of a log. Escapes are those of JSON, so JSON text keeps its meaning.
+//! Names, values and errors can come from other users, whose control characters could clear a terminal or forge lines of
+//! a table or log. They are replaced by JSON escapes, so JSON output keeps its meaning.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
 
-/// Characters that look like the mark of a verified caller.
+/// Characters that resemble the check mark after a verified caller's name.
 const CHECK_MARKS: [char; 8] = ['✓', '✔', '✅', '☑', '🗸', '🗹', '√', '⍻'];
 
-/// Where text goes.
+/// An output stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     /// Standard output.
@@ -19,19 +19,19 @@ pub enum Stream {
     Error,
 }
 
-/// The control characters that a text may keep.
+/// Which control characters are left unescaped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
     /// None, so the text is one line.
     Nothing,
     /// Line breaks and tabs.
     Lines,
-    /// Also sequences that select a colour. Escape the parts of others before you add colours.
+    /// Also colour sequences. Escape untrusted text before you add colours.
     Colours,
 }
 
 impl Stream {
-    /// Whether a person reads it.
+    /// Whether the stream is a terminal.
     pub fn is_terminal(self) -> bool {
         match self {
             Self::Output => io::stdout().is_terminal(),
@@ -57,13 +57,13 @@ impl Stream {
     }
 }
 
-/// Replace the characters that control a terminal by escapes, such as `\n` and `\u001b`.
+/// Replace control characters with escapes such as `\n` and `\u001b`.
 pub fn escape(text: &str, keep: Keep) -> Cow<'_, str> {
     let (mut escaped, mut copied) = (String::new(), 0);
     let bytes = text.as_bytes();
     let mut index = 0;
     while index < bytes.len() {
-        // Exports have gigabytes, so only the first bytes of suspects are decoded.
+        // Exports can be gigabytes, so decode a character only if its first byte could start a control character.
         if matches!(bytes[index], ..0x20 | 0x7f | 0xc2 | 0xe2)
             && let Some(letter) = text[index..].chars().next()
             && is_control(letter)
@@ -81,7 +81,7 @@ pub fn escape(text: &str, keep: Keep) -> Cow<'_, str> {
     }
 }
 
-/// The name of a caller on one line, and without anything that looks like the mark of a verified caller.
+/// Escape a caller's name, so that it is one line and cannot imitate the check mark of a verified caller.
 pub fn escape_name(name: &str) -> String {
     let mut escaped = String::with_capacity(name.len());
     for letter in name.chars() {
@@ -98,7 +98,7 @@ pub fn is_control(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Whether the control character at the beginning of a text stays.
+/// Whether `keep` allows the control character at the start of `text`.
 fn is_kept(text: &str, keep: Keep) -> bool {
     let is_colour = || {
         let numbers = text.strip_prefix("\x1b[");
@@ -171,7 +171,7 @@ mod tests {
                 find_writes(&path, found);
             } else if name.ends_with(".rs")
                 && !name.ends_with("tests.rs")
-                && !name.ends_with("evidence/src/terminal.rs")
+                && !name.ends_with("report/src/terminal.rs")
             {
                 let source = fs::read_to_string(&path).unwrap();
                 // This function of clap only answers a question.

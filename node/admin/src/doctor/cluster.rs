@@ -14,18 +14,14 @@ use super::CLUSTER_TIMEOUT;
 use crate::capacity::{self, DISK_HINT};
 use crate::overlaps::{REMEDY, overlaps};
 use crate::pools::{self, PoolStatus};
-use crate::status::{NodeStatus, check_service, fetch};
+use crate::status::{NodeStatus, check_service, fetch, statuses};
 use crate::{problems, uploads};
 
 pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool) -> Vec<Check> {
     let mut checks = Checks::new("cluster");
-    let timeout = CLUSTER_TIMEOUT.min(client.options().timeout);
-    let client = client.with_timeout(timeout);
+    let client = client.with_timeout_at_most(CLUSTER_TIMEOUT);
     let nodes = fetch(&client, known, are_named).await;
-    let live: Vec<_> = nodes
-        .iter()
-        .filter_map(|node| node.status.as_ref())
-        .collect();
+    let live: Vec<_> = statuses(&nodes).collect();
     if live.is_empty() {
         let refusal = nodes.iter().find_map(|node| node.refusal.clone());
         if let Some(refusal) = refusal.filter(|_| are_named) {
@@ -58,7 +54,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         // The read has waited for an election, so the first answers are outdated.
         Ok(()) if leaders(&live).1.is_empty() => {
             let nodes = fetch(&client, known, are_named).await;
-            let live: Vec<_> = nodes.iter().flat_map(|node| &node.status).collect();
+            let live: Vec<_> = statuses(&nodes).collect();
             leader(&mut checks, &live);
         }
         Ok(()) => leader(&mut checks, &live),
@@ -85,8 +81,8 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
             let members = client.list_workers_of_members().await.unwrap_or_default();
             let workers = members.into_iter().filter_map(|(_, workers)| workers.ok());
             let workers: Vec<_> = workers.flatten().collect();
-            super::crashes::check(&mut checks, &workers);
-            super::packages::check_workers(&mut checks, workers.into_iter());
+            super::workers::check_crashes(&mut checks, &workers);
+            super::workers::check_packages(&mut checks, workers.into_iter());
         }
         Err(error) => checks.warn("pools", error.message, error.hint.unwrap_or_default()),
     }
@@ -99,8 +95,8 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
 
 fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
     let lacks = problems::missing(nodes);
-    let mut statuses = nodes.iter().flat_map(|node| &node.status);
-    let is_checked = statuses.all(|it| it.dropped_position == 0 || it.dropping_problem.is_empty());
+    let is_checked =
+        statuses(nodes).all(|it| it.dropped_position == 0 || it.dropping_problem.is_empty());
     if let Some(lost) = uploads::lost_events(nodes, false) {
         let problem = format!("the dropped events {lost} are missing or damaged in the archive");
         let remedy = "put their files back, or copy all files of another backup into the archive; if they are gone for good, run `snakepit backup URL --accept-loss`";
@@ -132,8 +128,7 @@ fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
 
 /// Check how close the cluster is to its limits, and to full disks. Nodes of earlier releases report neither.
 fn room(checks: &mut Checks, nodes: &[NodeStatus]) {
-    let mut statuses = nodes.iter().flat_map(|node| &node.status);
-    let has_limits = statuses.any(|status| !status.limits.is_empty());
+    let has_limits = statuses(nodes).any(|status| !status.limits.is_empty());
     let limits = has_limits.then(|| "no limit is near".to_owned());
     for (name, warnings, otherwise) in [
         ("limits", capacity::near_limits(nodes), limits),
@@ -295,11 +290,7 @@ async fn chain(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
 
 /// The hash of a node's event log at a position.
 async fn hash_at(client: &Client, node: &NodeStatus, position: u64) -> Result<Vec<u8>> {
-    let query = EventQuery {
-        from: position,
-        limit: 1,
-        ..EventQuery::default()
-    };
+    let query = EventQuery::range(position, 0).with_limit(1);
     let own = node.status.as_ref().and_then(|status| status.own.clone());
     let reached = client.reach(&own.unwrap_or_default()).await?;
     let mut events = reached.client.read_events(query);

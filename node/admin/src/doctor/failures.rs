@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use snakepit_client::{CallCursor, CallQuery, Client, ClientError, Job, JobQuery, ListedCall};
+use snakepit_client::{
+    CallCursor, CallQuery, Client, ClientError, Job, JobQuery, JobState, ListedCall,
+};
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::counted;
@@ -68,7 +70,7 @@ async fn recent_calls(client: &Client, since_ms: u64) -> Result<Vec<ListedCall>,
 
 /// The failed jobs, and whether all ended jobs were searched for them.
 async fn failed_jobs(client: &Client) -> Result<(Vec<Job>, bool), ClientError> {
-    let query = JobQuery::in_states(&["failed"]);
+    let query = JobQuery::in_states(&[JobState::Failed]);
     let (mut jobs, mut token) = (Vec::new(), String::new());
     for _ in 0..PAGES_MAX {
         let page = client.find_jobs(&query, JOBS_PER_PAGE, &token).await?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses};
+use snakepit_client::{Client, ClientError, Job, JobQuery, JobState, Pauses};
 use snakepit_local::check::Checks;
 use snakepit_machine::wording::{is_rate_limited, split_hint};
 use snakepit_report::format::{counted, human_ms};
@@ -40,10 +40,7 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
 
 /// A cron job never ends as `failed`, so nothing else shows that its runs do.
 async fn failing_cron_jobs(checks: &mut Checks, client: &Client) {
-    let query = JobQuery {
-        states: vec!["waiting".into()],
-        ..JobQuery::default()
-    };
+    let query = JobQuery::in_states(&[JobState::Waiting]);
     let has_failed =
         |job: &Job| !job.cron.is_empty() && !["", "ok"].contains(&job.outcome.as_str());
     let (mut failed, mut token) = (Vec::new(), String::new());
@@ -80,17 +77,11 @@ async fn stuck(client: &Client) -> Result<Vec<(u64, Job)>, ClientError> {
     let mut waiting = Vec::new();
     for (tool, ready) in idle_tools(client).await?.into_iter().take(TOOLS_MAX) {
         let query = JobQuery {
-            states: vec!["ready".into()],
             tool,
-            ..JobQuery::default()
+            ..JobQuery::in_states(&[JobState::Ready])
         };
-        waiting.extend(
-            client
-                .list_jobs(&query, 1)
-                .await?
-                .pop()
-                .map(|job| (ready, job)),
-        );
+        let job = client.list_jobs(&query, 1).await?.pop();
+        waiting.extend(job.map(|job| (ready, job)));
     }
     if waiting.is_empty() {
         return Ok(waiting);
@@ -103,7 +94,7 @@ async fn stuck(client: &Client) -> Result<Vec<(u64, Job)>, ClientError> {
             continue;
         };
         let now = client.job_status(&job.id()).await.ok();
-        let now = now.filter(|now| now.state == "ready" && now.attempt == job.attempt);
+        let now = now.filter(|now| now.is(JobState::Ready) && now.attempt == job.attempt);
         let now = now.filter(|now| !is_rate_limited(&now.reason));
         stuck.extend(now.map(|job| (*ready, job)));
     }

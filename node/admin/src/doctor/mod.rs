@@ -1,14 +1,13 @@
 //! Checks an installation, and says how to correct problems. Each group of checks has its own file.
 
 mod cluster;
-mod crashes;
 mod disk;
 mod failures;
 mod jobs;
 mod machine;
-mod packages;
 mod ports;
 mod tools;
+mod workers;
 
 use std::time::Duration;
 

@@ -172,9 +172,6 @@ impl Members<'_> {
 }
 
 async fn running_on(client: &Client, node: u64) -> Result<Vec<Job>, ClientError> {
-    let query = JobQuery {
-        node,
-        ..JobQuery::in_states(&["running"])
-    };
+    let query = JobQuery::running_on(node);
     client.list_jobs(&query, usize::MAX).await
 }

@@ -1,6 +1,6 @@
 //! Deploys projects, and reads their releases from the event log.
 
-mod history;
+mod past_releases;
 mod rollout;
 mod warnings;
 
@@ -16,7 +16,7 @@ use snakepit_proto::cluster::Release;
 use snakepit_release::{Bundle, Runtime, Target};
 use snakepit_report::{Error, Notes, Result, failed, tell};
 
-pub use self::history::{History, Record};
+pub use self::past_releases::{PastRelease, PastReleases};
 pub use self::rollout::{Deployed, Rollout};
 pub use self::warnings::Warnings;
 
@@ -109,7 +109,7 @@ pub async fn pack(
         None => {
             settings
                 .as_ref()
-                .map_err(|problem| Error::failed(problem).after(MANIFEST))?;
+                .map_err(|problem| Error::failed(problem).context(MANIFEST))?;
             tell!(
                 notes,
                 "no cluster is available, so the Python and the labels of its nodes are not checked"
@@ -156,7 +156,7 @@ pub async fn pack(
 async fn plan(client: &Client, pool: &str, definition_json: &str) -> Result<Target> {
     let plan = client.plan_release(pool, definition_json).await;
     let plan = plan.map_err(|error| match error {
-        ClientError::Invalid(_) => Error::from(error).after(MANIFEST),
+        ClientError::Invalid(_) => Error::from(error).context(MANIFEST),
         error => explain(error),
     })?;
     Ok(Target {

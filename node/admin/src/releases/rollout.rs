@@ -12,7 +12,7 @@ use snakepit_proto::release_id;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 
 use super::warnings::has_size_0;
-use super::{History, Warnings, explain};
+use super::{PastReleases, Warnings, explain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the standby workers of a current release may take to replace the old ones.
@@ -89,15 +89,10 @@ impl<'a> Rollout<'a> {
     }
 
     async fn state(&self, rollout: &str) -> Result<(PoolReleases, Vec<RolloutProgress>)> {
-        let response = self
-            .client
-            .releases(&self.pool, rollout)
-            .await
-            .map_err(explain)?;
-        Ok((
-            response.pools.into_iter().next().unwrap_or_default(),
-            response.nodes,
-        ))
+        let response = self.client.releases(&self.pool, rollout).await;
+        let response = response.map_err(explain)?;
+        let releases = response.pools.into_iter().next().unwrap_or_default();
+        Ok((releases, response.nodes))
     }
 
     async fn stage(&mut self) -> Result {
@@ -176,7 +171,7 @@ impl<'a> Rollout<'a> {
         let mut deadline = None;
         loop {
             let (releases, nodes) = self.state(&rollout).await.map_err(|error| {
-                error.further_hint(
+                error.append_hint(
                     "the rollout continues, and `snakepit release ls` shows its outcome",
                 )
             })?;
@@ -189,8 +184,8 @@ impl<'a> Rollout<'a> {
                             .hint("go back with `snakepit release rollback`, and upgrade any nodes that are older than 0.5"));
                     }
                     return result.map_err(|error| {
-                        let error = error.after("the release is current, but does not run");
-                        error.further_hint("or go back with `snakepit release rollback`")
+                        let error = error.context("the release is current, but does not run");
+                        error.append_hint("or go back with `snakepit release rollback`")
                     });
                 }
             } else if is_own(&releases.candidate) {
@@ -256,8 +251,8 @@ impl<'a> Rollout<'a> {
     }
 
     async fn logged_reason(&self) -> Result<Error> {
-        let mut history = History::open(self.client, &self.pool).await?;
-        while let Some(record) = history.next().await? {
+        let mut past = PastReleases::open(self.client, &self.pool).await?;
+        while let Some(record) = past.next().await? {
             if record.release.rollout == self.release.rollout {
                 return Ok(match &*record.reason {
                     _ if record.was_deployed() => {
@@ -273,7 +268,7 @@ impl<'a> Rollout<'a> {
 }
 
 fn node_error(node: &RolloutProgress) -> Error {
-    let mut error = Error::failed(&node.problem).after(&format!("node {}", node.node_id));
+    let mut error = Error::failed(&node.problem).context(&format!("node {}", node.node_id));
     // Unlike a pool, a failed rollout does not keep trying.
     error.hint.take_if(|hint| promises_automatic_start(hint));
     error.hint("fix the cause, and deploy again")

@@ -1,15 +1,16 @@
 //! Calls a tool again as the log recorded it, and compares the results.
 
-mod difference;
 mod runs;
 mod selection;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use prost::Message as _;
+use serde::Serialize;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, Moment, bytes_to_json};
+use snakepit_client::{CallAnswer, Client, EventQuery, Moment, bytes_to_json};
 use snakepit_evidence::journal::{Journal, journal};
 use snakepit_evidence::source::decoded;
 use snakepit_machine::SEALED_PREFIX;
@@ -17,7 +18,6 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_report::{Kind, Notes, Result, failed, tell};
 use tokio::time::sleep;
 
-pub use self::difference::{DIFFERENCES_MAX, Difference};
 use self::selection::FORK_PREFIX;
 pub use self::selection::Selection;
 
@@ -32,12 +32,12 @@ const JOURNAL_ATTEMPTS: u32 = 5;
 /// Time between these attempts.
 const JOURNAL_DELAY: Duration = Duration::from_millis(100);
 
-/// How calls run again.
+/// Options for replaying calls.
 #[derive(Debug)]
 pub struct Replay {
     /// The pool that runs them; `None` for the one that the recorded call named.
     pub pool: Option<String>,
-    /// Maximum duration of each call; `None` for the time limit of the client.
+    /// Timeout for each call; `None` for the client's.
     pub deadline: Option<Duration>,
     /// Whether the JSON describes both runs. This takes further reads of the log.
     pub has_details: bool,
@@ -50,7 +50,7 @@ pub struct Replay {
 pub struct Comparison {
     /// How the results differ, or why the call has not run.
     pub differences: Result<Vec<Difference>, String>,
-    /// For programs.
+    /// The comparison as JSON.
     pub json: Json,
 }
 
@@ -156,7 +156,7 @@ impl Replay {
     }
 }
 
-/// An object with the fields of two.
+/// Add the fields of `more` to `object`.
 fn merged(mut object: Json, more: Json) -> Json {
     for (name, value) in more.as_object().into_iter().flatten() {
         object[name] = value.clone();
@@ -164,7 +164,7 @@ fn merged(mut object: Json, more: Json) -> Json {
     object
 }
 
-/// What the log says about a call, and why it cannot run again.
+/// Describe a recorded call without running it, including why it cannot be replayed, if it cannot.
 pub async fn plan(client: &Client, id: &str) -> Result<Json> {
     let journal = journal(client, id).await?;
     let mut more = json!({ "call": id });
@@ -238,24 +238,14 @@ async fn fork(client: &Client, session: &str, position: u64) -> Result<String> {
     Ok(client.import_session(&id, export).await?.value.session_id)
 }
 
-/// The position of the first event that the fork must not have. An atomic tool has seen the session as it was just before
-/// its commit, however long it has waited and however often it has run.
+/// The position of the first event that the fork must not include. An atomic tool saw the session as it was just before
+/// its commit, no matter how long it waited or how often it ran.
 async fn first_unseen_position(client: &Client, journal: &Journal) -> Result<u64> {
     if journal.commit_id.is_empty() {
         return Ok(journal.start_position);
     }
-    let mut caused = decoded(
-        client,
-        EventQuery {
-            from: journal.start_position + 1,
-            to: journal.end_position,
-            filter: EventFilter {
-                call_id: journal.call.call_id.clone(),
-                ..EventFilter::default()
-            },
-            ..EventQuery::default()
-        },
-    );
+    let query = EventQuery::range(journal.start_position + 1, journal.end_position);
+    let mut caused = decoded(client, query.in_call(&journal.call.call_id));
     let first = caused.next().await.transpose()?;
     // If the call has written beside its transaction, the replay makes this change again.
     let commit = first.filter(|event| event.cause.request_id == journal.commit_id);
@@ -271,5 +261,59 @@ fn outcome(answer: CallAnswer) -> Json {
         Ok(result) if answer.binary.is_empty() => json!({ "result": result }),
         Ok(result) => json!({ "result": result, "binary": bytes_to_json(&answer.binary) }),
         Err(error) => json!({ "error": { "type": error.r#type, "message": error.message } }),
+    }
+}
+
+/// Maximum number of differences to report.
+pub const DIFFERENCES_MAX: usize = 100;
+
+/// A difference between two results.
+#[derive(Debug, PartialEq, Serialize)]
+pub struct Difference {
+    /// JSON pointer.
+    pub path: String,
+    /// The recorded value; `None` if there was none at this path.
+    pub recorded: Option<Json>,
+    /// The replayed value; `None` if there is none at this path.
+    pub replayed: Option<Json>,
+}
+
+impl Difference {
+    /// The first differences between two results.
+    pub fn between(recorded: &Json, replayed: &Json) -> Vec<Self> {
+        let mut differences = Vec::new();
+        compare("", Some(recorded), Some(replayed), &mut differences);
+        differences
+    }
+}
+
+/// Add the differences between two values, up to [`DIFFERENCES_MAX`]. `path` is the JSON pointer of the values.
+fn compare(
+    path: &str,
+    recorded: Option<&Json>,
+    replayed: Option<&Json>,
+    differences: &mut Vec<Difference>,
+) {
+    if recorded == replayed || differences.len() == DIFFERENCES_MAX {
+        return;
+    }
+    match (recorded, replayed) {
+        (Some(Json::Object(before)), Some(Json::Object(now))) => {
+            for key in before.keys().chain(now.keys()).collect::<BTreeSet<_>>() {
+                let path = format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
+                compare(&path, before.get(key), now.get(key), differences);
+            }
+        }
+        (Some(Json::Array(before)), Some(Json::Array(now))) => {
+            for index in 0..before.len().max(now.len()) {
+                let path = format!("{path}/{index}");
+                compare(&path, before.get(index), now.get(index), differences);
+            }
+        }
+        _ => differences.push(Difference {
+            path: path.to_owned(),
+            recorded: recorded.cloned(),
+            replayed: replayed.cloned(),
+        }),
     }
 }

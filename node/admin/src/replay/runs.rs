@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery};
+use snakepit_client::{CallAnswer, Client, EventQuery};
 use snakepit_evidence::journal::Journal;
 use snakepit_evidence::source::decoded;
 use snakepit_evidence::value_json;
@@ -79,19 +79,9 @@ async fn written(client: &Client, journal: &Journal) -> Result<Vec<Json>> {
     if call.session_id.is_empty() {
         return Ok(Vec::new());
     }
-    let mut events = decoded(
-        client,
-        EventQuery {
-            session: call.session_id.clone(),
-            from: journal.start_position,
-            to: journal.end_position,
-            filter: EventFilter {
-                call_id: call.call_id.clone(),
-                ..Default::default()
-            },
-            ..Default::default()
-        },
-    );
+    let query = EventQuery::range(journal.start_position, journal.end_position);
+    let query = query.in_session(&call.session_id).in_call(&call.call_id);
+    let mut events = decoded(client, query);
     let mut written = BTreeMap::<String, Json>::new();
     while let Some(event) = events.next().await {
         let payload = event?.payload;

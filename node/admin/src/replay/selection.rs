@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use futures_util::StreamExt as _;
-use snakepit_client::{Client, EventFilter, EventQuery};
+use snakepit_client::{Client, EventQuery};
 use snakepit_evidence::source::decoded;
 use snakepit_machine::{Payload, stored};
 use snakepit_report::{Notes, Result, failed, tell};
@@ -28,15 +28,10 @@ impl Selection {
     /// The ids of the calls, in the order of the log. Calls of other replays are left out, and so are calls whose
     /// arguments are not in the log.
     pub async fn find(&self, client: &Client, notes: Notes) -> Result<Vec<String>> {
-        let query = EventQuery {
-            filter: EventFilter {
-                events: vec!["CallStarted".into()],
-                tool: self.tool.clone().unwrap_or_default(),
-                since_ms: self.since.unwrap_or(0),
-                ..Default::default()
-            },
-            ..Default::default()
-        };
+        let mut query = EventQuery::default();
+        query.filter.events = vec!["CallStarted".into()];
+        query.filter.tool = self.tool.clone().unwrap_or_default();
+        query.filter.since_ms = self.since.unwrap_or(0);
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
         let mut events = decoded(client, query);
         let (mut calls, mut has_more) = (VecDeque::new(), false);

@@ -1,21 +1,24 @@
-//! Finds the keys of the restored subjects. They are not in the log, because it must be possible to destroy them.
+//! Restores the keys, which are not in the log so that they can be destroyed: those of subjects, and the key that signs
+//! checkpoints.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use snakepit_evidence::checkpoint::{Checkpoint, SigningKey};
 use snakepit_keys::{Key, KeyId, KeyStore};
-use snakepit_report::{Error, Result};
+use snakepit_report::{Error, Notes, Result, tell};
 use snakepit_storage::StateStore;
 use snakepit_storage::restore::RestoreSource;
 
+use super::owner::FileOwner;
 use crate::key_copies::KeyCopies;
+use crate::keys::SIGNING_KEY;
 
 /// Number of subjects that are read at once.
 const SUBJECTS: usize = 1_024;
 
-/// The subjects that a folder with copies of keys knows to be erased, by the ids of their keys. Fails if there is no such
-/// folder.
+/// The subjects that a key backup records as erased, by key id. Fails if the directory does not exist.
 pub(super) fn erased(
     folder: Option<&Path>,
     source: &RestoreSource,
@@ -31,8 +34,8 @@ pub(super) fn erased(
     })
 }
 
-/// Read the keys of all subjects from these folders, except those of erased subjects, and pass them on in batches. Returns
-/// the subjects whose keys are missing.
+/// Read the key of every subject that is not erased from these directories, and pass them on in batches. Returns the
+/// subjects whose keys are missing.
 pub(super) fn find_all(
     folders: &[PathBuf],
     state: &StateStore,
@@ -74,4 +77,58 @@ fn find(folders: &[PathBuf], id: &KeyId) -> io::Result<Option<Key>> {
         }
     }
     result
+}
+
+/// Whether the key in a file signed a backup. `None` if the source has no signature.
+pub(super) fn has_signed(key: &Path, source: &RestoreSource) -> Option<bool> {
+    let RestoreSource::Backup(backup) = source else {
+        return None;
+    };
+    let note = Some(&backup.manifest().checkpoint).filter(|note| !note.is_empty())?;
+    let key = SigningKey::load(key);
+    Some(key.is_ok_and(|key| Checkpoint::open(note, &key.verifying()).is_ok()))
+}
+
+/// Copy the signing key from a key backup to the file named in the settings, unless that file exists.
+pub(super) fn restore_signing_key(
+    keys: Option<&Path>,
+    source: &RestoreSource,
+    target: &Path,
+    owner: Option<FileOwner>,
+    notes: Notes,
+) -> io::Result<()> {
+    if target.as_os_str().is_empty() {
+        return Ok(());
+    }
+    let shown = target.display();
+    let Some(copy) = keys
+        .map(|keys| keys.join(SIGNING_KEY))
+        .filter(|copy| copy.exists())
+    else {
+        if !target.exists() {
+            tell!(
+                notes,
+                "warning: the node cannot start without {shown}, the checkpoint signing key\nhint: copy it there, or create a new one with `snakepit log keygen`"
+            );
+        }
+        return Ok(());
+    };
+    if !target.exists() {
+        let copied = SigningKey::load(&copy).and_then(|key| key.save(target));
+        copied.map_err(|error| {
+            io::Error::other(format!(
+                "cannot copy {} to {shown}: {error}",
+                copy.display()
+            ))
+        })?;
+        tell!(notes, "the checkpoint signing key was copied to {shown}");
+        owner.inspect(|owner| owner.give(target, notes));
+    }
+    if has_signed(target, source) == Some(false) {
+        tell!(
+            notes,
+            "warning: {shown} is not the key that signed this backup\nhint: to keep using the old key, put it there before you start the node"
+        );
+    }
+    Ok(())
 }

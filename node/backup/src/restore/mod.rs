@@ -4,7 +4,6 @@ mod keys;
 mod old_cluster;
 mod owner;
 mod rehearsal;
-mod signing_key;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -166,7 +165,13 @@ impl RestorePlan {
                 // This may fail, so it comes before the long part.
                 (Step::Opened, keys) => {
                     let target = &settings.audit.signing_key;
-                    signing_key::provide(keys.as_deref(), &source.events, target, owner, notes)?;
+                    keys::restore_signing_key(
+                        keys.as_deref(),
+                        &source.events,
+                        target,
+                        owner,
+                        notes,
+                    )?;
                 }
                 // Now it is certain which subjects are erased.
                 (Step::Recorded, _) => {

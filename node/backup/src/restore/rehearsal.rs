@@ -15,7 +15,7 @@ use snakepit_storage::restore::{
     self, FirstNode, Purpose, RestoreOptions, RestoreSource, Restored, Step,
 };
 
-use super::{keys, progress, signing_key};
+use super::{keys, progress};
 use crate::keys::SIGNING_KEY;
 
 /// Limits of one read.
@@ -63,7 +63,7 @@ pub async fn rehearse(
     };
     let folder = keys.map(Path::to_owned);
     let key = keys.map(|keys| keys.join(SIGNING_KEY));
-    let wrong_key = key.filter(|key| signing_key::has_signed(key, &source) == Some(false));
+    let wrong_key = key.filter(|key| keys::has_signed(key, &source) == Some(false));
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let mut work = tokio::task::spawn_blocking(move || {

@@ -90,7 +90,7 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
                 }
             }
             Err(error) => {
-                warn(&Error::from(error).after(&format!("node {node} does not list its calls")))
+                warn(&Error::from(error).context(&format!("node {node} does not list its calls")))
             }
         }
     }
@@ -109,7 +109,7 @@ async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<L
         }
         // Only auditors read the log. Others still see what runs.
         Err(error @ ClientError::Denied(_)) if query.outcomes.is_empty() => {
-            warn(&Error::from(error).after("finished calls are not shown"));
+            warn(&Error::from(error).context("finished calls are not shown"));
             Ok(Vec::new())
         }
         Err(error) => Err(error.into()),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde_json::{Value as Json, json};
-use snakepit_admin::releases::{History, Record, Rollout};
+use snakepit_admin::releases::{PastRelease, PastReleases, Rollout};
 use snakepit_client::Client;
 use snakepit_local::project::{MANIFEST, Project};
 use snakepit_proto::cluster::PoolReleases;
@@ -46,7 +46,7 @@ pub(crate) enum Verb {
     },
 }
 
-const COLUMNS: &[Column<Record>] = &[
+const COLUMNS: &[Column<PastRelease>] = &[
     ("release", "release", |it| {
         Cell::text(release_id(&it.release.digest))
     }),
@@ -81,7 +81,7 @@ const COLUMNS: &[Column<Record>] = &[
         Cell::value(&serde_json::from_str::<Json>(&it.release.definition_json).unwrap_or_default())
     }),
 ];
-const FAILURE: &[Column<Record>] = &[
+const FAILURE: &[Column<PastRelease>] = &[
     ("cause", "cause", |it| Cell::toned(&it.cause, Tone::Long)),
     ("output", "output", |it| {
         Cell::toned(it.output.trim_end(), Tone::Long)
@@ -93,18 +93,18 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let client = context.client()?;
     match verb {
         Verb::Ls { pool } => {
-            let mut history = History::open(&client, pool.as_deref().unwrap_or_default()).await?;
+            let mut past = PastReleases::open(&client, pool.as_deref().unwrap_or_default()).await?;
             let mut records = Vec::new();
-            while let Some(record) = history.next().await? {
+            while let Some(record) = past.next().await? {
                 records.push(record);
             }
             context.table_of(LISTED, COLUMNS, &records)
         }
         Verb::Show { id } => {
-            let mut history = History::open(&client, "").await?;
-            let mut records = history.find(&id).await?;
+            let mut past = PastReleases::open(&client, "").await?;
+            let mut records = past.find(&id).await?;
             // The latest rollout may have failed although an earlier one has not, for example for a missing secret.
-            history.add_cause(&mut records[0]).await?;
+            past.add_cause(&mut records[0]).await?;
             let deployed = records.iter().find(|record| record.was_deployed());
             let mut shown = deployed.unwrap_or(&records[0]).clone();
             shown.cause.clone_from(&records[0].cause);
@@ -117,23 +117,23 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
                 _ => None,
             };
             let pool = pool.or_else(|| project.clone()).unwrap_or_default();
-            let history = History::open(&client, &pool).await?;
-            if project.is_some() && history.pools.is_empty() {
+            let past = PastReleases::open(&client, &pool).await?;
+            if project.is_some() && past.pools.is_empty() {
                 return Err(
                     failed!("{pool}, the project in this directory, is not deployed")
                         .hint("name another pool with --pool; see `snakepit release ls`"),
                 );
             }
-            roll_back(context, &client, history, id).await
+            roll_back(context, &client, past, id).await
         }
         Verb::Get { id, to } => {
-            let mut history = History::open(&client, "").await?;
-            let records = history.find(&id).await?;
+            let mut past = PastReleases::open(&client, "").await?;
+            let records = past.find(&id).await?;
             let (pool, digest) = (&records[0].pool, &records[0].release.digest);
             let id = release_id(digest);
             // The name comes from the cluster.
             let to = to.unwrap_or_else(|| format!("{}-{id}", pool.replace('/', "-")).into());
-            let (bundle, release) = (history.bundle(&records).await?, &records[0].release);
+            let (bundle, release) = (past.bundle(&records).await?, &records[0].release);
             snakepit_release::unpack(&bundle, &to, &release.git_commit, release.git_dirty)?;
             let json = json!({ "pool": pool, "release": id, "digest": hex(digest), "dir": to.to_string_lossy() });
             context.done(
@@ -147,20 +147,20 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
 async fn roll_back(
     context: &Context,
     client: &Client,
-    mut history: History<'_>,
+    mut past: PastReleases<'_>,
     id: Option<String>,
 ) -> Result {
     let (pool, release, bundle) = match id {
-        Some(id) => match history.kept(&id) {
+        Some(id) => match past.kept(&id) {
             Some((pool, release)) => (pool, release, Vec::new()),
             None => {
-                let records = history.find(&id).await?;
-                let bundle = history.bundle(&records).await?;
+                let records = past.find(&id).await?;
+                let bundle = past.bundle(&records).await?;
                 (records[0].pool.clone(), records[0].release.clone(), bundle)
             }
         },
         None => {
-            let releases = only_pool(history.pools)?;
+            let releases = only_pool(past.pools)?;
             let pool = releases.pool;
             if let Some(candidate) = releases.candidate {
                 return cancel(
@@ -215,7 +215,7 @@ fn current_project() -> Result<Option<String>> {
         match Project::read(dir) {
             Ok(project) => return Ok(Some(project.name)),
             Err(error) if manifest.contains("tool.snakepit") => {
-                return Err(error.further_hint("or name the pool with --pool"));
+                return Err(error.append_hint("or name the pool with --pool"));
             }
             Err(_) => {}
         }

@@ -144,7 +144,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
             )
         },
     });
-    let running = JobQuery::in_states(&["running"]);
+    let running = JobQuery::running_on(0);
     let delete = async |name: &str| {
         if !client.remove_user(name).await?.value {
             return Ok(None);

@@ -87,7 +87,7 @@ fn find_in_export(export: &SessionExport, read: &CallRead) -> Option<Json> {
 fn lookup<T>(response: Result<T, ClientError>) -> Result<Lookup<T>> {
     match response {
         Ok(response) => Ok(Ok(response)),
-        Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => Err(error.into()),
+        Err(error) if error.is_outage() => Err(error.into()),
         Err(error) => Ok(Err(error.message().to_owned())),
     }
 }

@@ -79,10 +79,6 @@ impl Resumable for Parts {
         }
         Ok(Some(export))
     }
-
-    fn is_finite(&self) -> bool {
-        false
-    }
 }
 
 /// Add more items to a list.

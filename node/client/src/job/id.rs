@@ -1,16 +1,40 @@
-//! The id of a job.
+//! The id and the state of a job. Only this module parses them.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::ClientError;
 
-/// The id of a job. Its text is `NAME@SESSION`.
+snakepit_machine::text_enum! {
+    /// The state of a job. The text is its name in messages.
+    pub enum JobState as name {
+        /// It is not due yet, or waits for other jobs.
+        Waiting = "waiting",
+        /// It waits for a worker.
+        Ready = "ready",
+        /// An attempt is running.
+        Running = "running",
+        /// Its tool returned a value.
+        Succeeded = "succeeded",
+        /// Its last attempt failed.
+        Failed = "failed",
+        /// It was cancelled.
+        Cancelled = "cancelled",
+    }
+}
+
+impl From<JobState> for String {
+    fn from(state: JobState) -> Self {
+        state.name().to_owned()
+    }
+}
+
+/// The id of a job, written as `NAME@SESSION`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId {
     /// Name of the job in its session. It has no `@`.
     pub name: String,
-    /// Empty for the caller's session for jobs without one.
+    /// Empty for the session that holds the caller's jobs without one.
     pub session: String,
 }
 
@@ -25,7 +49,7 @@ impl JobId {
 impl FromStr for JobId {
     type Err = ClientError;
 
-    /// A name alone means a job that the caller has submitted without a session.
+    /// A bare name means a job that the caller submitted without a session.
     fn from_str(text: &str) -> Result<Self, ClientError> {
         match text.split_once('@') {
             None if !text.is_empty() => Ok(Self::new(text, "")),

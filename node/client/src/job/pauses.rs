@@ -70,11 +70,7 @@ impl Client {
     ) -> Result<Option<Job>> {
         // A node that is behind would miss the last starts before a pause.
         let client = self.clone().with_consistency(Consistency::Linearizable);
-        let query = JobQuery {
-            states: vec!["running".into()],
-            node,
-            ..JobQuery::default()
-        };
+        let query = JobQuery::running_on(node);
         let started = Instant::now();
         loop {
             let job = client.list_jobs(&query, 1).await?.pop();

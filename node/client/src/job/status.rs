@@ -7,8 +7,8 @@ use serde_json::{Map, Value as Json};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_proto::session;
 
-use super::JobId;
 use super::request::millis;
+use super::{JobId, JobState};
 use crate::error::Result;
 use crate::json::any_to_json;
 use crate::{CallAnswer, ClientError};
@@ -28,17 +28,18 @@ impl Deref for Job {
 }
 
 impl Job {
-    /// All states.
-    pub const STATES: [&str; 6] = [
-        "waiting",
-        "ready",
-        "running",
-        "succeeded",
-        "failed",
-        "cancelled",
-    ];
     /// The states of a job that has not ended.
-    pub const OPEN: [&str; 3] = ["waiting", "ready", "running"];
+    pub const OPEN: [JobState; 3] = [JobState::Waiting, JobState::Ready, JobState::Running];
+
+    /// Its state; `None` for one that only a later release knows.
+    pub fn state(&self) -> Option<JobState> {
+        JobState::from_name(&self.0.state)
+    }
+
+    /// Whether it is in this state.
+    pub fn is(&self, state: JobState) -> bool {
+        self.state() == Some(state)
+    }
 
     /// Its id.
     pub fn id(&self) -> JobId {
@@ -47,20 +48,20 @@ impl Job {
 
     /// Whether it has not ended.
     pub fn is_open(&self) -> bool {
-        Self::OPEN.contains(&self.state.as_str())
+        Self::OPEN.iter().any(|state| self.is(*state))
     }
 
     /// Whether it has ended without success, so that it can be submitted again.
     pub fn can_retry(&self) -> bool {
-        matches!(self.state.as_str(), "failed" | "cancelled")
+        self.is(JobState::Failed) || self.is(JobState::Cancelled)
     }
 
     /// The duration of its latest attempt, up to now if that still runs. `None` if it is not known.
     pub fn duration_ms(&self) -> Option<u64> {
-        match self.state.as_str() {
+        match self.state() {
             // It has had no attempt, or it has ended between two of them.
             _ if self.started_ms == 0 || self.call_id.is_empty() => None,
-            "running" => Some(since(self.started_ms)),
+            Some(JobState::Running) => Some(since(self.started_ms)),
             _ => self.ended_ms.checked_sub(self.started_ms),
         }
     }
@@ -128,7 +129,7 @@ impl Job {
             let what = format!("is still {}", self.state);
             return Err(ClientError::Refused(text(&what, "wait for it again")));
         }
-        if self.state == "cancelled" {
+        if self.is(JobState::Cancelled) {
             return Err(ClientError::Refused(text("was cancelled", RETRY)));
         }
         if self.outcome == "lost" {

@@ -7,7 +7,7 @@ use snakepit_proto::session::{JobUpdate, StreamJobRequest};
 use tonic::Streaming;
 
 use super::JobId;
-use crate::call::{Retry, Timeout, rpc};
+use crate::call::{Timeout, rpc};
 use crate::error::Result;
 use crate::resumable::{ItemStream, Resumable, stream_of};
 use crate::{CallRequest, Client, ClientError};
@@ -34,10 +34,9 @@ impl Client {
         let first = answer.await?.value.message().await.ok().flatten();
         let update = first.and_then(|chunk| JobUpdate::decode(chunk.job_update).ok());
         let id = update.unwrap_or_default().job_id;
-        let (name, session) = id.split_once('@').ok_or_else(|| {
+        id.parse().map_err(|_| {
             ClientError::Unknown("the stream has ended before it named its job".into())
-        })?;
-        Ok(JobId::new(name, session))
+        })
     }
 }
 
@@ -49,9 +48,8 @@ impl Resumable for Updates {
     type Item = JobUpdate;
 
     async fn open(&mut self, client: &Client) -> Result<Streaming<JobUpdate>> {
-        let send = rpc!(Jobs::stream_job);
-        let answer = client.call(Retry::Read, Timeout::Stream, self.0.clone(), send);
-        Ok(answer.await?.value)
+        let request = self.0.clone();
+        client.open_stream(request, rpc!(Jobs::stream_job)).await
     }
 
     fn receive(&mut self, update: JobUpdate) -> Result<Option<JobUpdate>> {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
-use snakepit_client::{CallAnswer, CallRequest, Chunk, Client, bytes_to_json, parse_json};
+use snakepit_client::{
+    CallAnswer, CallRequest, Chunk, Client, bytes_to_json, is_queued_as_job, parse_json,
+};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
 
 use super::arguments::{Parameter, parameters};
@@ -182,27 +184,21 @@ impl<'a> Draft<'a> {
             is_limited_by_pool: true,
             ..CallRequest::default()
         };
-        let has_rate = self
-            .spec
-            .durable
-            .as_ref()
-            .is_some_and(|it| it.rate_runs > 0);
-        let (mut blocks, call_id) =
-            if self.spec.only_streams() && !self.spec.is_serial() && !has_rate {
-                stream(client, call).await
-            } else {
-                // So the log has the call whatever the journal of its pool is, and reloading the page does not repeat it.
-                call.idempotency_key = key.to_owned();
-                let answer = client.call_tool(call).await?.value;
-                let mut blocks = Vec::from(call::outcome(&answer.outcome));
-                if !(answer.stdout.is_empty() && answer.stderr.is_empty()) {
-                    blocks.extend([
-                        Block::Text(Text::plain("It printed:")),
-                        values::lines(&(answer.stdout + &answer.stderr)),
-                    ]);
-                }
-                (blocks, answer.call_id)
-            };
+        let (mut blocks, call_id) = if self.spec.only_streams() && !is_queued_as_job(&self.spec) {
+            stream(client, call).await
+        } else {
+            // So the log has the call whatever the journal of its pool is, and reloading the page does not repeat it.
+            call.idempotency_key = key.to_owned();
+            let answer = client.call_tool(call).await?.value;
+            let mut blocks = Vec::from(call::outcome(&answer.outcome));
+            if !(answer.stdout.is_empty() && answer.stderr.is_empty()) {
+                blocks.extend([
+                    Block::Text(Text::plain("It printed:")),
+                    values::lines(&(answer.stdout + &answer.stderr)),
+                ]);
+            }
+            (blocks, answer.call_id)
+        };
         let steps = [
             (!call_id.is_empty())
                 .then(|| Text::plain("Call ") + call_link(&self.spec.name, &call_id, session)),

@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 use serde_json::Value as Json;
-use snakepit_client::{CallAnswer, Client, EventFilter, EventQuery, ListedCall};
+use snakepit_client::{CallAnswer, Client, EventQuery, JobId, ListedCall};
 use snakepit_evidence::journal::Journal;
 use snakepit_machine::Event;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
@@ -87,7 +87,7 @@ fn facts(journal: &Journal) -> Block {
         ("Through", Text::plain(format!("node {}", journal.origin))),
     ];
     if let Some(job) = &journal.job {
-        let (name, session) = job.id.split_once('@').unwrap_or_default();
+        let JobId { name, session } = &job.id.parse::<JobId>().unwrap_or_default();
         let attempt = format!(", attempt {}, ", job.attempt);
         let submit = Text::link("submission", links::event(job.submit_position));
         facts.push((
@@ -140,18 +140,10 @@ async fn writes(
     if session.is_empty() {
         return Ok((Vec::new(), false));
     }
-    let query = EventQuery {
-        session: session.to_owned(),
-        from: journal.start_position,
-        to: journal.end_position,
-        limit: ROWS.into(),
-        filter: EventFilter {
-            call_id: id.to_owned(),
-            since_ms: journal.call.started_ms.saturating_sub(CLOCK_MARGIN_MS),
-            ..EventFilter::default()
-        },
-        ..EventQuery::default()
-    };
+    let range = EventQuery::range(journal.start_position, journal.end_position);
+    let mut query = range.in_session(session).in_call(id);
+    query.limit = ROWS.into();
+    query.filter.since_ms = journal.call.started_ms.saturating_sub(CLOCK_MARGIN_MS);
     let (mut events, next) = events::newest(client, query).await?;
     // The end of an attempt is no change that its tool has made.
     events.retain(|event| {
@@ -266,12 +258,9 @@ async fn neighbours(
     if position == 0 {
         return Ok(None);
     }
-    let query = |from, to| EventQuery {
-        session: session.to_owned(),
-        from,
-        to,
-        limit: ROWS.into(),
-        ..EventQuery::default()
+    let query = |from, to| {
+        let events = EventQuery::range(from, to).in_session(session);
+        events.with_limit(ROWS.into())
     };
     let (before, after) = tokio::try_join!(
         events::newest(client, query(0, position)),

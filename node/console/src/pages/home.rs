@@ -115,10 +115,7 @@ async fn agreement(nodes: &BTreeMap<u64, Node>) -> Option<Text> {
 
 /// The sessions with the newest events. The list of all sessions is sorted by id.
 async fn recent(client: &Client) -> Option<Block> {
-    let query = EventQuery {
-        limit: RECENT_EVENTS,
-        ..EventQuery::default()
-    };
+    let query = EventQuery::default().with_limit(RECENT_EVENTS);
     let mut ids = Vec::new();
     for event in events::newest(client, query).await.ok()?.0 {
         if !event.session_id.is_empty()

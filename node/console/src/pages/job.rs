@@ -1,6 +1,6 @@
 //! A job: its state, its arguments and its result, and its attempts.
 
-use snakepit_client::{Job, JobAttempt, JobId};
+use snakepit_client::{Job, JobAttempt, JobId, JobState};
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::Submit;
 use snakepit_report::format::human_ms;
@@ -51,10 +51,10 @@ pub(crate) fn above(job: &Job) -> Text {
 }
 
 pub(super) fn state(job: &Job) -> Text {
-    match job.state.as_str() {
-        "succeeded" => Text::good(&job.state),
-        "failed" => Text::bad(&job.state),
-        "cancelled" => Text::dim(&job.state),
+    match job.state() {
+        Some(JobState::Succeeded) => Text::good(&job.state),
+        Some(JobState::Failed) => Text::bad(&job.state),
+        Some(JobState::Cancelled) => Text::dim(&job.state),
         _ => Text::plain(&job.state),
     }
 }

@@ -1,6 +1,8 @@
 //! Lists of jobs: those of the cluster with filters, and the open ones of a session.
 
-use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses, StatusResponse, ToolJobs};
+use snakepit_client::{
+    Client, ClientError, Job, JobQuery, JobState, Pauses, StatusResponse, ToolJobs,
+};
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::cut_middle;
 
@@ -57,7 +59,7 @@ pub(crate) async fn page(request: Request) -> Result {
         Block::Steps(steps.into_iter().flatten().collect()),
     ];
     let fields = [
-        Field::filter("state", "State", state, Job::STATES),
+        Field::filter("state", "State", state, JobState::ALL.map(JobState::name)),
         Field::new("tool", "Tool", tool, Input::Line),
         Field::new("session", "Session", session, Input::Line),
     ];
@@ -84,11 +86,7 @@ pub(super) fn pauses(status: &StatusResponse) -> Option<Block> {
 
 /// The open jobs of a session; nothing if it has none.
 pub(super) async fn of_session(client: &Client, session: &str) -> Vec<Block> {
-    let query = JobQuery {
-        session: session.to_owned(),
-        states: Job::OPEN.map(str::to_owned).into(),
-        ..JobQuery::default()
-    };
+    let query = JobQuery::open_in(session);
     match client.find_jobs(&query, SESSION_ROWS, "").await {
         Ok(found) if found.jobs.is_empty() => Vec::new(),
         Ok(found) => {
@@ -109,15 +107,15 @@ fn numbers(tools: &[ToolJobs]) -> Vec<Block> {
     tools.sort_by_key(|jobs| std::cmp::Reverse(jobs.ready));
     let rows = tools.iter().take(ROWS as usize).map(|jobs| {
         let address = |state: &str| url("/jobs", &[("state", state), ("tool", &jobs.tool)]);
-        let number = |state: &str, number: u64| match number {
+        let number = |state: JobState, number: u64| match number {
             0 => Text::dim("0"),
-            _ => Text::link(count(number), address(state)).number(),
+            _ => Text::link(count(number), address(state.name())).number(),
         };
         vec![
             Text::link(&jobs.tool, address("")),
-            number("waiting", jobs.waiting),
-            number("ready", jobs.ready),
-            number("running", jobs.running),
+            number(JobState::Waiting, jobs.waiting),
+            number(JobState::Ready, jobs.ready),
+            number(JobState::Running, jobs.running),
         ]
     });
     let columns = ["Tool with open jobs", "Waiting", "Ready", "Running"];
@@ -135,7 +133,7 @@ fn table(label: &'static str, jobs: &[Job]) -> Table {
 fn row(job: &Job) -> Vec<Text> {
     let (session, name) = (&job.session_id, &job.name);
     let mut reason = Text::or_none(without_hint(&job.reason));
-    if job.state == "waiting" && job.due_ms > job.submitted_ms {
+    if job.is(JobState::Waiting) && job.due_ms > job.submitted_ms {
         reason = reason + ", due " + Text::time(job.due_ms);
     }
     vec![

@@ -1,6 +1,6 @@
 //! The event log with filters, the newest event first, and a single event.
 
-use snakepit_client::{EventFilter, EventQuery};
+use snakepit_client::{EventFilter, EventQuery, decode_event};
 use snakepit_evidence::event::EventJson;
 use snakepit_machine::Payload;
 
@@ -89,16 +89,12 @@ fn filters(request: &Request) -> Form {
 /// One event with all its fields.
 pub(crate) async fn event(request: Request) -> Result {
     let position = request.number("position")?;
-    let query = EventQuery {
-        to: position,
-        limit: 1,
-        ..EventQuery::default()
-    };
+    let query = EventQuery::range(0, position).with_limit(1);
     let stored = request.client.newest_events(query).await?.0.pop();
     let stored = stored.filter(|stored| stored.position == position);
     let stored =
         stored.ok_or_else(|| Problem::not_found(format!("there is no event {position}")))?;
-    let event = events::decode(&stored)?;
+    let event = decode_event(&stored)?;
     let json = serde_json::to_string_pretty(&EventJson {
         event: &event,
         hash: &stored.hash,

@@ -3,7 +3,6 @@
 mod form;
 mod format;
 mod parquet;
-mod raw;
 mod state;
 mod writer;
 
@@ -19,10 +18,9 @@ use tempfile::TempDir;
 
 pub use self::form::{Form, Line};
 pub(crate) use self::format::unknown_field;
-pub use self::raw::write_raw;
 pub use self::state::write_state;
 use self::writer::ExportWriter;
-pub use self::writer::decode_whole;
+pub use self::writer::{decode_whole, write_raw};
 use crate::source::LogSource;
 
 /// Write events to a file, and a manifest that describes the file. `progress` gets the number of events that the file
@@ -83,11 +81,7 @@ pub async fn write_file(
     }
     let count = end + 1 - first;
     if last < end {
-        let mut events = source.events(EventQuery {
-            from: last + 1,
-            to: end,
-            ..Default::default()
-        })?;
+        let mut events = source.events(EventQuery::range(last + 1, end))?;
         while let Some(stored) = events.next().await {
             writer.append(&stored?)?;
             progress(writer.last + 1 - first, count);

@@ -22,7 +22,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use snakepit_client::StoredEvent;
 use snakepit_machine::Event;
 use snakepit_proto::hex;
-use snakepit_report::file::NewFile;
+use snakepit_report::file::AtomicFile;
 use snakepit_report::format::time;
 use snakepit_report::{Error, Result, failed};
 
@@ -101,7 +101,7 @@ fn fields(event: &Event, stored: &StoredEvent) -> [Field; 20] {
 pub(crate) fn pack(lines: &Path, table: &Path) -> Result {
     let mut input = BufReader::new(File::open(lines).map_err(Error::file("read", lines))?);
     let cannot_write = |error| Error::file("write", table)(io::Error::other(error));
-    let out = NewFile::create(table).map_err(Error::file("write", table))?;
+    let out = AtomicFile::create(table).map_err(Error::file("write", table))?;
     let mut writer = writer(out, SCHEMA).map_err(cannot_write)?;
     let (mut rows, mut bytes) = (Vec::new(), 0);
     loop {
@@ -124,7 +124,10 @@ pub(crate) fn pack(lines: &Path, table: &Path) -> Result {
     out.finish().map_err(Error::file("write", table))
 }
 
-pub(super) fn writer(out: NewFile, schema: &str) -> TableResult<SerializedFileWriter<NewFile>> {
+pub(super) fn writer(
+    out: AtomicFile,
+    schema: &str,
+) -> TableResult<SerializedFileWriter<AtomicFile>> {
     // See `has_only_rows` for the reason why there are only rows.
     let properties = WriterProperties::builder()
         .set_created_by("snakepit".into())
@@ -136,7 +139,7 @@ pub(super) fn writer(out: NewFile, schema: &str) -> TableResult<SerializedFileWr
 }
 
 pub(super) fn write_group(
-    writer: &mut SerializedFileWriter<NewFile>,
+    writer: &mut SerializedFileWriter<AtomicFile>,
     rows: &[impl AsRef<[Field]>],
 ) -> TableResult<()> {
     let mut group = writer.next_row_group()?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use parquet::record::Field;
 use serde_json::Value as Json;
-use snakepit_report::file::NewFile;
+use snakepit_report::file::AtomicFile;
 use snakepit_report::{Error, Result};
 
 use super::parquet::{GROUP_BYTES, GROUP_ROWS_MAX, write_group, writer};
@@ -24,7 +24,7 @@ const SCHEMA: &str = "message state {
 /// number of rows.
 pub fn write_state(entries: &[(Key, Json)], path: &Path) -> Result<u64> {
     let write = || -> io::Result<u64> {
-        let mut writer = writer(NewFile::create(path)?, SCHEMA)?;
+        let mut writer = writer(AtomicFile::create(path)?, SCHEMA)?;
         let mut all = entries.iter().flat_map(rows).peekable();
         let (mut group, mut bytes, mut count) = (Vec::new(), 0, 0);
         while let Some(row) = all.next() {

@@ -1,32 +1,35 @@
-//! The file of an export: appended to event by event, and continued after an interruption.
+//! Writes export files: JSON lines, which resume after an interruption, and raw length-delimited protobuf messages.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
+use futures_util::StreamExt as _;
+use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use snakepit_client::{GetCheckpointResponse, StoredEvent};
 use snakepit_machine::Event;
 use snakepit_proto::{events, hex};
+use snakepit_report::file::AtomicFile;
 use snakepit_report::{Error, Result, failed};
 use snakepit_storage::tree::{Frontier, Hash, leaf_hash};
 
 use super::form::{Form, Line};
 use super::format::ExportFormat;
-use crate::source::decode;
+use crate::source::{Events, decode};
 
-/// Decode an event that must be shown in full.
+/// Decode an event that must be exported completely.
 ///
 /// # Errors
 ///
-/// If the event has fields that this release does not know, because a newer release wrote it.
+/// If a newer release wrote the event, with fields that this one does not know.
 pub fn decode_whole(stored: &StoredEvent) -> Result<Event> {
     events::check_whole(&stored.event)
         .map_err(|error| failed!("event {}: {error}", stored.position))?;
     decode(stored)
 }
 
-/// Appends events to a file, and computes what its manifest says about them.
+/// Appends events to a file, and computes the hashes for its manifest.
 pub(crate) struct ExportWriter {
     path: PathBuf,
     form: Form,
@@ -125,7 +128,7 @@ impl ExportWriter {
         Ok(())
     }
 
-    /// Add a line of the file to the properties for its manifest.
+    /// Include a line in the size and the hashes for the manifest.
     fn count(&mut self, line: &[u8], stored: &StoredEvent) {
         self.sha256.update(line);
         self.bytes += line.len() as u64;
@@ -155,4 +158,18 @@ impl ExportWriter {
         }
         Ok((self.bytes, self.sha256.finalize().into()))
     }
+}
+
+/// Write events to a file as they are stored, and return their number.
+pub async fn write_raw(mut events: Events, path: &Path) -> Result<u64> {
+    let cannot_write = || Error::file("write", path);
+    let mut out = AtomicFile::create(path).map_err(cannot_write())?;
+    let mut count = 0_u64;
+    while let Some(stored) = events.next().await {
+        let bytes = stored?.encode_length_delimited_to_vec();
+        out.write_all(&bytes).map_err(cannot_write())?;
+        count += 1;
+    }
+    out.finish().map_err(cannot_write())?;
+    Ok(count)
 }

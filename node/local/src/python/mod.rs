@@ -54,7 +54,7 @@ pub async fn check(python: &str) -> Result {
     let alternatives =
         "or choose a different Python with --python, or run without workers: --workers 0";
     let problem = unusable(python).await;
-    problem.map_or(Ok(()), |error| Err(error.further_hint(alternatives)))
+    problem.map_or(Ok(()), |error| Err(error.append_hint(alternatives)))
 }
 
 /// The current directory, if the adapter's module is in it.

@@ -5,7 +5,9 @@ mod stream;
 
 use std::time::Duration;
 
-use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPosition};
+use snakepit_client::{
+    CallAnswer, CallRequest, Chunk, ClientError, StreamPosition, is_queued_as_job,
+};
 use snakepit_proto::bridge::ToolSpec;
 
 use crate::input::{Parameters, duration, pair};
@@ -99,10 +101,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     };
     let mut request = request(args, tool.as_ref())?;
     request.is_limited_by_pool = !context.globals.is_timeout_given;
-    let is_job = |spec: &ToolSpec| {
-        spec.is_serial() || spec.durable.as_ref().is_some_and(|it| it.rate_runs > 0)
-    };
-    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_job) {
+    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_queued_as_job) {
         let id = client.submit_call(request).await.map_err(failure)?;
         let followed = job_stream::follow(context, &id, "");
         let Some(limit) = limit else {

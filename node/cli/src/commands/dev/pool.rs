@@ -74,7 +74,7 @@ pub(super) async fn apply(client: &Client, project: &Project) -> Result {
     if pools.get(&project.name) != Some(&wanted) {
         let definition = wanted.to_string();
         let put = client.put_pool(&project.name, &definition, 0, false).await;
-        put.map_err(|error| Error::from(error).after(MANIFEST))?;
+        put.map_err(|error| Error::from(error).context(MANIFEST))?;
     }
     if let Ok(pool) = parse_pool(&project.name, &wanted.to_string())
         && let Some(warning) = pool.env_file_warning()

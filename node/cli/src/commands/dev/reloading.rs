@@ -125,7 +125,7 @@ impl<'a> Reloader<'a> {
         };
         let project = match project.await {
             Ok(project) => project,
-            Err(error) => return print_error(error.further_hint("save a change to try again")),
+            Err(error) => return print_error(error.append_hint("save a change to try again")),
         };
         self.reload = Some(Reload {
             project,
@@ -149,7 +149,8 @@ impl<'a> Reloader<'a> {
                 Err(error) => {
                     reload.pending.insert(*id);
                     warn(
-                        &Error::from(error).after(&format!("node {id} keeps the old code for now")),
+                        &Error::from(error)
+                            .context(&format!("node {id} keeps the old code for now")),
                     );
                 }
             }

@@ -3,13 +3,13 @@
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
+use clap::builder::NonEmptyStringValueParser;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
-use snakepit_client::{Client, ClientError, Job, JobId, JobQuery};
+use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, JobState};
 use snakepit_report::format::counted;
 
-use super::{Target, tables};
+use super::{Target, state_parser, tables};
 use crate::output::line;
 use crate::{Context, Error, Result, failed, note};
 
@@ -30,7 +30,7 @@ pub(crate) struct Selection {
     #[arg(long, conflicts_with = "id")]
     all: bool,
     /// With --all: only jobs in one of these comma-separated states
-    #[arg(long, conflicts_with = "id", value_delimiter = ',', value_parser = PossibleValuesParser::new(Job::STATES.into_iter().chain(["open"])), value_name = "STATE")]
+    #[arg(long, conflicts_with = "id", value_delimiter = ',', value_parser = state_parser(), value_name = "STATE")]
     state: Vec<String>,
     /// With --all: only jobs for this tool
     #[arg(long, conflicts_with = "id", value_parser = NonEmptyStringValueParser::new(), value_name = "TOOL")]
@@ -114,10 +114,9 @@ pub(super) async fn cancel(
 ) -> Result {
     let states = ["open", "waiting", "ready", "running"];
     let jobs = selection.find(client, &states, node).await?;
-    let (waiting, others): (Vec<_>, Vec<_>) =
-        jobs.into_iter().partition(|job| job.state == "waiting");
-    let (ready, running): (Vec<_>, Vec<_>) =
-        others.into_iter().partition(|job| job.state == "ready");
+    let split = |jobs: Vec<Job>, state| jobs.into_iter().partition(|job| job.is(state));
+    let (waiting, others): (Vec<_>, Vec<_>) = split(jobs, JobState::Waiting);
+    let (ready, running) = split(others, JobState::Ready);
     let awaited = dependencies(client, &waiting).await?;
     let mut waiting = dependencies_first(waiting, &awaited);
     // The end of a job releases its dependents and the next serial job, and the end of a running one frees a slot.
@@ -152,7 +151,7 @@ async fn dependencies(client: &Client, jobs: &[Job]) -> Result<Dependencies> {
     let read = async |job: &Job| {
         let submit = match client.job_details(&job.id()).await {
             Ok(job) => job.0.submit,
-            Err(error) if is_outage(&error) => return Err(error),
+            Err(error) if error.is_outage() => return Err(error),
             // For example, it was deleted meanwhile. Its change reports that.
             Err(_) => None,
         };
@@ -185,10 +184,6 @@ fn dependencies_first(mut jobs: Vec<Job>, awaited: &Dependencies) -> Vec<Job> {
         }
     }
     sorted
-}
-
-fn is_outage(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unavailable(_) | ClientError::Unknown(_))
 }
 
 /// What has become of each job.
@@ -248,7 +243,7 @@ impl<'a> Report<'a> {
                 self.verb
             )),
             None => request.await.map_err(|error| {
-                self.outcomes.borrow_mut().has_outage |= is_outage(&error);
+                self.outcomes.borrow_mut().has_outage |= error.is_outage();
                 error.message().to_owned()
             }),
         };

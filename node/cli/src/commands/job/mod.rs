@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use serde_json::json;
-use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, Pauses};
+use snakepit_client::{Client, ClientError, JobId, JobQuery, JobState, Pauses};
 
 use crate::input::duration;
 use crate::output::{answers, job_stream, warn_of_pauses};
@@ -113,7 +113,7 @@ impl Target {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     /// Only jobs in one of these comma-separated states
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(Job::STATES.into_iter().chain(["open"])), value_name = "STATE")]
+    #[arg(long, value_delimiter = ',', value_parser = state_parser(), value_name = "STATE")]
     state: Vec<String>,
     /// Only jobs for this tool
     #[arg(long, value_name = "TOOL")]
@@ -127,6 +127,12 @@ pub(crate) struct ListArgs {
     /// Maximum number of jobs to list; 0 for all
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
+}
+
+/// Accepts the names of all states, and `open` for those of unfinished jobs.
+fn state_parser() -> PossibleValuesParser {
+    let names = JobState::ALL.map(JobState::name);
+    PossibleValuesParser::new(names.into_iter().chain(["open"]))
 }
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
@@ -205,8 +211,9 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
     }
     let answer = job.result().map_err(|error| match job.outcome.as_str() {
         _ if job.is_open() => Error::unavailable(error),
-        "deadline" => Error::from(error)
-            .further_hint("set this timeout with `snakepit job submit --deadline`"),
+        "deadline" => {
+            Error::from(error).append_hint("set this timeout with `snakepit job submit --deadline`")
+        }
         _ => error.into(),
     })?;
     context.json(&answers::value(answer)?)
@@ -261,7 +268,7 @@ fn failure(id: &JobId) -> impl FnOnce(ClientError) -> Error {
     let lacks_session = id.session.is_empty();
     move |error| match error {
         ClientError::NotFound(_) if lacks_session => {
-            Error::from(error).further_hint("for a job in a session, use NAME@SESSION or --session")
+            Error::from(error).append_hint("for a job in a session, use NAME@SESSION or --session")
         }
         error => error.into(),
     }

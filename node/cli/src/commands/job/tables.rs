@@ -1,7 +1,7 @@
 //! Prints jobs and their attempts.
 
 use serde_json::{Value as Json, json};
-use snakepit_client::{Job, JobAttempt};
+use snakepit_client::{Job, JobAttempt, JobState};
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::Submit;
 use snakepit_report::format::cut;
@@ -17,17 +17,17 @@ const COLUMNS: &[Column<Job>] = &[
     ("", "name", |j| Cell::text(&j.name)),
     ("", "session", |j| Cell::text(&j.session_id)),
     ("tool", "tool", |j| Cell::text(&j.tool)),
-    ("state", "state", |j| match j.state.as_str() {
-        "succeeded" => Cell::toned(&j.state, Tone::Good),
-        "failed" => Cell::toned(&j.state, Tone::Bad),
+    ("state", "state", |j| match j.state() {
+        Some(JobState::Succeeded) => Cell::toned(&j.state, Tone::Good),
+        Some(JobState::Failed) => Cell::toned(&j.state, Tone::Bad),
         _ => Cell::text(&j.state),
     }),
     ("attempt", "attempt", |j| Cell::number(j.attempt)),
     ("duration", "duration_ms", |j| {
         j.duration_ms().map_or_else(Cell::none, Cell::duration)
     }),
-    ("time", "", |j| match j.state.as_str() {
-        "waiting" => Cell::time(j.due_ms.max(j.submitted_ms)),
+    ("time", "", |j| match j.state() {
+        Some(JobState::Waiting) => Cell::time(j.due_ms.max(j.submitted_ms)),
         _ => Cell::time(time_ms(j)),
     }),
     ("who", "principal", |j| {

@@ -130,11 +130,7 @@ async fn replay(context: &Context, selection: EventOptions) -> Result {
 
 /// Say why a session has no events: the filters exclude them all, or the session has never existed.
 async fn explain_missing(source: &LogSource, session: String) -> Result {
-    let mut events = source.events(EventQuery {
-        session: session.clone(),
-        limit: 1,
-        ..Default::default()
-    })?;
+    let mut events = source.events(EventQuery::of_session(&session).with_limit(1))?;
     match events.next().await {
         None => note!("session {session} never existed"),
         Some(event) => {

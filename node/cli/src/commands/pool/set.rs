@@ -71,7 +71,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         }
         // Otherwise the pool would fail as soon as its old workers exit.
         let reverted = client.put_pool(name, &previous, version, false).await;
-        return Err(error.further_hint(&match reverted {
+        return Err(error.append_hint(&match reverted {
             Ok(_) => "the previous settings are in force again".to_owned(),
             Err(cause) => format!("the previous settings could not be restored: {cause}"),
         }));

@@ -235,9 +235,7 @@ async fn check_knows_idle(client: &Client) -> Result {
 
 /// A session with an open job is in use, even if nothing has been written for a long time.
 async fn without_open_jobs(client: &Client, ids: Vec<String>) -> Result<Vec<String>> {
-    let jobs = client
-        .list_jobs(&JobQuery::in_states(&Job::OPEN), usize::MAX)
-        .await?;
+    let jobs = client.list_jobs(&JobQuery::open_in(""), usize::MAX).await?;
     let busy: BTreeSet<_> = jobs.iter().map(|job| &job.session_id).collect();
     let (kept, idle): (Vec<_>, _) = ids.into_iter().partition(|id| busy.contains(id));
     for id in kept {
@@ -252,11 +250,7 @@ async fn remove(context: &Context, client: &Client, ids: &[String], force: bool)
         message: |id| format!("cancelled job {id}"),
     });
     let delete = async |id: &str| {
-        let query = JobQuery {
-            session: id.to_owned(),
-            ..JobQuery::in_states(&Job::OPEN)
-        };
-        let jobs = match client.list_jobs(&query, usize::MAX).await {
+        let jobs = match client.list_jobs(&JobQuery::open_in(id), usize::MAX).await {
             Err(error @ ClientError::Unavailable(_)) => return Err(error),
             // The deletion reports a session that is missing or forbidden, and earlier releases have no jobs.
             jobs => jobs.unwrap_or_default(),

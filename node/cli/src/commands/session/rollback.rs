@@ -170,12 +170,7 @@ fn items(variable: &Variable) -> Option<Vec<String>> {
 
 /// The open jobs of a session: at most one more than are listed. An error here must not hide a rollback that was made.
 async fn open_jobs(client: &Client, id: &str) -> Vec<Job> {
-    let query = JobQuery {
-        session: id.to_owned(),
-        states: Job::OPEN.map(str::to_owned).to_vec(),
-        ..JobQuery::default()
-    };
-    let listed = client.list_jobs(&query, JOBS_MAX + 1).await;
+    let listed = client.list_jobs(&JobQuery::open_in(id), JOBS_MAX + 1).await;
     listed.unwrap_or_else(|error| {
         note!(
             "warning: cannot list the session's open jobs: {}",

@@ -70,7 +70,7 @@ impl Reader {
                 }
                 Err(error @ ClientError::Denied(_)) => return Err(error.into()),
                 Err(error) if self.failing.insert(node) => {
-                    warn(&Error::from(error).after(&format!("no output from node {node}")));
+                    warn(&Error::from(error).context(&format!("no output from node {node}")));
                 }
                 Err(_) => {}
             }

@@ -55,7 +55,7 @@ fn report(outcome: &Replacement, must_work: bool) -> Result {
         return Ok(());
     };
     if matches!(outcome, Replacement::Failed(_)) {
-        error = error.further_hint("until then, the old workers keep serving");
+        error = error.append_hint("until then, the old workers keep serving");
     }
     if must_work {
         return Err(error);

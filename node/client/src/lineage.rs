@@ -1,5 +1,5 @@
-//! The restored clusters that a client has used. It names them in each request, so that nodes of the clusters that they
-//! have replaced refuse it.
+//! The lineages of restored clusters that a client has seen. It sends them with every request, so that the nodes of a
+//! cluster that a restore has replaced reject it.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -7,18 +7,18 @@ use snakepit_proto::headers;
 use snakepit_proto::history::HistoryRank;
 use tonic::metadata::MetadataMap;
 
-use crate::indexed::header;
+use crate::response::header;
 
-/// Maximum number of lines that are remembered.
-const LINES_MAX: usize = 8;
+/// Maximum number of lineages to remember.
+const LINEAGES_MAX: usize = 8;
 
-/// The highest rank of each line, the oldest first.
+/// The highest rank seen in each lineage, oldest lineage first.
 #[derive(Debug, Default)]
-pub(crate) struct Histories(Mutex<Vec<HistoryRank>>);
+pub(crate) struct Lineages(Mutex<Vec<HistoryRank>>);
 
-impl Histories {
-    /// Remember the history in the headers of a response.
-    pub fn hear(&self, response: &MetadataMap) {
+impl Lineages {
+    /// Remember the lineage in the headers of a response.
+    pub fn record(&self, response: &MetadataMap) {
         let rank = header(response, headers::HISTORY).and_then(|text| text.parse().ok());
         let Some(rank): Option<HistoryRank> = rank else {
             return;
@@ -28,13 +28,13 @@ impl Histories {
             Some(seen) => seen.rank = seen.rank.max(rank.rank),
             None => seen.push(rank),
         }
-        if seen.len() > LINES_MAX {
+        if seen.len() > LINEAGES_MAX {
             seen.remove(0);
         }
     }
 
-    /// Add the histories to the headers of a request.
-    pub fn tell(&self, request: &mut MetadataMap) {
+    /// Add the lineages to the headers of a request.
+    pub fn send(&self, request: &mut MetadataMap) {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !seen.is_empty() {
             let texts: Vec<_> = seen.iter().map(ToString::to_string).collect();

@@ -1,4 +1,4 @@
-//! Earlier versions of variables, and rollbacks.
+//! The versions of a variable: listing them, and rolling back to one.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,7 @@ use crate::call::rpc;
 use crate::error::{Result, check_success};
 use crate::json::any_to_json;
 use crate::variable::{Variable, request_version, version};
-use crate::watch::ChangeCause;
-use crate::{Client, ClientError, Indexed};
+use crate::{ChangeCause, Client, ClientError, Indexed};
 
 /// One version of a variable.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,7 +26,7 @@ pub struct HistoryEntry {
     pub kind: String,
     /// For a rollback, the version whose value was restored.
     pub rolled_back_to: Option<u64>,
-    /// For a change of a list: how many items it has removed, and the new length.
+    /// For a list change: the number of items removed, and the new length.
     pub list_step: Option<bridge::ListStep>,
     /// Metadata that the change added to the variable.
     pub metadata: BTreeMap<String, String>,
@@ -73,10 +72,8 @@ impl Client {
             limit: i32::try_from(limit).unwrap_or(i32::MAX),
             before_version: request_version(before)?,
         };
-        let answer = self
-            .read(request, rpc!(Bridge::get_variable_history))
-            .await?;
-        answer.try_map(|answer| {
+        let answer = self.read(request, rpc!(Bridge::get_variable_history));
+        answer.await?.try_map(|answer| {
             let entries = answer.entries.into_iter().map(HistoryEntry::try_from);
             Ok(HistoryPage {
                 entries: entries.collect::<Result<_>>()?,
@@ -85,8 +82,8 @@ impl Client {
         })
     }
 
-    /// Look up the version that a call has read, and the `later` versions after it, newest first. Only those before
-    /// the position `end` count: a version after the end of the call belongs to another variable with the same name.
+    /// Look up the version that a call read, and up to `later` versions after it, newest first. Only versions before
+    /// the position `end` count: one written after the call ended belongs to another variable with the same name.
     pub async fn versions_of_read(
         &self,
         read: &CallRead,

@@ -1,57 +1,57 @@
-//! Reads rollouts and bundles from the event log. Their events link to each other, so nothing is searched.
+//! Reads past releases and their bundles from the event log. Their events link to each other, so no search is needed.
 
 use futures_util::TryStreamExt as _;
-use snakepit_client::{Client, EventQuery};
+use snakepit_client::{Client, EventQuery, decode_event};
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Event, Payload, Principal, RELEASE_ID_BYTES, RolloutOutcome};
 use snakepit_proto::cluster::{PoolReleases, Release};
-use snakepit_proto::{events, hex};
+use snakepit_proto::hex;
 use snakepit_report::{Error, Result, failed};
 
 use super::explain;
 
-/// One rollout.
-#[derive(Clone, Debug)]
-pub struct Record {
+/// A release, with the outcome of one of its rollouts.
+#[derive(Clone, Debug, Default)]
+pub struct PastRelease {
     /// Its pool.
     pub pool: String,
     /// What was rolled out.
     pub release: Release,
     /// `candidate`, `current`, `previous`, `replaced`, `failed` or `cancelled`.
     pub state: String,
-    /// Why it has failed.
+    /// Why the rollout failed.
     pub reason: String,
-    /// What a node has reported about the failure; see [`History::add_cause`].
+    /// What a node reported about the failure; see [`PastReleases::add_cause`].
     pub cause: String,
-    /// The last output of the installation or the worker that has failed.
+    /// The last output of the failed installation or worker.
     pub output: String,
-    /// Who began it.
+    /// Who started the rollout.
     pub deployer: Principal,
-    /// When it began, milliseconds since 1970.
+    /// When it started, in milliseconds since 1970.
     pub time_ms: u64,
     last_part: u64,
 }
 
-impl Record {
+impl PastRelease {
     /// Whether the release has served calls.
     pub fn was_deployed(&self) -> bool {
         matches!(&*self.state, "current" | "previous" | "replaced")
     }
 }
 
-/// The rollouts of one pool or of all, newest first.
+/// Iterates over the rollouts of one pool or of all pools, newest first.
 #[derive(Debug)]
-pub struct History<'a> {
+pub struct PastReleases<'a> {
     client: &'a Client,
     pool: &'a str,
     /// The releases that the nodes have.
     pub pools: Vec<PoolReleases>,
-    /// The positions of the candidates that are left.
+    /// The log positions of the candidates that have not been returned yet.
     candidates: Vec<u64>,
     next_ended: u64,
 }
 
-impl<'a> History<'a> {
+impl<'a> PastReleases<'a> {
     /// An empty `pool` selects all.
     pub async fn open(client: &'a Client, pool: &'a str) -> Result<Self> {
         let response = client.releases(pool, "").await.map_err(explain)?;
@@ -66,7 +66,7 @@ impl<'a> History<'a> {
     }
 
     /// The next older rollout.
-    pub async fn next(&mut self) -> Result<Option<Record>> {
+    pub async fn next(&mut self) -> Result<Option<PastRelease>> {
         if let Some(position) = self.candidates.pop() {
             return self.staged(position).await.map(Some);
         }
@@ -90,7 +90,7 @@ impl<'a> History<'a> {
                 Some(RolloutOutcome::Deployed) => "replaced",
                 _ => &ended.outcome,
             };
-            return Ok(Some(Record {
+            return Ok(Some(PastRelease {
                 state: state.to_owned(),
                 reason: ended.reason,
                 last_part: ended.last_part,
@@ -100,7 +100,8 @@ impl<'a> History<'a> {
         Ok(None)
     }
 
-    /// The pool and the release with this whole id, if the nodes keep its bundle for exactly one pool. This reads no events.
+    /// The release with this full id and its pool, if the nodes keep its bundle for exactly one pool. This reads no
+    /// events.
     pub fn kept(&self, id: &str) -> Option<(String, Release)> {
         let has_id = |release: &&Release| {
             id.len() >= 2 * RELEASE_ID_BYTES && hex(&release.digest).starts_with(id)
@@ -113,7 +114,7 @@ impl<'a> History<'a> {
     }
 
     /// The rollouts of the release whose digest begins with `id`, newest first. There is at least one.
-    pub async fn find(&mut self, id: &str) -> Result<Vec<Record>> {
+    pub async fn find(&mut self, id: &str) -> Result<Vec<PastRelease>> {
         if id.len() < 4 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(
                 Error::usage(format!("{id:?} is not the id of a release")).hint(format!(
@@ -122,7 +123,7 @@ impl<'a> History<'a> {
                 )),
             );
         }
-        let (id, mut found) = (id.to_ascii_lowercase(), Vec::<Record>::new());
+        let (id, mut found) = (id.to_ascii_lowercase(), Vec::<PastRelease>::new());
         loop {
             let record = match self.next().await {
                 Ok(Some(record)) => record,
@@ -149,8 +150,8 @@ impl<'a> History<'a> {
         Ok(found)
     }
 
-    /// Ask the nodes why a rollout has failed. The log doesn't say, because the cause may quote secrets.
-    pub async fn add_cause(&self, record: &mut Record) -> Result {
+    /// Ask the nodes why a rollout failed. The log doesn't say, because the cause may quote secrets.
+    pub async fn add_cause(&self, record: &mut PastRelease) -> Result {
         if record.state == "failed" {
             let asked = self.client.releases(&record.pool, &record.release.rollout);
             let mut nodes = asked.await.map_err(explain)?.nodes.into_iter();
@@ -163,7 +164,7 @@ impl<'a> History<'a> {
     }
 
     /// The bundle of a release, from the rollouts that [`Self::find`] has returned. It is checked against its digest.
-    pub async fn bundle(&self, records: &[Record]) -> Result<Vec<u8>> {
+    pub async fn bundle(&self, records: &[PastRelease]) -> Result<Vec<u8>> {
         let record = records.iter().find(|record| record.last_part > 0);
         let record = record.ok_or_else(|| {
             failed!("the release is still being rolled out, or its upload was not finished")
@@ -186,12 +187,12 @@ impl<'a> History<'a> {
         Ok(bundle)
     }
 
-    async fn staged(&self, position: u64) -> Result<Record> {
+    async fn staged(&self, position: u64) -> Result<PastRelease> {
         let event = self.event(position).await?;
         let Payload::ReleaseStaged(staged) = event.payload else {
             return Err(broken_link(position));
         };
-        Ok(Record {
+        Ok(PastRelease {
             pool: staged.pool,
             release: Release {
                 rollout: staged.rollout,
@@ -204,23 +205,16 @@ impl<'a> History<'a> {
                 staged: position,
             },
             state: "candidate".into(),
-            reason: String::new(),
-            cause: String::new(),
-            output: String::new(),
             deployer: event.principal,
             time_ms: event.time_ms,
-            last_part: 0,
+            ..PastRelease::default()
         })
     }
 
     async fn event(&self, position: u64) -> Result<Event> {
-        let query = EventQuery {
-            from: position,
-            limit: 1,
-            ..EventQuery::default()
-        };
+        let query = EventQuery::range(position, 0).with_limit(1);
         let stored = self.client.read_events(query).try_next().await?;
-        let event = stored.and_then(|stored| events::decode(&stored.event).ok());
+        let event = stored.and_then(|stored| decode_event(&stored).ok());
         event.ok_or_else(|| broken_link(position))
     }
 }

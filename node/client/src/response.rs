@@ -1,4 +1,4 @@
-//! Responses with the log index at which they are valid.
+//! What wraps the value of a response: its log index, and its place in a paginated list.
 
 use std::ops::Deref;
 
@@ -47,6 +47,15 @@ impl<T> Deref for Indexed<T> {
     fn deref(&self) -> &T {
         &self.value
     }
+}
+
+/// One page of a list.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Page<T> {
+    /// Items of the page.
+    pub items: Vec<T>,
+    /// Token of the next page; empty on the last page.
+    pub next: String,
 }
 
 /// The text of a header, if it is there.

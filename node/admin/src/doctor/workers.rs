@@ -1,0 +1,103 @@
+//! Finds workers that keep crashing, and workers whose Python package is outdated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use snakepit_local::check::Checks;
+use snakepit_proto::cluster::Worker;
+use snakepit_report::format::counted;
+
+/// Report crash loops. Other checks miss them, because a worker counts as ready between two crashes.
+pub(super) fn check_crashes(checks: &mut Checks, workers: &[Worker]) {
+    let mut pools = BTreeMap::<&str, Vec<&Worker>>::new();
+    for worker in workers.iter().filter(|worker| worker.tainted_ms > 0) {
+        pools.entry(&worker.pool).or_default().push(worker);
+    }
+    for (pool, mut tainted) in pools {
+        tainted.sort_by_key(|worker| worker.problem_age_ms);
+        let found = format!(
+            "workers of pool {pool} keep crashing, which has tainted {}; last on node {}: {}",
+            counted(tainted.len() as u64, "place"),
+            tainted[0].node_id,
+            tainted[0].problem
+        );
+        let remedy = "check `snakepit worker ls --wide` and `snakepit worker logs`";
+        checks.warn("crashes", found, remedy);
+    }
+}
+
+/// The first release that does not mistake a long list for a missing variable.
+const KEEPS_LONG_LISTS: &str = "0.3.0";
+
+pub(super) fn check_packages(checks: &mut Checks, workers: impl Iterator<Item = Worker>) {
+    let own = env!("CARGO_PKG_VERSION");
+    // Workers in other languages have versions of their own.
+    let older = workers
+        .filter(|worker| !worker.python_version.is_empty() && is_before(&worker.sdk_version, own));
+    let older: BTreeSet<_> = older
+        .map(|worker| (worker.pool, worker.sdk_version))
+        .collect();
+    for (pool, release) in older {
+        let mut found = format!("workers of pool {pool} have the older Python package {release}");
+        if is_before(&release, KEEPS_LONG_LISTS) {
+            found += ", which can lose the items of long lists";
+        }
+        let remedy = format!("install {own} for these workers, and for all clients");
+        checks.warn("packages", found, remedy);
+    }
+}
+
+/// Whether `release` is older than `other`. False if either cannot be parsed.
+fn is_before(release: &str, other: &str) -> bool {
+    let numbers = |text: &str| -> Option<Vec<u64>> {
+        text.split('.').map(|part| part.parse().ok()).collect()
+    };
+    (numbers(release).zip(numbers(other))).is_some_and(|(one, other)| one < other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tainted_places_are_reported_with_the_last_problem() {
+        let worker = |tainted_ms, problem_age_ms, problem: &str| Worker {
+            tainted_ms,
+            problem_age_ms,
+            problem: problem.into(),
+            ..Worker::default()
+        };
+        let workers = [
+            worker(0, 1, "once"),
+            worker(1, 3, "old"),
+            worker(1, 2, "new"),
+        ];
+        let mut checks = Checks::new("cluster");
+        check_crashes(&mut checks, &workers[..1]);
+        assert!(checks.checks.is_empty());
+        check_crashes(&mut checks, &workers);
+        assert!(
+            checks.checks[0]
+                .found
+                .ends_with("2 places; last on node 0: new")
+        );
+    }
+
+    #[test]
+    fn each_older_package_is_reported_once() {
+        let own = env!("CARGO_PKG_VERSION");
+        let workers = ["0.2.0", "0.3.0", "0.2.0", own, "0.100.0", ""].map(|release| Worker {
+            pool: "main".into(),
+            python_version: "3.11".into(),
+            sdk_version: release.into(),
+            ..Worker::default()
+        });
+        let mut checks = Checks::new("cluster");
+        check_packages(&mut checks, workers.into_iter());
+        let found: Vec<_> = checks.checks.iter().map(|check| &check.found).collect();
+        let expected = [
+            "workers of pool main have the older Python package 0.2.0, which can lose the items of long lists",
+            "workers of pool main have the older Python package 0.3.0",
+        ];
+        assert_eq!(found, expected);
+    }
+}

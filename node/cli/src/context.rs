@@ -1,9 +1,10 @@
-//! The context of a command: where it connects, and as whom.
+//! What every command gets: the global options, with methods to connect and to print results as they specify.
 
 use std::path::Path;
 use std::sync::Once;
 use std::time::Duration;
 
+use serde::Serialize;
 use snakepit_admin::Connect;
 use snakepit_admin::members::Members;
 use snakepit_client::{Access, Client, ClientOptions, ConnectionString, Endpoint, local_user};
@@ -13,14 +14,15 @@ use snakepit_proto::transport::{NodeKeys, PublicKey};
 use snakepit_report::terminal::{Stream, is_control};
 
 use crate::input::{Globals, login};
-use crate::output::print_note;
+use crate::output::{
+    Cell, Column, Format, Tone, VERIFIED, line, lines, object, objects, print_note, table, titled,
+};
 use crate::{Error, Result, note};
 
 /// Nodes that `snakepit cluster up` starts by default.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,7002,7003";
 
-/// The options of all commands, with the functions that use them: those here send requests, those in `output` print
-/// results.
+/// The global options of a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
     pub globals: Globals,
@@ -32,7 +34,7 @@ impl Context {
         self.globals.endpoints.is_some()
     }
 
-    /// Where the user wants to connect: to the nodes of --endpoints, of the login, or of a cluster on this machine.
+    /// Where to connect: to --endpoints, else to the saved login, else to the default ports on this machine.
     fn connection_string(&self) -> Result<ConnectionString> {
         let login = match self.names_endpoints() {
             true => None,
@@ -42,7 +44,7 @@ impl Context {
         ConnectionString::load(text.unwrap_or(DEFAULT_ENDPOINTS)).map_err(Error::usage)
     }
 
-    /// The keys in the file of --node-key, or in this one.
+    /// The node keys from --node-key, or else from `file`.
     fn node_keys(&self, file: Option<&Path>) -> Result<Option<NodeKeys>> {
         let path = self.globals.node_key.as_deref().or(file);
         path.map(NodeKeys::load).transpose().map_err(Error::failed)
@@ -64,7 +66,7 @@ impl Context {
             None => string.access()?,
         };
         let mut options = self.options(access);
-        // A script with its own endpoints may start together with its cluster.
+        // A script with its own endpoints may start at the same time as its cluster.
         let has_endpoints = self.names_endpoints() || login::read()?.is_some();
         if has_endpoints && !Stream::Error.is_terminal() && options.is_starting.is_some() {
             options.is_starting = Some(keep_waiting);
@@ -77,7 +79,7 @@ impl Context {
         dir.map_or_else(|| Ok(LogSource::Cluster(self.client()?)), LogSource::open)
     }
 
-    /// For changes of the members, which may take this time.
+    /// A handle for membership changes, which wait up to `wait`.
     pub fn members(&self, wait: Duration) -> Members<'_> {
         Members {
             connect: self,
@@ -131,11 +133,111 @@ impl Connect for Context {
     }
 }
 
-/// Say once that nothing listens at the endpoints, and wait for a cluster all the same.
+/// Warn once that nothing listens at the endpoints, and keep waiting for a cluster.
 fn keep_waiting() -> bool {
     static SAID: Once = Once::new();
     SAID.call_once(|| {
         note!("no cluster runs here yet, so this command waits for one\nhint: start one with `snakepit cluster up`");
     });
     true
+}
+
+/// Printing results.
+impl Context {
+    pub fn is_json(&self) -> bool {
+        self.globals.output == Format::Json
+    }
+
+    /// Print a table, or an array of JSON objects.
+    pub fn table<'a, T: 'a>(
+        &self,
+        columns: &[Column<T>],
+        items: impl IntoIterator<Item = &'a T>,
+    ) -> Result {
+        let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
+        self.table_of(&titles, columns, items)
+    }
+
+    /// Like [`Self::table`], but without --wide, a table has only the columns with these titles.
+    pub fn table_of<'a, T: 'a>(
+        &self,
+        titles: &[&str],
+        columns: &[Column<T>],
+        items: impl IntoIterator<Item = &'a T>,
+    ) -> Result {
+        if self.is_json() {
+            return self.json(&objects(columns, items));
+        }
+        let is_wide = self.globals.wide;
+        let is_shown =
+            |(title, ..): &&Column<T>| !title.is_empty() && (is_wide || titles.contains(title));
+        let columns: Vec<_> = columns.iter().filter(is_shown).collect();
+        let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
+        let rows = items.into_iter().map(|item| {
+            let cells = columns.iter().map(|(.., value)| value(item));
+            cells.collect()
+        });
+        let (text, has_mark) = table::render(&titles, rows.collect(), self.style());
+        table::print(&text)?;
+        if has_mark {
+            note!("{VERIFIED}");
+        }
+        Ok(())
+    }
+
+    /// Use colours if standard output is a terminal and NO_COLOR is not set.
+    fn style(&self) -> table::Style {
+        let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        table::Style {
+            has_colours: Stream::Output.is_terminal() && !is_plain,
+            is_wide: self.globals.wide,
+        }
+    }
+
+    /// Print the titles and values of one object, one pair per line, or a JSON object.
+    pub fn record<T>(&self, columns: &[Column<T>], item: &T) -> Result {
+        if self.is_json() {
+            return self.json(&object(columns, item));
+        }
+        self.fields(titled(columns, item))
+    }
+
+    /// Print names and values, one pair per line.
+    pub fn fields<'a>(&self, fields: impl IntoIterator<Item = (&'a str, Cell)>) -> Result {
+        let rows = fields.into_iter().map(|(name, mut cell)| {
+            if matches!(cell.tone, Tone::Number | Tone::Long | Tone::Value) {
+                cell.tone = Tone::Plain;
+            }
+            cell.short = None;
+            vec![Cell::toned(name, Tone::Dim), cell]
+        });
+        table::print(&table::render(&[], rows.collect(), self.style()).0)
+    }
+
+    /// Print indented JSON.
+    pub fn json(&self, value: &impl Serialize) -> Result {
+        lines(&serde_json::to_string_pretty(value).map_err(Error::failed)?)
+    }
+
+    /// Print JSON on one line.
+    pub fn json_line(&self, value: &impl Serialize) -> Result {
+        line(&serde_json::to_string(value).map_err(Error::failed)?)
+    }
+
+    /// Print a sentence that says what was done, or `json` if the format is JSON.
+    pub fn done(&self, sentence: &str, json: &impl Serialize) -> Result {
+        self.done_in_lines([sentence], json)
+    }
+
+    /// Like [`Self::done`], with several lines.
+    pub fn done_in_lines(
+        &self,
+        lines: impl IntoIterator<Item = impl AsRef<str>>,
+        json: &impl Serialize,
+    ) -> Result {
+        if self.is_json() {
+            return self.json(json);
+        }
+        lines.into_iter().try_for_each(|text| line(text.as_ref()))
+    }
 }

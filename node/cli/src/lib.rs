@@ -1,12 +1,14 @@
-//! The `snakepit` command: it reads arguments, calls the libraries, and prints their results.
+//! The `snakepit` command: it parses arguments, calls the libraries, and prints their results.
+//!
+//! Each module imports only those after it: `commands`, `shared`, `context`, `input`, `output`.
 
-mod bulk;
 mod commands;
 mod context;
 mod input;
 pub mod load_generator;
 mod output;
 mod processor;
+mod shared;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -9,7 +9,8 @@ use snakepit_report::format::{counted, human_bytes};
 
 use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::signals::interrupted;
-use crate::output::{Cell, Column, print_note, rollout};
+use crate::output::{Cell, Column, print_note};
+use crate::shared::rollout;
 use crate::{Context, Result, note};
 
 /// Maximum number of files that a warning names, except in a dry run.

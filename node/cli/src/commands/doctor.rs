@@ -5,8 +5,9 @@ use std::time::Duration;
 use snakepit_admin::doctor::Doctor;
 use snakepit_local::check::{Check, Verdict};
 
-use crate::input::{ClusterDir, duration};
+use crate::input::duration;
 use crate::output::{Cell, Column, FAILED, Tone, line};
+use crate::shared::local_cluster::ClusterDir;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]

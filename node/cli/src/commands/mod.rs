@@ -1,5 +1,5 @@
-//! The commands, one file or folder for each. None imports another: what two of them need belongs to a library, to
-//! `input` or to `output`.
+//! The commands, one file or folder each. None imports another: what two of them need belongs in a library or in
+//! `shared`.
 
 mod backup;
 mod bench;

@@ -5,11 +5,12 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_client::{Client, Program, PutProgram};
 
-use crate::bulk::{DELETIONS_MAX, Targets};
 use crate::input::files::ValueArg;
 use crate::input::{duration, pair};
 use crate::output::{Cell, Column, object};
-use crate::{Context, Result, bulk};
+use crate::shared::bulk;
+use crate::shared::bulk::{DELETIONS_MAX, Targets};
+use crate::{Context, Result};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {

@@ -6,13 +6,14 @@ use serde_json::{Value as Json, json};
 use snakepit_admin::releases::{PastRelease, PastReleases, Rollout};
 use snakepit_client::Client;
 use snakepit_local::project::{MANIFEST, Project};
-use snakepit_proto::cluster::PoolReleases;
+use snakepit_proto::cluster::{PoolReleases, Release};
 use snakepit_proto::{ROLLBACK_PREFIX, hex, release_id};
 use snakepit_report::failed;
 use snakepit_report::format::human_bytes;
 
 use crate::input::signals::interrupted;
-use crate::output::{Cell, Column, Tone, print_note, rollout};
+use crate::output::{Cell, Column, Tone, print_note};
+use crate::shared::rollout;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Subcommand)]
@@ -52,12 +53,7 @@ const COLUMNS: &[Column<PastRelease>] = &[
     }),
     ("pool", "pool", |it| Cell::text(&it.pool)),
     ("state", "state", |it| {
-        let tone = match &*it.state {
-            "current" => Tone::Good,
-            "failed" => Tone::Bad,
-            _ => Tone::Plain,
-        };
-        Cell::toned(&it.state, tone)
+        Cell::state(&it.state, &["current"], &["failed"])
     }),
     ("time", "time_ms", |it| Cell::time_ms(it.time_ms)),
     ("by", "principal", |it| {
@@ -163,14 +159,7 @@ async fn roll_back(
             let releases = only_pool(past.pools)?;
             let pool = releases.pool;
             if let Some(candidate) = releases.candidate {
-                return cancel(
-                    context,
-                    client,
-                    &pool,
-                    &candidate.rollout,
-                    &candidate.digest,
-                )
-                .await;
+                return cancel(context, client, &pool, &candidate).await;
             }
             let previous = releases
                 .previous
@@ -187,15 +176,9 @@ async fn roll_back(
     rollout::follow(context, client, earlier, interrupted()).await
 }
 
-async fn cancel(
-    context: &Context,
-    client: &Client,
-    pool: &str,
-    rollout: &str,
-    digest: &[u8],
-) -> Result {
-    let id = release_id(digest);
-    if !client.cancel_rollout(pool, rollout).await? {
+async fn cancel(context: &Context, client: &Client, pool: &str, candidate: &Release) -> Result {
+    let id = release_id(&candidate.digest);
+    if !client.cancel_rollout(pool, &candidate.rollout).await? {
         return Err(
             failed!("the rollout of release {id} has just ended").hint("see `snakepit release ls`")
         );

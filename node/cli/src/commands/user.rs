@@ -5,10 +5,11 @@ use snakepit_admin::tokens::new_access;
 use snakepit_client::{ClientError, Job, JobQuery, PutUserRequest, User};
 use snakepit_report::format::time;
 
-use crate::bulk::{AffectedJobs, DELETIONS_MAX};
 use crate::input::{duration, millis};
 use crate::output::{Cell, Column};
-use crate::{Context, Error, Result, bulk, failed, note};
+use crate::shared::bulk;
+use crate::shared::bulk::{AffectedJobs, DELETIONS_MAX};
+use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {

@@ -69,13 +69,6 @@ pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
     }
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct BlameOptions {
-    /// Skip versions that did not change the value
-    #[arg(long)]
-    pub changes: bool,
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -2,7 +2,6 @@
 
 mod arguments;
 pub(crate) mod assignments;
-mod cluster_dir;
 pub(crate) mod files;
 mod globals;
 pub(crate) mod login;
@@ -11,8 +10,7 @@ mod parameters;
 pub(crate) mod parsing;
 pub(crate) mod signals;
 
-pub(crate) use self::arguments::{BlameOptions, duration, millis, pair, value};
-pub(crate) use self::cluster_dir::ClusterDir;
+pub(crate) use self::arguments::{duration, millis, pair, value};
 pub(crate) use self::globals::{ConsistencyArg, Globals};
 pub(crate) use self::moment::{MomentArg, start_time_ms, time_ms};
 pub(crate) use self::parameters::Parameters;

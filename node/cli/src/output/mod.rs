@@ -1,34 +1,26 @@
-//! Output of commands: tables and JSON go to standard output, all other text to standard error.
+//! What commands print: tables and JSON go to standard output; messages, warnings and errors go to standard error.
 
-pub(crate) mod answers;
-pub(crate) mod blame;
 pub(crate) mod changes;
 pub(crate) mod columns;
 pub(crate) mod difference;
-mod errors;
-pub(crate) mod job_stream;
-pub(crate) mod local_cluster;
-mod reads;
-mod results;
-pub(crate) mod rollout;
-mod table;
-pub(crate) mod worker_output;
+pub(crate) mod table;
 
 use std::collections::BTreeMap;
+use std::process::ExitCode;
 
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value as Json, json};
-use snakepit_client::ListedCall;
+use snakepit_client::{ListedCall, Pauses};
 use snakepit_evidence::event;
 use snakepit_proto::hex;
+use snakepit_report::Kind;
 use snakepit_report::format::{human_ms, short_hash, time, without_fraction};
 use snakepit_report::terminal::{Keep, Stream, escape};
 
-pub(crate) use self::errors::{FAILED, USAGE, report, warn, warn_of_pauses};
 use crate::{Error, Result};
 
-/// Print a message to standard error. The arguments are those of `format!`. Only the format can begin a new line.
+/// Print a message to standard error, formatted like `format!`. Line breaks in the arguments are escaped.
 macro_rules! note {
     ($format:literal $($arguments:tt)*) => {
         snakepit_report::tell!($crate::output::print_note, $format $($arguments)*)
@@ -48,7 +40,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Meaning of a cell, which decides its colour, alignment and length.
+/// The kind of a cell, which determines its colour, alignment and truncation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tone {
     Plain,
@@ -73,8 +65,8 @@ pub(crate) struct Cell {
     json: Json,
 }
 
-/// A column of a table, and a field of JSON objects: its title, its name in JSON, and its value. A column without a title
-/// is only in JSON. One without a name is only in tables.
+/// A table column and JSON field: its title, its JSON name, and its value. Without a title it appears only in JSON,
+/// and without a name only in tables.
 pub(crate) type Column<T> = (&'static str, &'static str, fn(&T) -> Cell);
 
 impl Cell {
@@ -125,14 +117,14 @@ impl Cell {
         }
     }
 
-    /// A moment in milliseconds since 1970.
+    /// A timestamp in milliseconds since 1970.
     pub fn time(ms: u64) -> Self {
         let text = time(ms);
         let short = without_fraction(&text);
         Self::text(text).with_short(short)
     }
 
-    /// Like [`Self::time`], with the number in JSON. 0 means that there is no such moment.
+    /// Like [`Self::time`], but a number in JSON. 0 means that there is none.
     pub fn time_ms(ms: u64) -> Self {
         Self::time(ms).with_json((ms > 0).then_some(ms))
     }
@@ -145,7 +137,21 @@ impl Cell {
         }
     }
 
-    /// How a call has ended, or what it does until then.
+    /// A number that tables show as a dash if it is 0.
+    pub fn nonzero(number: u64) -> Self {
+        Self::node(number).with_json(number)
+    }
+
+    /// A state, highlighted if it is one of the `good` or `bad` ones.
+    pub fn state(state: &str, good: &[&str], bad: &[&str]) -> Self {
+        match state {
+            _ if good.contains(&state) => Self::toned(state, Tone::Good),
+            _ if bad.contains(&state) => Self::toned(state, Tone::Bad),
+            _ => Self::text(state),
+        }
+    }
+
+    /// The outcome of a call, or its state if it is unfinished.
     pub fn outcome(outcome: &str) -> Self {
         match outcome {
             "ok" => Self::toned(outcome, Tone::Good),
@@ -258,6 +264,38 @@ fn write(text: &str, keep: Keep) -> Result {
             std::io::ErrorKind::BrokenPipe => Error::silent(0),
             _ => Error::failed(error),
         })
+}
+
+/// Exit code: the request was refused or failed.
+pub(crate) const FAILED: u8 = 1;
+/// Exit code: the command line is invalid.
+pub(crate) const USAGE: u8 = 2;
+/// Exit code: no node could serve the request.
+pub(crate) const UNAVAILABLE: u8 = 3;
+
+/// Print an error as a warning.
+pub(crate) fn warn(error: &Error) {
+    error.tell("warning", print_note);
+}
+
+/// Print a warning if jobs are paused on any node.
+pub(crate) fn warn_of_pauses(pauses: &Pauses) {
+    if pauses.any() {
+        warn(&Error::failed(pauses).hint("resume them with `snakepit job resume`"));
+    }
+}
+
+/// Print an error and return its exit code.
+pub(crate) fn report(error: &Error) -> ExitCode {
+    if !error.message.is_empty() {
+        error.tell("error", print_note);
+    }
+    ExitCode::from(match error.kind {
+        Kind::Failed => FAILED,
+        Kind::Usage => USAGE,
+        Kind::Unavailable => UNAVAILABLE,
+        Kind::Silent(code) => code,
+    })
 }
 
 #[cfg(test)]

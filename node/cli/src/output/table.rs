@@ -2,8 +2,10 @@
 
 use comfy_table::{Attribute, Cell as TableCell, CellAlignment, Color, Table, presets};
 use snakepit_report::format::{cut, cut_middle};
+use snakepit_report::terminal::Keep;
 
-use super::{Cell, Tone};
+use super::{Cell, Tone, write};
+use crate::Result;
 
 /// Long texts are shortened so that a table fits into this many characters. `--wide` shows them at full length.
 pub(crate) const WIDTH: usize = 100;
@@ -42,6 +44,11 @@ impl Cell {
     fn is_long(&self) -> bool {
         matches!(self.tone, Tone::Long | Tone::Value)
     }
+}
+
+/// Print a rendered table. Its cells are already escaped, so any colours are the table's own.
+pub(crate) fn print(table: &str) -> Result {
+    write(&format!("{table}\n"), Keep::Colours)
 }
 
 /// Render a table. Also returns whether it marks verified callers.

@@ -34,7 +34,7 @@ fn check(folder: &Path, depth: Option<usize>) -> usize {
         let product = source.split("#[cfg(test)]").next().unwrap();
         assert!(
             !reaches_commands(product, depth),
-            "{} imports a command; move what it needs to a library, to `input` or to `output`",
+            "{} imports a command; move what it needs to a library or to `shared`",
             path.display()
         );
         1
@@ -48,7 +48,12 @@ fn check(folder: &Path, depth: Option<usize>) -> usize {
 #[test]
 fn no_command_imports_another() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    for (folder, depth) in [("commands", Some(0)), ("input", None), ("output", None)] {
+    for (folder, depth) in [
+        ("commands", Some(0)),
+        ("shared", None),
+        ("input", None),
+        ("output", None),
+    ] {
         assert!(check(&source.join(folder), depth) > 0, "{folder}");
     }
 }

@@ -11,7 +11,8 @@ use snakepit_client::{
 use snakepit_proto::bridge::ToolSpec;
 
 use crate::input::{Parameters, duration, pair};
-use crate::output::{answers, job_stream, print_note};
+use crate::output::print_note;
+use crate::shared::tool_results;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -103,7 +104,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     request.is_limited_by_pool = !context.globals.is_timeout_given;
     if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_queued_as_job) {
         let id = client.submit_call(request).await.map_err(failure)?;
-        let followed = job_stream::follow(context, &id, "");
+        let followed = tool_results::follow_job(context, &id, "");
         let Some(limit) = limit else {
             return followed.await;
         };
@@ -123,7 +124,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         print_details(&answer);
     }
     let call_id = answer.call_id.clone();
-    let value = answers::value(answer)?;
+    let value = tool_results::value(answer)?;
     if asks_for_stream {
         // The tool returns one value, so this is the only chunk.
         return stream::print(

@@ -8,7 +8,8 @@ use snakepit_client::{CallAnswer, CallRequest, Chunk, bytes_to_json, parse_json}
 use snakepit_report::terminal::Stream;
 
 use crate::input::signals::{interrupted, unread};
-use crate::output::{FAILED, answers};
+use crate::output::FAILED;
+use crate::shared::tool_results;
 use crate::{Context, Error, Result, note};
 
 pub(super) async fn run(context: &Context, request: CallRequest, is_verbose: bool) -> Result {
@@ -30,7 +31,7 @@ pub(super) async fn run(context: &Context, request: CallRequest, is_verbose: boo
                 result: Some(result),
                 ..
             })) => {
-                let value = answers::value(CallAnswer::try_from(*result)?)?;
+                let value = tool_results::value(CallAnswer::try_from(*result)?)?;
                 note!("the tool returned {value}");
             }
             Some(Ok(chunk)) => {

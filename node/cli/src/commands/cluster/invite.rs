@@ -8,8 +8,9 @@ use snakepit_client::{Pool, PutUserRequest};
 use snakepit_local::{ADAPTER, POOL};
 use snakepit_report::format::human_ms;
 
-use super::pool_args::WORKERS;
-use crate::input::{ClusterDir, duration, millis};
+use super::workers::WORKERS;
+use crate::input::{duration, millis};
+use crate::shared::local_cluster::ClusterDir;
 use crate::{Context, Result, failed, note};
 
 /// Name and role of the user that an invitation belongs to.

@@ -10,12 +10,12 @@ use snakepit_client::ConnectionString;
 use snakepit_local::{BASE_PORT, settings};
 use tokio::time::Instant;
 
-use super::pool_args::PoolArgs;
 use super::up::run_until_stopped;
-use super::workers::report_broken;
+use super::workers::{PoolArgs, report_broken};
+use crate::input::duration;
 use crate::input::signals::{stop_requested, stop_signals};
-use crate::input::{ClusterDir, duration};
 use crate::output::warn;
+use crate::shared::local_cluster::ClusterDir;
 use crate::{Context, Error, Result, failed};
 
 /// Default time to wait for the workers of the new node.

@@ -1,13 +1,17 @@
-//! `snakepit cluster add`, `remove` and `replace`: change the members of a running cluster.
+//! `snakepit cluster add`, `remove`, `replace` and `reinstate`: change which nodes belong to a cluster.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
 use snakepit_admin::change::{subject, votes};
 use snakepit_client::Endpoint;
+use snakepit_storage::Identity;
+use snakepit_storage::identity::DataLock;
 
-use crate::input::{ClusterDir, duration};
-use crate::{Context, Result};
+use crate::input::duration;
+use crate::shared::local_cluster::ClusterDir;
+use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
@@ -78,11 +82,7 @@ pub(super) async fn remove(context: &Context, args: &Remove) -> Result {
         false => "left",
     };
     let sentence = format!("{} {verbs}: {}", subject(ids), votes(&removed.members));
-    let jobs: Vec<_> = removed
-        .interrupted
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+    let jobs = Vec::from_iter(removed.interrupted.iter().map(ToString::to_string));
     let json = json!({ "nodes": ids, "lacks_data": removed.is_lost, "interrupted_jobs": jobs });
     context.done(&sentence, &json)
 }
@@ -101,4 +101,28 @@ pub(super) async fn replace(context: &Context, args: &Replace) -> Result {
     let json =
         json!({ "lost": lost, "node": id, "client": new.client_address, "lacks_data": is_lost });
     context.done(&sentence, &json)
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Reinstate {
+    /// Data directory of the node; stop the node first
+    data_dir: PathBuf,
+}
+
+/// Let a node use a data directory again that was rejected as a stale copy, or as superseded by a restore.
+pub(super) fn reinstate(context: &Context, args: &Reinstate) -> Result {
+    let dir = args.data_dir.display();
+    let Some(identity) = Identity::read(&args.data_dir).map_err(Error::failed)? else {
+        return Err(failed!("{dir} is not the data directory of a node"));
+    };
+    let _lock = DataLock::acquire(&args.data_dir).map_err(Error::failed)?;
+    Identity::reinstate(&args.data_dir).map_err(Error::failed)?;
+    if identity.replaced_by > 0 {
+        note!(
+            "warning: this node has none of the changes made in the restored cluster\nhint: repeat any subject erasures and user removals that were made there"
+        );
+    }
+    let id = identity.node_id;
+    let sentence = format!("node {id} can use {dir} again");
+    context.done(&sentence, &json!({ "node": id, "was": identity.retired }))
 }

@@ -5,8 +5,6 @@ mod join;
 mod members;
 mod monitor;
 mod node_key;
-mod pool_args;
-mod reinstate;
 mod status;
 mod up;
 mod workers;
@@ -18,8 +16,9 @@ use snakepit_client::Client;
 use snakepit_local::{Layout, Record, spawn, stop};
 use tokio::time::{Instant, sleep};
 
-use crate::input::{ClusterDir, duration};
-use crate::output::{Cell, Column, Tone, print_note};
+use crate::input::duration;
+use crate::output::{Cell, Column, print_note};
+use crate::shared::local_cluster::ClusterDir;
 use crate::{Context, Error, Result, failed};
 
 /// Time limit for a transfer of the leadership.
@@ -79,7 +78,7 @@ pub(crate) enum Verb {
     /// Replace a running or lost node with a new one
     Replace(members::Replace),
     /// Re-enable a data directory that was wrongly rejected as a stale copy or as superseded by a restore
-    Reinstate(reinstate::Args),
+    Reinstate(members::Reinstate),
 }
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
@@ -109,7 +108,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Join(args) => join::run(context, &args).await,
         Verb::Remove(args) => members::remove(context, &args).await,
         Verb::Replace(args) => members::replace(context, &args).await,
-        Verb::Reinstate(args) => reinstate::run(context, &args),
+        Verb::Reinstate(args) => members::reinstate(context, &args),
     }
 }
 
@@ -133,9 +132,8 @@ async fn start(context: &Context, layout: &Layout, id: u64, wait: Duration) -> R
 async fn down(context: &Context, layout: &Layout) -> Result {
     const COLUMNS: &[Column<(u64, &str)>] = &[
         ("node", "node", |(id, _)| Cell::number(id)),
-        ("result", "fate", |(_, result)| match *result {
-            stop::KILLED => Cell::toned(*result, Tone::Bad),
-            result => Cell::text(result),
+        ("result", "fate", |(_, result)| {
+            Cell::state(result, &[], &[stop::KILLED])
         }),
     ];
     let record = Record::load(layout)?;

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use snakepit_admin::status::{NodeStatus, check_service, fetch};
+use serde_json::{Value as Json, json};
+use snakepit_admin::status::{NodeStatus, check_service, fetch, statuses};
 use snakepit_admin::{capacity, problems, uploads, wait};
 use snakepit_client::{ClientError, StatusResponse};
 use snakepit_report::format::human_ms;
 
-use crate::input::{ClusterDir, duration};
+use crate::input::duration;
 use crate::output::{Cell, Column, Tone, line, warn_of_pauses};
+use crate::shared::local_cluster::ClusterDir;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -26,14 +28,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
         id => Cell::number(id),
     }),
     ("role", "role", |n| match (&n.status, n.pid) {
-        (Some(status), _) => {
-            let tone = match status.role.as_str() {
-                "leader" => Tone::Good,
-                "candidate" => Tone::Bad,
-                _ => Tone::Plain,
-            };
-            Cell::toned(&status.role, tone)
-        }
+        (Some(status), _) => Cell::state(&status.role, &["leader"], &["candidate"]),
         (None, None) if n.is_local => Cell::toned("down", Tone::Bad).with_json(()),
         (None, None) if n.is_unasked => Cell::toned("not asked", Tone::Plain).with_json(()),
         // It may be up on another machine, or at an address that this machine does not know.
@@ -42,13 +37,11 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     ("behind", "behind", |n| {
         n.behind.map_or_else(Cell::none, Cell::number)
     }),
-    ("term", "term", |n| cell(n, |s| Cell::number(s.term))),
+    ("term", "term", |n| number(n, |s| s.term)),
     ("applied", "applied_index", |n| {
-        cell(n, |s| Cell::number(s.applied_index))
+        number(n, |s| s.applied_index)
     }),
-    ("events", "position", |n| {
-        cell(n, |s| Cell::number(s.position))
-    }),
+    ("events", "position", |n| number(n, |s| s.position)),
     ("chain head", "chain_head", |n| {
         cell(n, |s| Cell::hash(&s.chain_head))
     }),
@@ -58,9 +51,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
             Cell::text(text).with_json(s.version.as_str())
         })
     }),
-    ("sessions", "sessions", |n| {
-        cell(n, |s| Cell::number(s.sessions))
-    }),
+    ("sessions", "sessions", |n| number(n, |s| s.sessions)),
     ("workers", "workers", |n| {
         cell(n, |s| {
             Cell::text(format!("{}/{}", s.workers_ready, s.workers)).with_json(s.workers)
@@ -74,12 +65,12 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
         })
     }),
     ("", "disk_used_bytes", |n| {
-        cell(n, |s| Cell::json(serde_json::json!(s.disk_used_bytes)))
+        json(n, |s| json!(s.disk_used_bytes))
     }),
     ("", "limits", |n| {
         cell(n, |s| {
             let limits = s.limits.iter().map(|limit| {
-                let usage = serde_json::json!({"used": limit.used, "max": limit.max, "near": limit.is_near});
+                let usage = json!({"used": limit.used, "max": limit.max, "near": limit.is_near});
                 (limit.name.clone(), usage)
             });
             Cell::json(limits.collect::<serde_json::Map<_, _>>())
@@ -99,16 +90,14 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
         cell(n, |s| Cell::duration(s.uptime_ms))
     }),
     ("history", "history", |n| {
-        let id = n
-            .status
-            .as_ref()
-            .and_then(|s| s.history.as_ref()?.ids.last());
+        let history = n.status.as_ref().and_then(|s| s.history.as_ref());
+        let id = history.and_then(|history| history.ids.last());
         id.map_or_else(Cell::none, Cell::text)
     }),
     ("missing", "missing", |n| {
         cell(n, |s| {
             let missing = s.missing.unwrap_or_default();
-            Cell::toned(missing.all(), Tone::Bad).with_json(serde_json::json!({
+            Cell::toned(missing.all(), Tone::Bad).with_json(json!({
                 "keys": missing.keys,
                 "segments": missing.segments,
                 "lost_keys": missing.lost_keys,
@@ -118,9 +107,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     }),
     ("change", "change", |n| Cell::text(&n.change)),
     ("", "up", |n| Cell::json(n.status.is_some())),
-    ("", "refuses_writes", |n| {
-        cell(n, |s| Cell::json(s.refuses_writes))
-    }),
+    ("", "refuses_writes", |n| json(n, |s| s.refuses_writes)),
     ("", "jobs_paused", |n| {
         cell(n, |s| {
             Cell::json(s.jobs_paused || s.jobs_paused_nodes.contains(&s.node_id))
@@ -128,9 +115,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     }),
     ("", "pid", |n| Cell::json(n.pid)),
     ("", "cluster_id", |n| cell(n, |s| Cell::text(&s.cluster_id))),
-    ("", "machine_version", |n| {
-        cell(n, |s| Cell::json(s.machine_version))
-    }),
+    ("", "machine_version", |n| json(n, |s| s.machine_version)),
     ("", "clock_offset_ms", |n| {
         // A node that has not joined does not know the cluster's time.
         cell(n, |s| match s.members.is_empty() {
@@ -138,27 +123,17 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
             false => Cell::json(s.clock_offset_ms),
         })
     }),
-    ("", "leader", |n| cell(n, |s| Cell::json(s.leader_id))),
-    ("", "last_log_index", |n| {
-        cell(n, |s| Cell::json(s.last_log_index))
-    }),
-    ("", "committed_index", |n| {
-        cell(n, |s| Cell::json(s.committed_index))
-    }),
-    ("", "snapshot_index", |n| {
-        cell(n, |s| Cell::json(s.snapshot_index))
-    }),
-    ("", "purged_index", |n| {
-        cell(n, |s| Cell::json(s.purged_index))
-    }),
-    ("", "backup_ms", |n| cell(n, |s| Cell::json(s.backup_ms))),
-    ("", "backup_position", |n| {
-        cell(n, |s| Cell::json(s.backup_position))
-    }),
+    ("", "leader", |n| json(n, |s| s.leader_id)),
+    ("", "last_log_index", |n| json(n, |s| s.last_log_index)),
+    ("", "committed_index", |n| json(n, |s| s.committed_index)),
+    ("", "snapshot_index", |n| json(n, |s| s.snapshot_index)),
+    ("", "purged_index", |n| json(n, |s| s.purged_index)),
+    ("", "backup_ms", |n| json(n, |s| s.backup_ms)),
+    ("", "backup_position", |n| json(n, |s| s.backup_position)),
     ("", "archive", |n| {
         let archive = n.status.as_ref().and_then(|s| s.archive.as_ref());
         archive.map_or_else(Cell::none, |archive| {
-            Cell::json(serde_json::json!({
+            Cell::json(json!({
                 "url": archive.url,
                 "interval_s": archive.interval_s,
                 "position": archive.position,
@@ -167,23 +142,19 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
             }))
         })
     }),
-    ("", "dropped_position", |n| {
-        cell(n, |s| Cell::json(s.dropped_position))
-    }),
+    ("", "dropped_position", |n| json(n, |s| s.dropped_position)),
     ("", "dropping_problem", |n| {
         cell(n, |s| Cell::json(s.dropping_problem.as_str()))
     }),
     ("", "lost_events", |n| {
         cell(n, |s| {
             let lost = s.lost_events.iter().map(|loss| {
-                serde_json::json!({"first": loss.first, "last": loss.last, "accepted": loss.is_accepted})
+                json!({"first": loss.first, "last": loss.last, "accepted": loss.is_accepted})
             });
             Cell::json(Vec::from_iter(lost))
         })
     }),
-    ("", "workers_ready", |n| {
-        cell(n, |s| Cell::json(s.workers_ready))
-    }),
+    ("", "workers_ready", |n| json(n, |s| s.workers_ready)),
 ];
 
 /// Titles of the columns that `status` shows without `--wide`.
@@ -245,10 +216,8 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     for limit in capacity::near_limits(&nodes) {
         note!("warning: {}\nhint: {}", limit.problem, limit.hint);
     }
-    let mut disks: Vec<_> = capacity::low_disks(&nodes)
-        .into_iter()
-        .map(|disk| disk.problem)
-        .collect();
+    let disks = capacity::low_disks(&nodes).into_iter();
+    let mut disks: Vec<_> = disks.map(|disk| disk.problem).collect();
     if problems::are_disks_full(&nodes) {
         disks.push(
             "the cluster is rejecting writes, because too many voters have full disks".into(),
@@ -270,9 +239,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
 
 /// Say how old the last backup is, if there is one.
 fn print_backup(context: &Context, nodes: &[NodeStatus]) -> Result {
-    let statuses = nodes.iter().filter_map(|node| node.status.as_ref());
-    let newest = statuses.max_by_key(|status| status.backup_ms);
-    match newest {
+    match statuses(nodes).max_by_key(|status| status.backup_ms) {
         Some(status) if status.backup_ms > 0 && !context.is_json() => {
             let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
             let age = human_ms(now_ms.saturating_sub(status.backup_ms));
@@ -288,4 +255,13 @@ fn print_backup(context: &Context, nodes: &[NodeStatus]) -> Result {
 /// A value of the status; a dash if the node does not answer.
 fn cell(node: &NodeStatus, value: fn(&StatusResponse) -> Cell) -> Cell {
     node.status.as_ref().map_or_else(Cell::none, value)
+}
+
+fn number(node: &NodeStatus, value: fn(&StatusResponse) -> u64) -> Cell {
+    let number = node.status.as_ref().map(value);
+    number.map_or_else(Cell::none, Cell::number)
+}
+
+fn json<T: Into<Json>>(node: &NodeStatus, value: fn(&StatusResponse) -> T) -> Cell {
+    Cell::json(node.status.as_ref().map(value))
 }

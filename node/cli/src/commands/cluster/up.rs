@@ -13,13 +13,13 @@ use snakepit_local::{Layout, RaftSpec, Record, settings};
 use snakepit_storage::restore::Purpose;
 use tokio::sync::watch;
 
-use super::pool_args::PoolArgs;
 use super::status::COLUMNS;
+use super::workers::PoolArgs;
 use super::{monitor, workers};
 use crate::input::signals::{stop_requested, stop_signals};
-use crate::input::{ClusterDir, MomentArg, duration};
-use crate::output::local_cluster::{note_addresses, stop_nodes};
+use crate::input::{MomentArg, duration};
 use crate::output::objects;
+use crate::shared::local_cluster::{ClusterDir, note_addresses, stop_nodes};
 use crate::{Context, Result, note};
 
 /// Titles of the columns that are printed when the nodes are ready.

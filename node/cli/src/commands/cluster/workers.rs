@@ -1,4 +1,5 @@
-//! Waits for the workers of a cluster that was just started. Broken pools are reported, but do not stop the cluster.
+//! The workers of new nodes: their options, and waiting for them to start. Broken pools are reported, but do not stop
+//! the cluster.
 
 use std::time::Duration;
 
@@ -6,7 +7,8 @@ use snakepit_admin::pools::{
     CLUSTER_ORIGIN, PoolStatus, Readiness, broken_pool, fetch, wait_for_workers,
 };
 use snakepit_client::Client;
-use snakepit_local::POOL;
+use snakepit_local::python::{self, folder_of};
+use snakepit_local::{ADAPTER, POOL, PoolSpec};
 use tokio::time::Instant;
 
 use crate::output::warn;
@@ -17,7 +19,7 @@ const FIRST_NOTE: Duration = Duration::from_secs(3);
 /// Time between progress messages.
 const NEXT_NOTE: Duration = Duration::from_secs(15);
 
-/// Wait until each pool has a worker on each of its nodes, or a problem. The nodes limit the time of a start.
+/// Wait until each pool has a worker or a problem on each of its nodes. The nodes enforce a startup timeout.
 pub(super) async fn wait(client: &Client) -> Result<Vec<PoolStatus>> {
     let mut next = Instant::now() + FIRST_NOTE;
 
@@ -61,6 +63,69 @@ pub(super) fn report_broken(pools: &[PoolStatus], is_configured: bool) -> Option
         }
     }
     default_error
+}
+
+/// Default number of workers on each node.
+pub(super) const WORKERS: u32 = 2;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PoolArgs {
+    /// Number of workers per node [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
+    pub workers: Option<u32>,
+    /// Number of concurrent calls per worker; more than one run on threads [default: 1]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024), value_name = "N")]
+    slots: Option<u32>,
+    /// Adapter (Python module or class with tools) for the workers to load [default: snakepit.demo.showcase]
+    #[arg(long, value_name = "PKG.MOD[.CLASS]")]
+    pub adapter: Option<String>,
+    /// Python interpreter for the workers [default: SNAKEPIT_PYTHON, the virtual environment that snakepit is installed
+    /// in, or python3]
+    #[arg(long, value_name = "PROGRAM")]
+    python: Option<String>,
+}
+
+impl PoolArgs {
+    /// Whether any of these options was passed.
+    pub fn is_given(&self) -> bool {
+        self.workers.is_some()
+            || self.slots.is_some()
+            || self.adapter.is_some()
+            || self.python.is_some()
+    }
+
+    /// The pool for each node. Options that were not passed keep their old values.
+    pub async fn spec(&self, old: Option<PoolSpec>) -> Result<Option<PoolSpec>> {
+        let old = old.unwrap_or_else(|| PoolSpec {
+            workers: WORKERS,
+            adapter: ADAPTER.to_owned(),
+            python: python::default(),
+            cwd: None,
+            slots: None,
+        });
+        let cwd = match &self.adapter {
+            Some(adapter) => folder_of(adapter),
+            None => old.cwd,
+        };
+        let spec = PoolSpec {
+            cwd,
+            slots: self.slots.or(old.slots),
+            workers: self.workers.unwrap_or(old.workers),
+            adapter: self.adapter.clone().unwrap_or(old.adapter),
+            python: self.python.clone().unwrap_or(old.python),
+        };
+        if spec.workers == 0 {
+            return Ok(None);
+        }
+        match python::check(&spec.python).await {
+            Ok(()) => Ok(Some(spec)),
+            Err(error) if self.is_given() => Err(error),
+            Err(error) => {
+                note!("starting without workers: {}", error.message);
+                Ok(None)
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use snakepit_local::{Layout, RaftSpec, Record};
 
 use self::reloading::Reloader;
 use crate::input::signals::{stop_requested, stop_signals};
-use crate::output::local_cluster::{note_addresses, stop_nodes};
+use crate::shared::local_cluster::{note_addresses, stop_nodes};
 use crate::{Context, Error, Result, failed, note};
 
 /// The cluster's directory in the project.

@@ -13,7 +13,8 @@ use snakepit_report::format::{counted, first_names, human_ms};
 use tokio::time::{Instant, sleep};
 
 use super::pool;
-use crate::output::{print_note, warn, worker_output};
+use crate::output::{print_note, warn};
+use crate::shared::worker_output;
 use crate::{Context, Error, Result, failed, note};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

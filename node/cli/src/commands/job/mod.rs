@@ -1,7 +1,6 @@
-//! `snakepit job`: submit jobs, look at them, and control them.
+//! `snakepit job`: submit, inspect and control jobs.
 
 mod bulk;
-mod pause;
 mod submit;
 mod tables;
 
@@ -13,7 +12,8 @@ use serde_json::json;
 use snakepit_client::{Client, ClientError, JobId, JobQuery, JobState, Pauses};
 
 use crate::input::duration;
-use crate::output::{answers, job_stream, warn_of_pauses};
+use crate::output::warn_of_pauses;
+use crate::shared::tool_results;
 use crate::{Context, Error, Result, failed, note};
 
 /// Nodes list jobs by name. To sort them by time, `ls` reads this many, unless its limit is higher.
@@ -72,9 +72,9 @@ pub(crate) enum Verb {
     /// were not resubmitted.
     Retry(bulk::Selection),
     /// Stop starting jobs; running jobs continue, and you can still submit new ones
-    Pause(pause::PauseArgs),
+    Pause(PauseArgs),
     /// Resume starting jobs after `job pause` or a restore
-    Resume(pause::ResumeArgs),
+    Resume(ResumeArgs),
     /// Print the items that a job yields, one line of JSON each, until it finishes
     ///
     /// If the job's function runs again or items are no longer buffered, a warning goes to standard error. Scripts
@@ -151,10 +151,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             Some(id) => retry(context, client, &id).await,
             None => bulk::retry(context, client, &jobs).await,
         },
-        Verb::Pause(args) => pause::pause(context, client, &args).await,
-        Verb::Resume(args) => pause::resume(context, client, &args).await,
+        Verb::Pause(args) => pause(context, client, &args).await,
+        Verb::Resume(args) => resume(context, client, &args).await,
         Verb::Stream { job, offset } => {
-            job_stream::follow(context, &job.id(), &offset.unwrap_or_default()).await
+            tool_results::follow_job(context, &job.id(), &offset.unwrap_or_default()).await
         }
     }
 }
@@ -216,7 +216,7 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
         }
         _ => error.into(),
     })?;
-    context.json(&answers::value(answer)?)
+    context.json(&tool_results::value(answer)?)
 }
 
 async fn cancel(context: &Context, client: &Client, id: &JobId) -> Result {
@@ -263,7 +263,7 @@ async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
     )
 }
 
-/// The error of a request about a job.
+/// Convert the error of a request about a job, with a hint if its session may be missing.
 fn failure(id: &JobId) -> impl FnOnce(ClientError) -> Error {
     let lacks_session = id.session.is_empty();
     move |error| match error {
@@ -272,4 +272,56 @@ fn failure(id: &JobId) -> impl FnOnce(ClientError) -> Error {
         }
         error => error.into(),
     }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PauseArgs {
+    /// Pause only this node, for example before maintenance [default: all nodes]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+    node: Option<u64>,
+    /// Wait for the running jobs on the paused nodes to finish, optionally with a timeout
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    wait: Option<Option<Duration>>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResumeArgs {
+    /// Lift only this node's pause [default: lift all pauses]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+    node: Option<u64>,
+}
+
+async fn pause(context: &Context, client: &Client, args: &PauseArgs) -> Result {
+    let node = args.node.unwrap_or(0);
+    let pauses = client.pause_jobs(node).await?;
+    print_pauses(context, &pauses)?;
+    if let Some(limit) = args.wait
+        && let Some(job) = client.wait_until_no_job_runs(node, limit).await?
+    {
+        let error = failed!("job {} is still running on node {}", job.id(), job.node);
+        return Err(error.hint("jobs remain paused; wait again, or use `snakepit job cancel`"));
+    }
+    Ok(())
+}
+
+async fn resume(context: &Context, client: &Client, args: &ResumeArgs) -> Result {
+    if let Some(node) = args.node {
+        let status = client.status().await?;
+        // A node that was removed can still have a pause.
+        let members = status.members.iter().map(|member| member.node_id);
+        if members
+            .chain(status.jobs_paused_nodes.iter().copied())
+            .all(|known| known != node)
+        {
+            return Err(failed!("node {node} is not a member of the cluster")
+                .hint("`snakepit cluster status` lists the members"));
+        }
+    }
+    let pauses = client.resume_jobs(args.node.unwrap_or(0)).await?;
+    print_pauses(context, &pauses)
+}
+
+fn print_pauses(context: &Context, pauses: &Pauses) -> Result {
+    let json = json!({ "all_paused": pauses.all, "paused_nodes": pauses.nodes });
+    context.done(&pauses.to_string(), &json)
 }

@@ -5,7 +5,7 @@ use snakepit_client::Segment;
 use snakepit_proto::hex;
 
 use crate::input::MomentArg;
-use crate::output::{Cell, Column, Tone, objects};
+use crate::output::{Cell, Column, objects};
 use crate::{Context, Result};
 
 const COLUMNS: &[Column<Segment>] = &[
@@ -16,12 +16,7 @@ const COLUMNS: &[Column<Segment>] = &[
     ("archived", "archived", |s| Cell::time(s.archived_ms)),
     ("", "archived_ms", |s| Cell::json(s.archived_ms)),
     ("standing", "standing", |s| {
-        let tone = match s.standing.as_str() {
-            "moved" | "dropped" => Tone::Good,
-            "missing" => Tone::Bad,
-            _ => Tone::Plain,
-        };
-        Cell::toned(&s.standing, tone)
+        Cell::state(&s.standing, &["moved", "dropped"], &["missing"])
     }),
     ("bytes", "bytes", |s| Cell::number(s.bytes)),
     ("file", "file", |s| Cell::text(&s.file)),

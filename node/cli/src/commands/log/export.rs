@@ -9,8 +9,8 @@ use snakepit_client::EventQuery;
 use snakepit_evidence::export::{Form, Line, decode_whole, write_file, write_raw};
 use snakepit_evidence::source::LogSource;
 
+use super::events::EventOptions;
 use super::printing;
-use super::selection::EventOptions;
 use crate::input::files;
 use crate::{Context, Error, Result, note};
 

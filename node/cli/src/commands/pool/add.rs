@@ -8,8 +8,12 @@ use snakepit_admin::overlaps::{REMEDY, overlaps};
 use snakepit_admin::pools::{
     PoolStatus, Readiness, broken_pool, fetch, fetch_from_all, wait_for_workers,
 };
+use snakepit_client::Client;
+use snakepit_local::Record;
+use snakepit_local::python::folder_of;
 
-use super::{NOT_PLACED, folder, secrets};
+use super::NOT_PLACED;
+use super::set::warn_of_secrets;
 use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::{duration, pair};
 use crate::output::warn;
@@ -67,8 +71,8 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     let sends_secrets = args.yes;
     let mut settings = definition(args)?;
     let client = context.client()?;
-    folder::remember(&client, &mut settings);
-    secrets::warn(None, &settings, sends_secrets);
+    set_adapter_dir(&client, &mut settings);
+    warn_of_secrets(None, &settings, sends_secrets);
     let definition = Json::Object(settings).to_string();
     let version = client.put_pool(&name, &definition, 0, true).await?.value;
     let mut pool = None;
@@ -78,10 +82,8 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
                 return fetch_from_all(&client, &name).await.map(|pool| vec![pool]);
             }
             // The pool exists, even if its workers cannot be checked.
-            let mut pools = fetch(&client, |_| {})
-                .await
-                .inspect_err(warn)
-                .unwrap_or_default();
+            let pools = fetch(&client, |_| {}).await.inspect_err(warn);
+            let mut pools = pools.unwrap_or_default();
             pools.retain(|pool| pool.name == name);
             Ok(pools)
         };
@@ -152,6 +154,28 @@ fn definition(args: Args) -> Result<Map<String, Json>> {
         true => Ok(settings),
         false => Err(Error::usage("a pool needs an adapter").hint("set it with --adapter pkg.mod")),
     }
+}
+
+/// Use the current directory as the workers' `cwd` if it contains the adapter and the nodes run on this machine.
+/// Otherwise the pool would break as soon as someone starts the cluster from another directory.
+fn set_adapter_dir(client: &Client, settings: &mut Map<String, Json>) {
+    let is_chosen = settings.contains_key("cwd") || settings.contains_key("command");
+    let adapter = settings.get("adapter").and_then(Json::as_str);
+    if let Some(folder) = adapter.and_then(folder_of)
+        && !is_chosen
+        && runs_here(client)
+    {
+        settings.insert("cwd".to_owned(), Json::String(folder));
+    }
+}
+
+/// Whether the client is connected to the local cluster in the user's directory.
+fn runs_here(client: &Client) -> bool {
+    let record = Record::of_user().ok().flatten();
+    let endpoints: Vec<_> = client.endpoints().iter().map(ToString::to_string).collect();
+    let nodes = record.map_or(Vec::new(), |record| record.nodes);
+    let mut running = nodes.iter().filter(|node| node.running().is_some());
+    running.any(|node| endpoints.contains(&node.client))
 }
 
 #[cfg(test)]

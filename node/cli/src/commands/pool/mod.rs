@@ -1,18 +1,16 @@
 //! `snakepit pool`: manages pools of workers.
 
 mod add;
-mod folder;
-mod secrets;
 mod set;
-mod settings;
 mod tables;
 
 use serde_json::json;
 
-use self::settings::change;
-use crate::bulk::DELETIONS_MAX;
+use self::set::change;
 use crate::input::assignments::assignment;
-use crate::{Context, Error, Result, bulk};
+use crate::shared::bulk;
+use crate::shared::bulk::DELETIONS_MAX;
+use crate::{Context, Error, Result};
 
 const NOT_PLACED: &str = "the pool does not run: no node has the required labels";
 
@@ -66,14 +64,8 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Rm { names } => {
             let client = context.client()?;
             // Only pools with the origin `cluster` can be removed.
-            bulk::delete(
-                context,
-                "cluster pool",
-                &names,
-                DELETIONS_MAX,
-                async |name| Ok(client.remove_pool(name).await?.value),
-            )
-            .await
+            let remove = async |name: &str| Ok(client.remove_pool(name).await?.value);
+            bulk::delete(context, "cluster pool", &names, DELETIONS_MAX, remove).await
         }
         Verb::Stats { name } => tables::stats(context, name.as_deref()).await,
     }

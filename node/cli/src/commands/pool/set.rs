@@ -1,14 +1,17 @@
-//! `snakepit pool set`: changes a pool's settings, and can wait for workers that use them.
+//! `snakepit pool set` and `resize`: change a pool's settings, and optionally wait for workers that use them. Only the
+//! nodes validate the settings.
 
 use std::time::Duration;
 
-use serde_json::json;
-use snakepit_admin::pools::{PoolStatus, Readiness, Replacement, fetch_from_all, wait_for_workers};
+use serde_json::{Map, Value as Json, json};
+use snakepit_admin::pools::{
+    PoolStatus, Readiness, Replacement, fetch_changeable, fetch_from_all, wait_for_workers,
+};
+use snakepit_admin::releases::is_secret;
 use tokio::time::Instant;
 
 use super::NOT_PLACED;
-use super::settings::change;
-use crate::input::assignments::{Assignment, assignment};
+use crate::input::assignments::{Assignment, apply, assignment};
 use crate::input::duration;
 use crate::{Context, Result, failed, note};
 
@@ -54,7 +57,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
         }
         let outcome = |node| Replacement::of_settings(node, version, &workers, began.elapsed());
         let mut outcomes: Vec<_> = pool.nodes.iter().map(outcome).collect();
-        // One failure decides, however slow the other nodes are.
+        // One failure is enough, however slow the other nodes are.
         let is_failure = |outcome: &Replacement| matches!(outcome, Replacement::Failed(_));
         if outcomes.iter().any(is_failure) {
             outcomes.retain(is_failure);
@@ -81,4 +84,80 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
     }
     note!("the workers are ready");
     Ok(())
+}
+
+/// Change a pool's settings, and return its new version and its previous definition. Fails if the pool changes
+/// concurrently. `sends_secrets` suppresses the warning about secrets.
+pub(super) async fn change(
+    context: &Context,
+    name: &str,
+    settings: Vec<Assignment>,
+    sends_secrets: bool,
+) -> Result<(u64, String)> {
+    let client = context.client()?;
+    let mut pool = fetch_changeable(&client, name).await?;
+    let previous = Json::Object(pool.definition.clone()).to_string();
+    let environment = pool.definition.get("env").cloned();
+    apply(&mut pool.definition, settings)?;
+    warn_of_secrets(environment.as_ref(), &pool.definition, sends_secrets);
+    let definition = Json::Object(pool.definition).to_string();
+    let request = client.put_pool(name, &definition, pool.version, false);
+    Ok((request.await?.value, previous))
+}
+
+const SECRETS_HINT: &str =
+    "put secrets into a file on each node, and name it in the setting env_file";
+
+/// Warn about new secrets in `env`, because the event log keeps a pool's settings forever. `before` is the previous
+/// environment. This does not prompt, because a script that runs in a terminal would hang.
+pub(super) fn warn_of_secrets(
+    before: Option<&Json>,
+    settings: &Map<String, Json>,
+    is_confirmed: bool,
+) {
+    let names = new_secrets(before, settings.get("env"));
+    if !names.is_empty() && !is_confirmed {
+        note!(
+            "warning: the event log keeps the value of {} permanently, where anyone who can read the log can see it\nhint: {SECRETS_HINT}",
+            names.join(", ")
+        );
+    }
+}
+
+/// The names of secrets that are new or have a new value.
+fn new_secrets<'a>(before: Option<&Json>, after: Option<&'a Json>) -> Vec<&'a str> {
+    let variables = after.and_then(Json::as_object).into_iter().flatten();
+    let is_new = |name: &str, value| before.and_then(|before| before.get(name)) != Some(value);
+    variables
+        .filter(|(name, value)| is_secret(name) && is_new(name, value))
+        .map(|(name, _)| name.as_str())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn names_of_secrets_are_recognized() {
+        for secret in ["HF_TOKEN", "openai_api_key", "PASSWORD"] {
+            assert!(is_secret(secret), "{secret}");
+        }
+        for harmless in ["MAX_TOKENS", "TOKENIZERS_PARALLELISM", "KEYS", "PATH"] {
+            assert!(!is_secret(harmless), "{harmless}");
+        }
+    }
+
+    #[test]
+    fn only_new_secrets_are_reported() {
+        let (before, after) = (
+            json!({"A_KEY": "1", "B_KEY": "1"}),
+            json!({"A_KEY": "1", "B_KEY": "2", "C_KEY": "3", "D": "4"}),
+        );
+        assert_eq!(new_secrets(Some(&before), Some(&after)), ["B_KEY", "C_KEY"]);
+        assert_eq!(new_secrets(None, Some(&before)), ["A_KEY", "B_KEY"]);
+        assert_eq!(new_secrets(Some(&before), None), [""; 0]);
+    }
 }

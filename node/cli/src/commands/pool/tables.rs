@@ -14,10 +14,7 @@ use crate::{Context, Result, note};
 const POOLS: &[Column<PoolStatus>] = &[
     ("pool", "name", |p| Cell::text(&p.name)),
     ("origin", "origin", |p| Cell::text(&p.origin)),
-    ("version", "version", |p| match p.version {
-        0 => Cell::none().with_json(0),
-        version => Cell::number(version),
-    }),
+    ("version", "version", |p| Cell::nonzero(p.version)),
     ("", "definition", |p| Cell::json(p.definition.clone())),
     ("nodes", "nodes", |p| {
         let placed = p.nodes.iter().filter(|pool| pool.placed);
@@ -191,11 +188,7 @@ pub(super) async fn show(context: &Context, name: &str) -> Result {
     context.fields(origin.into_iter().chain(settings).chain(tools))?;
     line("")?;
     context.table_of(&SHOWN, NODES, &pool.nodes)?;
-    for pool in pool
-        .nodes
-        .iter()
-        .filter(|pool| !pool.problem_log.is_empty())
-    {
+    for pool in pool.nodes.iter().filter(|it| !it.problem_log.is_empty()) {
         let (node, log) = (pool.node_id, pool.problem_log.trim_end());
         crate::output::lines(&format!(
             "\nlast output of the worker on node {node}:\n{log}"

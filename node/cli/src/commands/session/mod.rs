@@ -15,10 +15,11 @@ use snakepit_machine::SEALED_PREFIX;
 use snakepit_report::file;
 use snakepit_report::format::without_byte_order_mark;
 
-use crate::bulk::{AffectedJobs, DELETIONS_MAX, Targets};
 use crate::input::{MomentArg, duration, files, millis, pair};
 use crate::output::{Cell, Column, lines};
-use crate::{Context, Result, bulk, failed, note};
+use crate::shared::bulk;
+use crate::shared::bulk::{AffectedJobs, DELETIONS_MAX, Targets};
+use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {

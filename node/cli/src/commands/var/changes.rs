@@ -90,10 +90,7 @@ const WATCHED: [&str; 7] = [
 ];
 
 const UPDATES: &[Column<Update>] = &[
-    ("position", "position", |u| match u.position {
-        0 => Cell::none().with_json(0),
-        position => Cell::number(position),
-    }),
+    ("position", "position", |u| Cell::nonzero(u.position)),
     ("time", "time", |u| Cell::time(u.time_ms)),
     ("variable", "variable", |u| match &u.job {
         Some(job) => Cell::text(job.id().to_string()).with_json(Json::Null),
@@ -170,10 +167,8 @@ pub(super) async fn history(context: &Context, args: &History) -> Result {
     loop {
         let remaining = args.limit - entries.len() as u32;
         let limit = remaining.min(PAGE_SIZE);
-        let page = client
-            .variable_history(&session.id, name, limit, before)
-            .await?
-            .value;
+        let page = client.variable_history(&session.id, name, limit, before);
+        let page = page.await?.value;
         entries.extend(page.entries);
         before = page.next_before;
         if before.is_none() || entries.len() as u32 >= args.limit {

@@ -2,27 +2,26 @@
 
 mod changes;
 mod lock;
-mod small_changes;
 mod write;
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, Dependency, Variable};
 use snakepit_report::format::time;
 
-use crate::bulk::Targets;
-use crate::input::BlameOptions;
-use crate::output::blame::blame;
 use crate::output::{Cell, Column, line, object};
-use crate::{Context, Result, bulk, failed, note};
+use crate::shared::blame::{BlameOptions, blame};
+use crate::shared::bulk;
+use crate::shared::bulk::Targets;
+use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
     /// Set a variable's value, creating the variable if needed
     Set(write::Set),
     /// Atomically add to a number; a missing variable counts as 0
-    Add(small_changes::Add),
+    Add(write::Add),
     /// Append items to a list; a missing variable counts as an empty list
-    Append(small_changes::Append),
+    Append(write::Append),
     /// Print a variable's value as JSON
     Get {
         #[command(flatten)]
@@ -208,8 +207,8 @@ fn dependencies(dependencies: &[Dependency]) -> Cell {
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     match verb {
         Verb::Set(args) => write::set(context, args).await,
-        Verb::Add(args) => small_changes::add(context, &args).await,
-        Verb::Append(args) => small_changes::append(context, &args).await,
+        Verb::Add(args) => write::add(context, &args).await,
+        Verb::Append(args) => write::append(context, &args).await,
         Verb::Get {
             variable,
             all: true,

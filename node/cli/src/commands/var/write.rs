@@ -1,12 +1,15 @@
-//! `snakepit var set`, `register` and `rollback`: write a new version of a variable.
+//! `snakepit var set`, `register`, `rollback`, `add` and `append`: write a new version of a variable. The last two need
+//! no read, so they never undo concurrent changes.
 
 use serde_json::json;
-use snakepit_client::{ANY, Assignment, Client, ClientError, Commit, Registration, type_name_of};
+use snakepit_client::{
+    ANY, Assignment, Client, ClientError, Commit, Committed, ListChange, Registration, type_name_of,
+};
 use snakepit_report::format::time;
 
 use super::{COLUMNS, LockArg, Named, Place};
 use crate::input::files::ValueArg;
-use crate::input::pair;
+use crate::input::{files, pair, value};
 use crate::output::object;
 use crate::{Context, Error, Result, failed};
 
@@ -136,13 +139,8 @@ pub(super) async fn register(context: &Context, args: Register) -> Result {
     }
 }
 
-/// The error of a refused write. If a lock is the reason, the message says when it ends.
-pub(super) async fn refusal(
-    client: &Client,
-    session: &str,
-    name: &str,
-    error: ClientError,
-) -> Error {
+/// The error for a rejected write. If a lock is the cause, the message says when it expires.
+async fn refusal(client: &Client, session: &str, name: &str, error: ClientError) -> Error {
     let is_refused = matches!(error, ClientError::Refused(_));
     let mut error = Error::from(error);
     if is_refused
@@ -178,4 +176,76 @@ pub(super) async fn rollback(context: &Context, args: Rollback) -> Result {
 fn print_version(context: &Context, name: &str, version: u64) -> Result {
     let sentence = format!("{name} is at version {version}");
     context.done(&sentence, &json!({ "name": name, "version": version }))
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Add {
+    /// Variable name
+    name: String,
+    /// Number to add, such as 1 or -0.5
+    #[arg(allow_negative_numbers = true)]
+    amount: String,
+    #[command(flatten)]
+    place: Place,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Append {
+    /// Variable name
+    name: String,
+    /// Items as JSON; anything else is stored as a string; - for standard input
+    #[arg(
+        required_unless_present = "keep_last",
+        allow_negative_numbers = true,
+        value_name = "ITEM"
+    )]
+    items: Vec<String>,
+    /// Trim the list to its newest items, keeping at most this many
+    #[arg(long, value_name = "COUNT")]
+    keep_last: Option<u64>,
+    #[command(flatten)]
+    place: Place,
+}
+
+pub(super) async fn add(context: &Context, args: &Add) -> Result {
+    let name = &args.name;
+    let amount = value(args.amount.as_bytes(), None);
+    let commit = Commit::default().add(name, &amount);
+    let changed = change(context, &args.place, name, commit).await?;
+    let (version, sum) = (changed.version, changed.sum.unwrap_or_default());
+    context.done(
+        &format!("{name} is at version {version}, with the value {sum}"),
+        &json!({ "name": name, "version": version, "value": sum }),
+    )
+}
+
+pub(super) async fn append(context: &Context, args: &Append) -> Result {
+    let name = &args.name;
+    let items = args.items.iter();
+    let items = items.map(|item| Ok(value(&files::argument(item)?, None)));
+    let change_of_list = ListChange {
+        items: items.collect::<Result<_>>()?,
+        keep_last: args.keep_last,
+        ..ListChange::default()
+    };
+    let commit = Commit::default().change_list(name, change_of_list);
+    let changed = change(context, &args.place, name, commit).await?;
+    let (version, length) = (changed.version, changed.length);
+    let state = match version {
+        0 => "has not changed".to_owned(),
+        _ => format!("is at version {version}"),
+    };
+    context.done(
+        &format!("{name} {state}; number of items: {length}"),
+        &json!({ "name": name, "version": version, "length": length }),
+    )
+}
+
+/// Commit a change of one variable.
+async fn change(context: &Context, place: &Place, name: &str, commit: Commit) -> Result<Committed> {
+    let (client, session) = (place.lock.client(context)?, &place.session.id);
+    match client.commit(session, commit).await {
+        Ok(mut changed) => Ok(changed.value.remove(name).unwrap_or_default()),
+        Err(error) => Err(refusal(&client, session, name, error).await),
+    }
 }

@@ -8,7 +8,8 @@ use snakepit_client::{Client, ClientError, Member, ReadWorkerLogsResponse, Worke
 use snakepit_report::format::{counted, time};
 
 use crate::input::signals::stopped;
-use crate::output::{warn, worker_output};
+use crate::output::warn;
+use crate::shared::worker_output;
 use crate::{Context, Error, Result, failed, note};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

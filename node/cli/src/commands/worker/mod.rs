@@ -71,7 +71,9 @@ const COLUMNS: &[Column<Worker>] = &[
     ("worker", "id", |w| Cell::text(&w.id)),
     ("pool", "pool", |w| Cell::text(&w.pool)),
     ("code", "code", |w| Cell::text(&w.code)),
-    ("state", "state", |w| Cell::toned(&w.state, tone(&w.state))),
+    ("state", "state", |w| {
+        Cell::state(&w.state, &["ready", "busy"], &["backing_off", "tainted"])
+    }),
     ("running", "running", |w| Cell::number(w.running)),
     ("calls", "calls", |w| Cell::number(w.calls)),
     ("memory", "rss_bytes", |w| {
@@ -210,14 +212,6 @@ fn print(context: &Context, action: WorkerAction, workers: &[String]) -> Result 
     };
     let json = json!({ "action": action.name(), "workers": workers });
     context.done(&sentence, &json)
-}
-
-fn tone(state: &str) -> Tone {
-    match state {
-        "ready" | "busy" => Tone::Good,
-        "backing_off" | "tainted" => Tone::Bad,
-        _ => Tone::Plain,
-    }
 }
 
 /// Concurrency and global lock of a worker, such as `thread, GIL`. The lock is unknown until the worker is ready.

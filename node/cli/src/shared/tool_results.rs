@@ -1,18 +1,19 @@
-//! Prints the items of a job as they arrive.
+//! Prints what a tool produces: the items of a job as they arrive, and a returned value or raised exception.
 
 use std::pin::pin;
 
 use futures_util::StreamExt as _;
-use serde_json::json;
-use snakepit_client::{Job, JobId, JobUpdate};
+use serde_json::{Value as Json, json};
+use snakepit_client::{CallAnswer, Job, JobId, JobUpdate, ToolError};
 use snakepit_proto::values::any_to_json;
+use snakepit_report::Kind;
 
-use super::{FAILED, answers};
 use crate::input::signals::{interrupted, unread};
+use crate::output::FAILED;
 use crate::{Context, Error, Result, note};
 
-/// Follow a job to its end. Fails if the job does.
-pub(crate) async fn follow(context: &Context, id: &JobId, offset: &str) -> Result {
+/// Print a job's items until it finishes. Fails if the job does.
+pub(crate) async fn follow_job(context: &Context, id: &JobId, offset: &str) -> Result {
     let mut updates = context.client()?.stream_job(id, offset);
     let (mut stop, mut unread) = (pin!(interrupted()), pin!(unread()));
     let mut offset = offset.to_owned();
@@ -32,7 +33,7 @@ pub(crate) async fn follow(context: &Context, id: &JobId, offset: &str) -> Resul
             print(context, &update)?;
             continue;
         };
-        let result = job.result().map_err(Error::from).and_then(answers::value);
+        let result = job.result().map_err(Error::from).and_then(value);
         if context.is_json() {
             let (state, value) = (&job.state, result.as_ref().ok());
             let end = json!({"event": "end", "offset": offset, "state": state, "result": value});
@@ -77,4 +78,55 @@ fn print(context: &Context, update: &JobUpdate) -> Result {
     }
     note!("{text}");
     Ok(())
+}
+
+/// The value that a tool returned, or its exception as an error.
+pub(crate) fn value(answer: CallAnswer) -> Result<Json> {
+    let value = answer.outcome.map_err(exception)?;
+    if !answer.binary.is_empty() {
+        let bytes = answer.binary.len();
+        note!("the result has {bytes} bytes of binary data, which are not printed");
+    }
+    Ok(value)
+}
+
+/// The error of a command whose tool raised an exception.
+fn exception(error: ToolError) -> Error {
+    let traceback = match error.traceback.trim_end() {
+        "" => String::new(),
+        lines => format!("\n{lines}"),
+    };
+    Error {
+        message: format!(
+            "the tool raised {}: {}{traceback}",
+            error.r#type, error.message
+        ),
+        hint: Some(error.advice().to_owned()).filter(|hint| !hint.is_empty()),
+        kind: Kind::Failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exceptions_have_traceback_and_hint() {
+        let mut error = ToolError {
+            r#type: "ValueError".into(),
+            message: "no".into(),
+            traceback: "Traceback\n  line\n".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            exception(error.clone()).to_string(),
+            "error: the tool raised ValueError: no\nTraceback\n  line"
+        );
+        error.traceback.clear();
+        error.hint = "use smaller batches".into();
+        assert_eq!(
+            exception(error).to_string(),
+            "error: the tool raised ValueError: no\nhint: use smaller batches"
+        );
+    }
 }

@@ -1,18 +1,19 @@
-//! `snakepit backup`: copies the events of a running cluster to a folder, and the keys of its sealed sessions to another.
-
-mod list;
+//! `snakepit backup`: backs up the events and keys of a running cluster, and lists and rehearses backups.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::process::{Pid, setpriority_process};
 use serde_json::json;
 use snakepit_backup::{BackupPlan, restore};
 use snakepit_report::format::{counted, without_fraction};
+use snakepit_storage::backup::{Folder, Manifest};
+use snakepit_storage::{Backup, History};
 
 use crate::input::signals::interrupted;
-use crate::output::print_note;
-use crate::{Context, Result, failed};
+use crate::output::{Cell, Column, Tone, print_note};
+use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -45,12 +46,12 @@ pub(crate) struct Args {
     rehearse: bool,
 }
 
-/// As with `nice`, the processor time is for those with a lower number first.
+/// The `nice` value of a backup.
 const PRIORITY: i32 = 15;
 
 pub(crate) async fn run(context: &Context, args: Args) -> Result {
     if args.list {
-        return list::run(context, &args.dir);
+        return list(context, &args.dir);
     }
     lower_priority();
     if args.rehearse {
@@ -63,9 +64,9 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     }
 }
 
-/// Let nodes on this machine use the processor first.
+/// Give nodes on this machine priority for CPU time.
 fn lower_priority() {
-    // The priority belongs to each thread. New ones inherit it.
+    // Priorities are per thread, and new threads inherit them.
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
     for thread in threads.flatten() {
         let id = thread.file_name().to_string_lossy().parse().ok();
@@ -123,4 +124,58 @@ async fn rehearse(context: &Context, args: &Args) -> Result {
         "missing_keys": missing,
     });
     context.done(&sentence, &json)
+}
+
+/// A row of `--list`.
+struct Listed {
+    manifest: Manifest,
+    history: Option<History>,
+    is_latest: bool,
+    /// Whether all its files exist and have the right sizes.
+    is_complete: bool,
+}
+
+const COLUMNS: &[Column<Listed>] = &[
+    ("time", "time", |b| {
+        Cell::text(without_fraction(&b.manifest.time)).with_json(b.manifest.time.as_str())
+    }),
+    ("events", "last", |b| Cell::number(b.manifest.position)),
+    ("history", "history", |b| {
+        let id = b.history.as_ref().map(History::id);
+        id.map_or_else(Cell::none, Cell::text)
+    }),
+    ("state", "state", |b| match (b.is_latest, b.is_complete) {
+        (true, true) => Cell::toned("latest", Tone::Good),
+        (true, false) => Cell::toned("latest, lacks a file", Tone::Bad),
+        (false, true) => Cell::text("earlier"),
+        (false, false) => Cell::toned("lacks a file", Tone::Bad),
+    }),
+    ("manifest", "manifest", |b| Cell::text(&b.manifest.name)),
+    ("", "latest", |b| Cell::json(b.is_latest)),
+    ("", "complete", |b| Cell::json(b.is_complete)),
+    ("", "cluster_id", |b| Cell::text(&b.manifest.cluster_id)),
+    ("", "bytes", |b| Cell::json(b.manifest.bytes)),
+];
+
+fn list(context: &Context, dir: &Path) -> Result {
+    let store = snakepit_bucket::open_for_command(dir).map_err(Error::usage)?;
+    let folder = Arc::new(Folder::read(&store).map_err(Error::failed)?);
+    let (manifests, complete) = (folder.in_order(), folder.complete());
+    let Some(latest) = manifests.last() else {
+        return Err(failed!("{} has no complete backup", dir.display()));
+    };
+    let open = |manifest: &Manifest| Backup::with(folder.clone(), manifest.clone());
+    let history = |manifest: &Manifest| open(manifest).ok()?.history().ok();
+    let listed = manifests.iter().map(|&manifest| Listed {
+        manifest: manifest.clone(),
+        history: manifest.history.clone().or_else(|| history(manifest)),
+        is_latest: manifest == *latest,
+        is_complete: complete.contains(&*manifest.name),
+    });
+    context.table(COLUMNS, &listed.collect::<Vec<_>>())?;
+    let backup = open(latest).map_err(Error::failed)?;
+    for problem in backup.left_out() {
+        note!("not in the latest backup: {problem}");
+    }
+    Ok(())
 }

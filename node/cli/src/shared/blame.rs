@@ -1,20 +1,28 @@
-//! Prints who wrote a value, when, through which tool call, and what that call read: for `log blame` and `var blame`.
+//! `log blame` and `var blame`: who wrote a value, when, in which tool call, and what that call read.
 
 use serde_json::{Map, Value as Json, json};
 use snakepit_evidence::journal::{JournalJob, arguments_text, journal};
 use snakepit_evidence::writes::{added_items, latest, variable, versions};
+use snakepit_evidence::{list_change_text, value_json};
 use snakepit_machine::{CallRecord, Event, Payload};
 
-use super::{Cell, Column, Tone, reads};
-use crate::input::BlameOptions;
+use super::reads;
+use crate::output::{Cell, Column, Tone};
 use crate::{Context, Result, failed, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct BlameOptions {
+    /// Skip versions that did not change the value
+    #[arg(long)]
+    changes: bool,
+}
 
 /// An event that wrote a variable.
 struct BlamedWrite {
     event: Event,
     /// Journal data of the call that wrote it. Empty if the call was not journaled.
     call: CallRecord,
-    /// The job whose attempt the call is.
+    /// The job, if the call is one of its attempts.
     job: Option<JournalJob>,
     /// The arguments of the call, if the log has them.
     arguments: Option<Map<String, Json>>,
@@ -23,7 +31,7 @@ struct BlamedWrite {
 }
 
 impl BlamedWrite {
-    /// Only events of earlier releases need the journal, whose record may be of a later attempt.
+    /// Falls back to the journal only for events of earlier releases, because its record may be of a later attempt.
     fn tool_version(&self) -> &str {
         let cause = &self.event.cause;
         match cause.code.is_empty() && cause.tool_version.is_empty() {
@@ -41,16 +49,13 @@ const COLUMNS: &[Column<BlamedWrite>] = &[
         Cell::number(variable(&w.event.payload).1)
     }),
     ("value", "value", |w| match variable(&w.event.payload).2 {
-        Some(value) => Cell::value(&snakepit_evidence::value_json(value)),
+        Some(value) => Cell::value(&value_json(value)),
         None => match &w.event.payload {
             // As in the history of the variable, the value has only the new items.
             Payload::ListChanged(change) => {
                 let items = Json::from(added_items(change));
-                Cell::toned(
-                    snakepit_evidence::list_change_text(change, &items.to_string()),
-                    Tone::Value,
-                )
-                .with_json(items)
+                let text = list_change_text(change, &items.to_string());
+                Cell::toned(text, Tone::Value).with_json(items)
             }
             _ => Cell::text("(deleted)").with_json(Json::Null),
         },

@@ -1,4 +1,4 @@
-//! Requests for many objects: lists in pages, and deletions.
+//! Operations on many objects: paginated lists, and concurrent deletions.
 
 use std::cell::Cell;
 
@@ -11,7 +11,7 @@ use crate::{Context, Error, Result, failed, note};
 
 /// Maximum number of objects in one request.
 const PAGE_SIZE: u32 = 1_000;
-/// Maximum number of deletions at the same time. A node writes them to the disk together.
+/// Maximum number of concurrent deletions. A node batches them into one disk write.
 pub(crate) const DELETIONS_MAX: usize = 64;
 
 /// Fetch all pages of a list, but at most `limit` objects; 0 for all. `fetch` gets the size and the token of a page. If
@@ -57,7 +57,7 @@ impl Targets {
     ) -> Result<Vec<String>> {
         let mut names = self.names;
         if let Some(pattern) = &self.matching {
-            // Nodes take an empty pattern for `*`.
+            // Nodes treat an empty pattern as `*`.
             if pattern.is_empty() {
                 return Err(
                     Error::usage("--matching is empty").hint("use '*' to delete everything")
@@ -75,17 +75,17 @@ impl Targets {
     }
 }
 
-/// Delete objects, up to `at_once` at the same time, and report those that did not exist. `delete` returns whether an object
-/// existed. After an error, no further deletion begins, and those that have begun are reported too.
+/// Delete objects concurrently, and report those that did not exist. `delete` returns whether an object existed. After
+/// an error, no new deletion starts, but those in flight are still reported.
 pub(crate) async fn delete(
     context: &Context,
     kind: &str,
     names: &[String],
-    at_once: usize,
+    concurrency: usize,
     delete: impl AsyncFn(&str) -> Result<bool, ClientError>,
 ) -> Result {
     let delete = async |name: &str| Ok(delete(name).await?.then(Vec::new));
-    delete_with_jobs(context, kind, names, at_once, None, delete).await
+    delete_with_jobs(context, kind, names, concurrency, None, delete).await
 }
 
 /// How a deletion reports the jobs that it affects.
@@ -101,7 +101,7 @@ pub(crate) async fn delete_with_jobs(
     context: &Context,
     kind: &str,
     names: &[String],
-    at_once: usize,
+    concurrency: usize,
     affected: Option<AffectedJobs>,
     delete: impl AsyncFn(&str) -> Result<Option<Vec<JobId>>, ClientError>,
 ) -> Result {
@@ -110,7 +110,7 @@ pub(crate) async fn delete_with_jobs(
     let has_failed = Cell::new(false);
     let remaining = names.iter().take_while(|_| !has_failed.get());
     let deletions = remaining.map(async |name| (name, delete(name).await));
-    let mut results = std::pin::pin!(stream::iter(deletions).buffered(at_once));
+    let mut results = std::pin::pin!(stream::iter(deletions).buffered(concurrency));
     while let Some((name, result)) = results.next().await {
         match result {
             Ok(Some(jobs)) if context.is_json() => {

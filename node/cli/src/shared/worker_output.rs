@@ -3,7 +3,7 @@
 use serde_json::json;
 use snakepit_client::WorkerLogLine;
 
-use super::line;
+use crate::output::line;
 use crate::{Context, Result};
 
 /// Print a line of a worker after a prefix, or as a JSON object.

@@ -1,0 +1,232 @@
+//! `snakepit log replay` and `tail`: select events, and print them as a table or as JSON lines.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use snakepit_client::{EventFilter, EventQuery, StoredEvent};
+use snakepit_evidence::event::{self, EventJson};
+use snakepit_evidence::filter;
+use snakepit_evidence::source::{Events, LogSource, decode, online};
+use snakepit_report::format::{cut_middle, without_fraction};
+
+use super::long_values::{Compared, LongValues};
+use super::printing;
+use crate::input::signals::stopped;
+use crate::input::time_ms;
+use crate::output::columns;
+use crate::{Context, Error, Result, note};
+
+/// Maximum length of a change in a long value.
+const CHANGE_CHARS: usize = 60;
+/// Number of past events to print if no position is given.
+const PAST_EVENTS: u64 = 10;
+
+/// Selects events, and the source to read them from.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct EventOptions {
+    /// Only events in this session
+    #[arg(short, long, value_name = "ID")]
+    pub session: Option<String>,
+    /// First position to read
+    #[arg(long, default_value_t = 1, value_name = "POSITION")]
+    pub from: u64,
+    /// Maximum number of events; 0 for all
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    pub limit: u64,
+    /// Last position to read [default: the end of the log]
+    #[arg(long, value_name = "POSITION")]
+    pub to: Option<u64>,
+    #[command(flatten)]
+    pub filters: Filters,
+    /// Read from a backup (a directory or an s3:// URL) or a stopped node's data directory instead of a running cluster
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}
+
+/// An event must match all given filters.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Filters {
+    /// Only events of this kind, for example VariableSet; may be repeated
+    #[arg(long = "event", value_name = "KIND")]
+    events: Vec<String>,
+    /// Only events for this variable
+    #[arg(long, value_name = "NAME")]
+    variable: Option<String>,
+    /// Only events caused by this principal
+    #[arg(long, value_name = "NAME")]
+    principal: Option<String>,
+    /// Only calls to this tool, and the changes they made
+    #[arg(long, value_name = "TOOL")]
+    tool: Option<String>,
+    /// Only calls on this worker, and the changes they made
+    #[arg(long, value_name = "ID")]
+    worker: Option<String>,
+    /// Only calls that ran this code, and the changes they made
+    #[arg(long, value_name = "CODE")]
+    code: Option<String>,
+    /// Only events from requests that this node received
+    #[arg(long, value_name = "ID")]
+    node: Option<u64>,
+    /// Only events at or after this time, for example 2026-11-26T12:00:00Z, or 10m for ten minutes ago
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    since: Option<u64>,
+    /// Only events before this time
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    until: Option<u64>,
+    /// Only this tool call, and the changes it made
+    #[arg(long, value_name = "ID")]
+    call: Option<String>,
+    /// Only events caused by this request
+    #[arg(long, value_name = "ID")]
+    request: Option<String>,
+}
+
+impl Filters {
+    /// Convert the options into a filter, and check it.
+    pub fn filter(self) -> Result<EventFilter> {
+        let filter = EventFilter {
+            events: self.events,
+            variable: self.variable.unwrap_or_default(),
+            principal: self.principal.unwrap_or_default(),
+            tool: self.tool.unwrap_or_default(),
+            worker: self.worker.unwrap_or_default(),
+            node: self.node.unwrap_or_default(),
+            since_ms: self.since.unwrap_or_default(),
+            until_ms: self.until.unwrap_or_default(),
+            call_id: self.call.unwrap_or_default(),
+            request_id: self.request.unwrap_or_default(),
+            code: self.code.unwrap_or_default(),
+        };
+        filter::check(&filter).map_err(Error::usage)?;
+        Ok(filter)
+    }
+}
+
+impl EventOptions {
+    pub fn query(self) -> Result<EventQuery> {
+        Ok(EventQuery {
+            from: self.from.max(1),
+            to: self.to.unwrap_or_default(),
+            limit: self.limit,
+            session: self.session.unwrap_or_default(),
+            filter: self.filters.filter()?,
+            ..Default::default()
+        })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Tail {
+    /// Only events in this session
+    #[arg(short, long, value_name = "ID")]
+    session: Option<String>,
+    /// First position to print [default: the last ten events]
+    #[arg(long, value_name = "POSITION")]
+    from: Option<u64>,
+    #[command(flatten)]
+    filters: Filters,
+    /// Stop after this many events; 0 follows until Ctrl-C
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    limit: u64,
+}
+
+pub(super) async fn tail(context: &Context, args: Tail) -> Result {
+    let client = context.client()?;
+    let from = match args.from {
+        Some(from) => from,
+        None => (client.status().await?.position + 1).saturating_sub(PAST_EVENTS),
+    };
+    let mut next = None;
+    let events = online(client.read_events(EventQuery {
+        from,
+        limit: args.limit,
+        session: args.session.unwrap_or_default(),
+        follow: true,
+        filter: args.filters.filter()?,
+        ..Default::default()
+    }));
+    let events = events
+        .take_until(Box::pin(stopped()))
+        .inspect_ok(|stored| next = Some(stored.position + 1));
+    let result = if context.is_json() {
+        let print = async |stored: StoredEvent| {
+            let (event, hash) = (&decode(&stored)?, &stored.hash);
+            context.json_line(&EventJson { event, hash })
+        };
+        events.try_for_each(print).await
+    } else {
+        let is_wide = context.globals.wide;
+        let mut values = LongValues::default();
+        let rows = events.map(|stored| Ok(row(&values.compare(&stored?)?, is_wide)));
+        columns::follow(event::HEADERS.to_vec(), flexible(is_wide), rows).await
+    };
+    if let Some(next) = next {
+        note!("resume with --from {next}");
+    }
+    result
+}
+
+pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result {
+    let source = context.events_in(selection.dir.as_deref())?;
+    let session = selection.session.clone();
+    let mut events = source.events(selection.query()?)?.peekable();
+    let is_empty = Pin::new(&mut events).peek().await.is_none();
+    print_events(context, Box::pin(events)).await?;
+    if let Some(session) = session.filter(|_| is_empty) {
+        explain_missing(&source, session).await?;
+    }
+    Ok(())
+}
+
+/// Say why a session has no events: the filters exclude them all, or the session has never existed.
+async fn explain_missing(source: &LogSource, session: String) -> Result {
+    let mut events = source.events(EventQuery::of_session(&session).with_limit(1))?;
+    match events.next().await {
+        None => note!("session {session} never existed"),
+        Some(event) => {
+            event?;
+            note!("session {session} has no matching events");
+        }
+    }
+    Ok(())
+}
+
+async fn print_events(context: &Context, events: Events) -> Result {
+    if context.is_json() {
+        return printing::json_lines(events, |stored, lines| {
+            let event = &decode(stored)?;
+            let hash = &stored.hash;
+            lines.push(&EventJson { event, hash })
+        })
+        .await;
+    }
+    let is_wide = context.globals.wide;
+    let mut values = LongValues::default();
+    let events = events.map(move |stored| values.compare(&stored?));
+    let row = move |compared: &_| Ok(row(compared, is_wide));
+    printing::table(event::HEADERS, flexible(is_wide), events, row).await
+}
+
+/// The cells of an event. Without --wide, the time has no milliseconds, and the cause is only the tool.
+fn row(compared: &Compared, is_wide: bool) -> [String; 7] {
+    let event = &compared.event;
+    let [position, time, session, kind, change, who, cause] = match compared.change() {
+        Some(change) => event::row_with(event, cut_middle(&change, CHANGE_CHARS)),
+        None => event::row(event),
+    };
+    let (time, cause) = match is_wide {
+        true => (time, cause),
+        false if event.cause.tool.is_empty() => (without_fraction(&time), "-".to_owned()),
+        false => (
+            without_fraction(&time),
+            format!("tool {}", event.cause.tool),
+        ),
+    };
+    [position, time, session, kind, change, who, cause]
+}
+
+/// The column that is shortened if the table is too wide.
+fn flexible(is_wide: bool) -> Option<&'static str> {
+    (!is_wide).then_some("change")
+}

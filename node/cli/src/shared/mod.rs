@@ -1,0 +1,9 @@
+//! Steps that several commands share, and that need their [`Context`](crate::Context).
+
+pub(crate) mod blame;
+pub(crate) mod bulk;
+pub(crate) mod local_cluster;
+mod reads;
+pub(crate) mod rollout;
+pub(crate) mod tool_results;
+pub(crate) mod worker_output;

@@ -6,10 +6,11 @@ use futures_util::TryStreamExt as _;
 use snakepit_client::{ChangeCause, Client, ClientError, EventQuery, decode_event};
 use snakepit_evidence::journal::Journal;
 use snakepit_machine::{Event, Payload, attempt_node};
+use snakepit_report::format::last_chars;
 use snakepit_report::terminal::escape_name;
 
 use crate::html::{Table, Text};
-use crate::links;
+use crate::links::{self, link};
 
 /// Maximum number of calls of one event that get a link.
 const CALLS_MAX: usize = 3;
@@ -61,10 +62,7 @@ pub(crate) fn who(name: &str, is_verified: bool) -> Text {
     if name.is_empty() {
         return Text::none();
     }
-    let link = Text::link(
-        escape_name(name),
-        links::url("/log", &[("principal", name)]),
-    );
+    let link = link(escape_name(name), "/log", &[("principal", name)]);
     if is_verified {
         link + Text::dim("\u{a0}✓")
     } else {
@@ -79,14 +77,8 @@ pub(crate) fn author(cause: &ChangeCause) -> Text {
 
 /// A link to a call: its tool, and the end of its id, which is random.
 pub(crate) fn call_link(tool: &str, id: &str, session: &str) -> Text {
-    let end = id
-        .char_indices()
-        .nth_back(3)
-        .map_or(id, |(start, _)| &id[start..]);
-    Text::link(
-        format!("{tool}\u{a0}…{end}").trim_start(),
-        links::call(id, session),
-    )
+    let label = format!("{tool}\u{a0}…{}", last_chars(id, 4));
+    Text::link(label.trim_start(), links::call(id, session))
 }
 
 /// The call or the request that has made a change in a session.
@@ -103,7 +95,7 @@ pub(crate) fn through(cause: &ChangeCause, session: &str) -> Text {
 pub(crate) fn code_link(code: &str) -> Text {
     match code {
         "" => Text::none(),
-        code => Text::link(code, links::url("/log", &[("code", code)])).code(),
+        code => link(code, "/log", &[("code", code)]).code(),
     }
 }
 
@@ -115,11 +107,10 @@ fn row(event: &Event) -> Vec<Text> {
     let [_, _, session, kind, change, ..] = snakepit_evidence::event::row(event);
     let (cause, calls) = (ChangeCause::from(event), event.payload.calls());
     let change = match event.payload.variables().first() {
-        Some(name) => Text::link(
-            change,
-            links::variable(&session, name, version(&event.payload)),
-        )
-        .code(),
+        Some(name) => {
+            let version = version(&event.payload);
+            Text::link(change, links::variable(&session, name, version)).code()
+        }
         None => match event.payload.job() {
             Some(name) => Text::link(change, links::job(&session, name)),
             None => Text::plain(change),
@@ -134,12 +125,8 @@ fn row(event: &Event) -> Vec<Text> {
         // The node writes these records by itself.
         Payload::CallsRecorded(_) => {
             let callers: BTreeSet<_> = calls.iter().map(|call| call.principal).collect();
-            Text::join(
-                callers
-                    .into_iter()
-                    .take(CALLS_MAX)
-                    .map(|name| who(name, false)),
-            )
+            let callers = callers.into_iter().take(CALLS_MAX);
+            Text::join(callers.map(|name| who(name, false)))
         }
         _ => author(&cause),
     };

@@ -27,9 +27,13 @@ use axum::routing::{MethodRouter, get};
 use axum::{Router, middleware};
 use snakepit_client::Client;
 
+use self::changes::{job, rollback, tool, workers};
+use self::request::Console;
 pub use self::request::Host;
 
-use self::request::Console;
+const STYLE: &str = include_str!("../assets/console.css");
+const SCRIPT: &str = include_str!("../assets/console.js");
+const ICON: &str = include_str!("../assets/icon.svg");
 
 /// The headers of all responses. Values of users are only text, and no other page can embed or read a response.
 const HEADERS: [(HeaderName, &str); 5] = [
@@ -65,53 +69,23 @@ pub fn router(client: impl Fn() -> Client + Send + Sync + 'static, host: Host) -
         .route("/log", get(pages::log::page))
         .route("/event", get(pages::log::event))
         .route("/tools", get(pages::tools::page))
-        .route(
-            "/tool",
-            get(changes::tool::form).post(changes::tool::submit),
-        )
-        .route(
-            "/rollback",
-            get(changes::rollback::form).post(changes::rollback::submit),
-        )
-        .route(
-            "/workers",
-            get(changes::workers::form).post(changes::workers::submit),
-        )
-        .route(
-            "/cancel",
-            get(changes::job::cancel_form).post(changes::job::cancel),
-        )
-        .route(
-            "/retry",
-            get(changes::job::retry_form).post(changes::job::retry),
-        )
+        .route("/tool", get(tool::form).post(tool::submit))
+        .route("/rollback", get(rollback::form).post(rollback::submit))
+        .route("/workers", get(workers::form).post(workers::submit))
+        .route("/cancel", get(job::cancel_form).post(job::cancel))
+        .route("/retry", get(job::retry_form).post(job::retry))
         .route("/version", get(live::poll))
-        .route(
-            "/console.css",
-            file("text/css", include_str!("../assets/console.css")),
-        )
-        .route(
-            "/console.js",
-            file("text/javascript", include_str!("../assets/console.js")),
-        )
-        .route(
-            "/icon.svg",
-            file("image/svg+xml", include_str!("../assets/icon.svg")),
-        )
+        .route("/console.css", file("text/css", STYLE))
+        .route("/console.js", file("text/javascript", SCRIPT))
+        .route("/icon.svg", file("image/svg+xml", ICON))
         .layer(middleware::map_response(add_headers))
         .with_state(console)
 }
 
 fn file(content_type: &'static str, text: &'static str) -> MethodRouter<Console> {
-    get(async move || {
-        (
-            [(
-                header::CONTENT_TYPE,
-                format!("{content_type}; charset=utf-8"),
-            )],
-            text,
-        )
-    })
+    let content_type = format!("{content_type}; charset=utf-8");
+    let response = ([(header::CONTENT_TYPE, content_type)], text);
+    get(move || std::future::ready(response.clone()))
 }
 
 async fn add_headers(mut response: Response) -> Response {

@@ -5,6 +5,8 @@
 
 use axum::response::Redirect;
 
+use crate::html::Text;
+
 /// The response that sends a browser to an address.
 pub(crate) fn redirect(address: &str) -> Redirect {
     Redirect::to(&format!(".{address}"))
@@ -22,6 +24,16 @@ pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
     }
 }
 
+/// A link to a page, with the fields that are not empty.
+pub(crate) fn link(label: impl AsRef<str>, path: &str, fields: &[(&str, &str)]) -> Text {
+    Text::link(label, url(path, fields))
+}
+
+/// The id of a session, linked to its current state.
+pub(crate) fn session_link(id: &str) -> Text {
+    Text::link(id, session(id, 0))
+}
+
 /// A number as a field; empty for 0.
 pub(crate) fn field(number: u64) -> String {
     match number {
@@ -37,22 +49,15 @@ pub(crate) fn session(id: &str, at: u64) -> String {
 
 /// The versions of a variable up to this one; 0 for all.
 pub(crate) fn variable(session: &str, name: &str, version: u64) -> String {
-    url(
-        "/variable",
-        &[
-            ("session", session),
-            ("name", name),
-            ("version", &field(version)),
-        ],
-    )
+    let version = field(version);
+    let fields = [("session", session), ("name", name), ("version", &version)];
+    url("/variable", &fields)
 }
 
 /// The whole value of a variable after the event at a position.
 pub(crate) fn value(session: &str, name: &str, at: u64) -> String {
-    url(
-        "/value",
-        &[("session", session), ("name", name), ("at", &field(at))],
-    )
+    let fields = [("session", session), ("name", name), ("at", &field(at))];
+    url("/value", &fields)
 }
 
 /// A call. With its session, the page also finds the writes of a call that is not journaled.

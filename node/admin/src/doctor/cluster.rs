@@ -17,6 +17,8 @@ use crate::pools::{self, PoolStatus};
 use crate::status::{NodeStatus, check_service, fetch, statuses};
 use crate::{problems, uploads};
 
+const COPYING_HINT: &str = "wait for the node to finish copying them";
+
 pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool) -> Vec<Check> {
     let mut checks = Checks::new("cluster");
     let client = client.with_timeout_at_most(CLUSTER_TIMEOUT);
@@ -113,11 +115,7 @@ fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
     for (problem, is_lost) in lacks {
         match is_lost {
             true => checks.fail("complete", problem, problems::LOST_HINT),
-            false => checks.warn(
-                "complete",
-                problem,
-                "wait for the node to finish copying them",
-            ),
+            false => checks.warn("complete", problem, COPYING_HINT),
         }
     }
     if problems::are_disks_full(nodes) {
@@ -130,13 +128,10 @@ fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {
 fn room(checks: &mut Checks, nodes: &[NodeStatus]) {
     let has_limits = statuses(nodes).any(|status| !status.limits.is_empty());
     let limits = has_limits.then(|| "no limit is near".to_owned());
+    let (low_disks, fullest) = (capacity::low_disks(nodes), capacity::fullest_disk(nodes));
     for (name, warnings, otherwise) in [
         ("limits", capacity::near_limits(nodes), limits),
-        (
-            "disks",
-            capacity::low_disks(nodes),
-            capacity::fullest_disk(nodes),
-        ),
+        ("disks", low_disks, fullest),
     ] {
         if let Some(found) = otherwise.filter(|_| warnings.is_empty()) {
             checks.ok(name, found);

@@ -42,28 +42,21 @@ pub fn is_secret(name: &str) -> bool {
 /// Check what nodes cannot know about a project's settings.
 fn check(dir: &Path, project: &Project) -> Result {
     let env = project.settings.get("env").and_then(Json::as_object);
-    if let Some(name) = env
-        .into_iter()
-        .flat_map(|env| env.keys())
-        .find(|name| is_secret(name))
-    {
+    if let Some(name) = env.and_then(|env| env.keys().find(|name| is_secret(name))) {
         return Err(failed!(
             "{MANIFEST}: env.{name} looks like a secret, and the event log would keep it forever"
         )
         .hint("put it into a file on each node, and name that file in the setting env_file"));
     }
-    let cwd = project
-        .settings
-        .get("cwd")
-        .and_then(Json::as_str)
-        .unwrap_or_default();
+    let text = |name: &str| project.settings.get(name).and_then(Json::as_str);
+    let cwd = text("cwd").unwrap_or_default();
     if cwd.starts_with(['/', '~', '$']) || cwd.split('/').any(|part| part == "..") {
         return Err(failed!(
             "{MANIFEST}: cwd is outside the project, so workers would not run the release"
         )
         .hint("remove it, or name a directory of the project"));
     }
-    let secrets = project.settings.get("env_file").and_then(Json::as_str);
+    let secrets = text("env_file");
     if let Some(Ok(secrets)) = secrets.map(|path| dir.join(expand_home(path.into())).canonicalize())
     {
         let files = snakepit_release::list(dir)?.files;

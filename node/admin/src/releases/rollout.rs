@@ -105,48 +105,41 @@ impl<'a> Rollout<'a> {
             self.release.rollout += STRICT_ROLLOUT;
         }
         let (releases, _) = self.state("").await?;
+        let is_same = |other: &Release| other.digest == self.release.digest;
+        let is_current = releases.current.as_ref().is_some_and(is_same);
         // The command was probably killed and repeated.
-        if let Some(candidate) = releases
-            .candidate
-            .filter(|it| it.digest == self.release.digest)
-        {
+        if let Some(candidate) = releases.candidate.filter(is_same) {
             let is_strict = candidate.rollout.ends_with(STRICT_ROLLOUT);
             if candidate.uploaded < candidate.size && is_strict == self.warnings.is_strict {
                 self.release.rollout = candidate.rollout;
                 return Ok(());
             }
             // Its workers may have read secrets that have been corrected since.
-            self.client
-                .cancel_rollout(&self.pool, &candidate.rollout)
-                .await?;
+            self.cancel(&candidate).await?;
         }
-        if releases
-            .current
-            .is_some_and(|it| it.digest == self.release.digest)
-        {
+        if is_current {
             tell!(
                 self.notes,
                 "this release is already current, so only its workers are replaced"
             );
         }
-        Ok(self
-            .client
-            .stage_release(&self.pool, self.release.clone())
-            .await?)
+        let release = self.release.clone();
+        Ok(self.client.stage_release(&self.pool, release).await?)
+    }
+
+    async fn cancel(&self, candidate: &Release) -> Result<bool> {
+        let cancelled = self.client.cancel_rollout(&self.pool, &candidate.rollout);
+        Ok(cancelled.await?)
     }
 
     async fn upload(&self) -> Result {
         let (releases, _) = self.state("").await?;
-        let Some(candidate) = releases
-            .candidate
-            .filter(|it| it.rollout == self.release.rollout)
-        else {
+        let is_own = |other: &Release| other.rollout == self.release.rollout;
+        let Some(candidate) = releases.candidate.filter(is_own) else {
             return Ok(());
         };
         if candidate.uploaded < candidate.size && self.bundle.is_empty() {
-            self.client
-                .cancel_rollout(&self.pool, &candidate.rollout)
-                .await?;
+            self.cancel(&candidate).await?;
             return Err(
                 failed!("another release was deployed meanwhile").hint("see `snakepit release ls`")
             );
@@ -218,15 +211,9 @@ impl<'a> Rollout<'a> {
 
     /// Why the rollout is neither the candidate nor the current release.
     async fn why_ended(&self, releases: &PoolReleases, nodes: &[RolloutProgress]) -> Result<Error> {
-        let pools = self
-            .client
-            .list_pools()
-            .await
-            .map(|it| it.value)
-            .unwrap_or_default();
-        let is_stopped = pools
-            .iter()
-            .any(|it| it.name == self.pool && has_size_0(&it.definition_json));
+        let pools = self.client.list_pools().await;
+        let mut pools = pools.iter().flat_map(|pools| &pools.value);
+        let is_stopped = pools.any(|it| it.name == self.pool && has_size_0(&it.definition_json));
         let in_force = match &releases.current {
             Some(current) if is_stopped => format!(
                 "{0} keeps release {1}, but has no workers; start them with `snakepit pool resize {0} SIZE`",

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use clap::builder::PossibleValuesParser;
 use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
 
-use crate::input::time_ms;
+use crate::input::{or_unlimited, time_ms};
 use crate::output::{Cell, Column, Tone, warn};
 use crate::{Context, Error, Result, note};
 
@@ -99,7 +99,7 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
 }
 
 async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<ListedCall>> {
-    let limit = if limit == 0 { usize::MAX } else { limit };
+    let limit = or_unlimited(limit);
     match client.list_ended_calls(query, limit).await {
         Ok((calls, has_more)) => {
             if has_more {

@@ -53,15 +53,15 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         bundle,
     } = pack(client.as_ref(), &args.project, project, print_note).await?;
     let mut warnings = Warnings::new(print_note, args.strict);
-    let about_files = bundle.listing.warnings(if args.dry_run {
+    let files_max = if args.dry_run {
         usize::MAX
     } else {
         FILES_SHOWN
-    });
-    about_files
-        .iter()
-        .chain(&bundle.warnings)
-        .for_each(|it| warnings.add(it));
+    };
+    let about_files = bundle.listing.warnings(files_max);
+    for warning in about_files.iter().chain(&bundle.warnings) {
+        warnings.add(warning);
+    }
     if !bundle.changes.is_empty() {
         note!(
             "dependencies that differ from the current release: {}",
@@ -69,10 +69,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         );
     }
     let (id, files) = (release_id(&release.digest), &bundle.listing.files);
-    let (count, size) = (
-        counted(files.len() as u64, "file"),
-        human_bytes(release.size),
-    );
+    let count = counted(files.len() as u64, "file");
+    let size = human_bytes(release.size);
     let Some(client) = client.as_ref().filter(|_| !args.dry_run) else {
         context.table(FILES, files)?;
         warnings

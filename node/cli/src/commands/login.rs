@@ -36,10 +36,8 @@ pub(crate) async fn login(context: &Context) -> Result {
         note!("--endpoints or SNAKEPIT_ENDPOINTS is set here, and takes precedence over the login");
     }
     let endpoints: Vec<_> = string.endpoints.iter().map(ToString::to_string).collect();
-    context.done(
-        &format!("all commands now connect to {}", endpoints.join(", ")),
-        &json!({ "endpoints": endpoints, "file": path }),
-    )
+    let sentence = format!("all commands now connect to {}", endpoints.join(", "));
+    context.done(&sentence, &json!({ "endpoints": endpoints, "file": path }))
 }
 
 /// The connection string, with the whole path of its file of authorities. So it works in all folders.

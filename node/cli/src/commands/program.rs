@@ -8,8 +8,7 @@ use snakepit_client::{Client, Program, PutProgram};
 use crate::input::files::ValueArg;
 use crate::input::{duration, pair};
 use crate::output::{Cell, Column, object};
-use crate::shared::bulk;
-use crate::shared::bulk::{DELETIONS_MAX, Targets};
+use crate::shared::bulk::{self, DELETIONS_MAX, Targets};
 use crate::{Context, Result};
 
 #[derive(Debug, clap::Subcommand)]
@@ -123,8 +122,6 @@ async fn put(context: &Context, client: &Client, args: Put) -> Result {
     };
     let (id, session) = (&args.id, &args.scope.session);
     let version = client.put_program(session, id, put).await?.value;
-    context.done(
-        &format!("{id} is at version {version}"),
-        &json!({ "id": id, "version": version }),
-    )
+    let sentence = format!("{id} is at version {version}");
+    context.done(&sentence, &json!({ "id": id, "version": version }))
 }

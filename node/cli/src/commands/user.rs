@@ -7,8 +7,7 @@ use snakepit_report::format::time;
 
 use crate::input::{duration, millis};
 use crate::output::{Cell, Column};
-use crate::shared::bulk;
-use crate::shared::bulk::{AffectedJobs, DELETIONS_MAX};
+use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX};
 use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]

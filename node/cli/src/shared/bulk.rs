@@ -6,6 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use snakepit_client::{ClientError, Indexed, JobId, Page};
 
+use crate::input::or_unlimited;
 use crate::output::line;
 use crate::{Context, Error, Result, failed, note};
 
@@ -20,7 +21,7 @@ pub(crate) async fn list<T>(
     limit: usize,
     fetch: impl AsyncFn(u32, &str) -> Result<Indexed<Page<T>>, ClientError>,
 ) -> Result<Vec<T>> {
-    let limit = if limit == 0 { usize::MAX } else { limit };
+    let limit = or_unlimited(limit);
     let mut objects = Vec::new();
     let mut token = String::new();
     while objects.len() < limit {

@@ -21,11 +21,8 @@ pub(crate) async fn cancel_form(request: Request) -> Result {
 
 pub(crate) async fn cancel(request: Request) -> Result<Redirect> {
     let job = confirmed(&request).await?;
-    match request
-        .client
-        .cancel_job_at(&job.id(), job.position)
-        .await?
-    {
+    let client = &request.client;
+    match client.cancel_job_at(&job.id(), job.position).await? {
         true => Ok(links::redirect(&links::job(&job.session_id, &job.name))),
         false => Err(has_ended(&job)),
     }
@@ -59,7 +56,7 @@ fn form(job: &Job, action: &'static str, verb: &str, effect: &str) -> Page {
     let back = Text::link("Back to the job", links::job(&job.session_id, &job.name));
     let blocks = [
         facts(job),
-        Block::Text(Text::plain(effect)),
+        Block::plain(effect),
         Form::change(action, &format!("{verb} the job"), fields).into(),
         Block::Steps(vec![back]),
     ];

@@ -5,7 +5,7 @@ use snakepit_client::Rollback;
 
 use crate::events::author;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
-use crate::links;
+use crate::links::{self, session_link};
 use crate::pages::values::{self, VALUE_CHARS};
 use crate::request::Request;
 
@@ -17,10 +17,8 @@ pub(crate) async fn form(request: Request) -> Result {
     let now = now
         .filter(|now| (1..=now.version).contains(&version))
         .ok_or_else(missing)?;
-    let history = client
-        .variable_history(session, name, 1, Some(version + 1))
-        .await?;
-    let position = history.value.entries.first().ok_or_else(missing)?.position;
+    let history = client.variable_history(session, name, 1, Some(version + 1));
+    let position = history.await?.entries.first().ok_or_else(missing)?.position;
     let then = values::variable(client, (session, name), position, VALUE_CHARS).await?;
     let then = then.ok_or_else(missing)?;
     let rows = [("now", &now, "code"), ("afterwards", &then, "changed")].map(
@@ -45,19 +43,15 @@ pub(crate) async fn form(request: Request) -> Result {
         Field::hidden("expected", now.version.to_string()),
     ];
     let variable = links::variable(session, name, 0);
+    let columns = ["Moment", "Value", "From version", "Written", "Who"];
     let blocks = [
-        Block::Text(Text::plain(effect)),
-        Table::new(
-            "Values",
-            &["Moment", "Value", "From version", "Written", "Who"],
-            rows,
-        )
-        .into(),
+        Block::plain(effect),
+        Table::new("Values", &columns, rows).into(),
         Form::change("/rollback", "Roll back", fields).into(),
         Block::Steps(vec![Text::link("Cancel", variable.clone())]),
     ];
     Ok(Page::new(format!("Roll {name} back to version {version}"))
-        .above(Text::link(session, links::session(session, 0)) + " / " + Text::link(name, variable))
+        .above(session_link(session) + " / " + Text::link(name, variable))
         .part("change", "", blocks))
 }
 
@@ -68,9 +62,7 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
         expected_version: Some(request.number("expected")?),
         ..Rollback::default()
     };
-    request
-        .client
-        .rollback_variable(session, name, rollback)
-        .await?;
+    let client = &request.client;
+    client.rollback_variable(session, name, rollback).await?;
     Ok(links::redirect(&links::variable(session, name, 0)))
 }

@@ -11,8 +11,8 @@ use snakepit_proto::bridge::{SessionUse, ToolSpec};
 
 use super::arguments::{Parameter, parameters};
 use crate::events::call_link;
-use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Text, plural};
-use crate::links;
+use crate::html::{Block, Field, Form, Page, Problem, Result, Text, plural};
+use crate::links::session_link;
 use crate::pages::{call, values};
 use crate::request::Request;
 
@@ -28,46 +28,31 @@ struct Draft<'a> {
 
 pub(crate) async fn form(request: Request) -> Result {
     let draft = Draft::new(&request).await?;
-    Ok(draft
-        .page()
-        .part("form", "Arguments", [draft.form().into()]))
+    Ok(draft.page().part("form", "Arguments", [draft.form()]))
 }
 
 /// Show the preview of a call. It has a key, with which the call is confirmed.
 pub(crate) async fn submit(request: Request) -> Result {
     let draft = Draft::new(&request).await?;
+    let page = draft.page();
     let page = match (draft.arguments(), request.text("key")) {
         (Err(problems), _) => {
-            let notes = problems
-                .into_iter()
-                .map(|problem| Block::Note(Text::plain(problem)));
-            return Ok(draft
-                .page()
-                .part("form", "Arguments", notes.chain([draft.form().into()])));
+            let notes = problems.into_iter().map(Block::note);
+            return Ok(page.part("form", "Arguments", notes.chain([draft.form()])));
         }
-        (Ok(arguments), "") => draft
-            .page()
-            .part("preview", "Preview", draft.preview(&arguments)),
-        (Ok(arguments), key) => {
-            draft
-                .page()
-                .part("result", "Result", draft.call(arguments, key).await?)
-        }
+        (Ok(arguments), "") => page.part("preview", "Preview", draft.preview(&arguments)),
+        (Ok(arguments), key) => page.part("result", "Result", draft.call(arguments, key).await?),
     };
-    Ok(page.part("form", "Other arguments", [draft.form().into()]))
+    Ok(page.part("form", "Other arguments", [draft.form()]))
 }
 
 impl<'a> Draft<'a> {
     async fn new(request: &'a Request) -> Result<Self> {
         let name = request.required("name")?;
         let tools = request.client.list_tools().await?.value;
-        let spec = tools
-            .into_iter()
-            .map(|tool| tool.spec)
-            .find(|spec| spec.name == name);
-        let spec = spec.ok_or_else(|| {
-            Problem::not_found(format!("no running worker provides the tool {name}"))
-        })?;
+        let tool = tools.into_iter().find(|tool| tool.spec.name == name);
+        let missing = || Problem::not_found(format!("no running worker provides the tool {name}"));
+        let spec = tool.ok_or_else(missing)?.spec;
         let parameters = parameters(&spec);
         Ok(Self {
             request,
@@ -85,37 +70,25 @@ impl<'a> Draft<'a> {
     }
 
     fn page(&self) -> Page {
-        let paragraphs = self
-            .spec
-            .description
-            .split("\n\n")
-            .filter(|text| !text.trim().is_empty());
+        let paragraphs = self.spec.description.split("\n\n");
+        let paragraphs = paragraphs.filter(|text| !text.trim().is_empty());
         Page::new(&self.spec.name)
             .above(Text::link("Tools", "/tools".into()) + " / Tool")
-            .part(
-                "description",
-                "",
-                paragraphs.map(|text| Block::Text(Text::plain(text))),
-            )
+            .part("description", "", paragraphs.map(Block::plain))
     }
 
-    fn form(&self) -> Form {
+    fn form(&self) -> Block {
         let session = self.spec.uses_session().then(|| {
-            let field = Field::new("session", "Session", self.session(), Input::Line);
+            let field = Field::line("session", "Session", self.session());
             field.hint(match self.spec.session_use() {
                 SessionUse::Required => "The id of an existing session (required)",
                 _ => "The id of an existing session (optional)",
             })
         });
-        let arguments = self
-            .parameters
-            .iter()
-            .map(|parameter| parameter.field(self.text(parameter)));
-        let fields = [Field::hidden("name", &self.spec.name)]
-            .into_iter()
-            .chain(session)
-            .chain(arguments);
-        Form::change("/tool", "Preview the call", fields)
+        let mut fields = vec![Field::hidden("name", &self.spec.name)];
+        fields.extend(session);
+        fields.extend(self.parameters.iter().map(|it| it.field(self.text(it))));
+        Form::change("/tool", "Preview the call", fields).into()
     }
 
     fn text(&self, parameter: &Parameter) -> &str {
@@ -146,28 +119,17 @@ impl<'a> Draft<'a> {
         let effect = Text::plain(format!("This runs {name} with these arguments"));
         let effect = match session {
             "" => effect + ".",
-            _ => {
-                effect
-                    + ". It can change the session "
-                    + Text::link(session, links::session(session, 0))
-                    + "."
-            }
+            _ => effect + ". It can change the session " + session_link(session) + ".",
         };
-        let typed = self
-            .parameters
-            .iter()
-            .map(|parameter| Field::hidden(parameter.field_name(), self.text(parameter)));
         let key = format!("console-{}", uuid::Uuid::new_v4());
-        let fields = [
+        let mut fields = vec![
             Field::hidden("name", name),
             Field::hidden("session", session),
             Field::hidden("key", key),
         ];
-        let form = Form::change(
-            "/tool",
-            &format!("Call {name}"),
-            fields.into_iter().chain(typed),
-        );
+        let typed = |it: &Parameter| Field::hidden(it.field_name(), self.text(it));
+        fields.extend(self.parameters.iter().map(typed));
+        let form = Form::change("/tool", &format!("Call {name}"), fields);
         [
             Block::Text(effect),
             values::block(&json!(arguments)),
@@ -193,7 +155,7 @@ impl<'a> Draft<'a> {
             let mut blocks = Vec::from(call::outcome(&answer.outcome));
             if !(answer.stdout.is_empty() && answer.stderr.is_empty()) {
                 blocks.extend([
-                    Block::Text(Text::plain("It printed:")),
+                    Block::plain("It printed:"),
                     values::lines(&(answer.stdout + &answer.stderr)),
                 ]);
             }
@@ -202,10 +164,9 @@ impl<'a> Draft<'a> {
         let steps = [
             (!call_id.is_empty())
                 .then(|| Text::plain("Call ") + call_link(&self.spec.name, &call_id, session)),
-            (!session.is_empty())
-                .then(|| Text::plain("Session ") + Text::link(session, links::session(session, 0))),
+            (!session.is_empty()).then(|| Text::plain("Session ") + session_link(session)),
         ];
-        blocks.push(Block::Steps(steps.into_iter().flatten().collect()));
+        blocks.push(Block::steps(steps));
         Ok(blocks)
     }
 }
@@ -241,10 +202,8 @@ async fn stream(client: &Client, call: CallRequest) -> (Vec<Block>, String) {
     } else {
         String::new()
     };
-    let summary = Block::Text(Text::plain(format!(
-        "It returned {}{shown}:",
-        plural(count as u64, "chunk")
-    )));
+    let chunks = plural(count as u64, "chunk");
+    let summary = Block::plain(format!("It returned {chunks}{shown}:"));
     let blocks = [summary, Block::Code(lines.join("\n"))];
     let blocks = blocks.into_iter().chain(returned.into_iter().flatten());
     (blocks.chain(problem).collect(), call_id)

@@ -7,7 +7,7 @@ use snakepit_client::{Client, Worker, WorkerAction};
 use snakepit_report::format::human_ms;
 
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, count, plural};
-use crate::links::{redirect, url};
+use crate::links::{link, redirect, url};
 use crate::live::{self, Subject};
 use crate::pages::nodes;
 use crate::request::Request;
@@ -29,44 +29,26 @@ pub(crate) async fn form(request: Request) -> Result {
     let asks = !request.text("action").is_empty();
     let columns = &COLUMNS[..COLUMNS.len() - usize::from(asks)];
     let table = Table::new("Workers", columns, workers.iter().take(ROWS).map(row));
-    let note = |node| {
-        Block::Note(Text::plain(format!(
-            "Could not list the workers on node {node}."
-        )))
-    };
+    let note = |node| Block::note(format!("Could not list the workers on node {node}."));
     let mut blocks: Vec<_> = silent.into_iter().map(note).collect();
     blocks.push(table.or("No workers found."));
     if workers.len() > ROWS {
-        blocks.push(Block::Text(Text::dim(format!(
-            "{} are not shown.",
-            count((workers.len() - ROWS) as u64)
-        ))));
+        let hidden = count((workers.len() - ROWS) as u64);
+        blocks.push(Block::dim(format!("{hidden} are not shown.")));
     }
     let above =
         Text::link("Cluster", "/".into()) + " / " + Text::link("All workers", "/workers".into());
     if !asks || workers.is_empty() {
         let all = |label, action| {
-            Text::link(
-                label,
-                url(
-                    "/workers",
-                    &[&selection[..], &[("action", action)]].concat(),
-                ),
-            )
+            let fields = [&selection[..], &[("action", action)]].concat();
+            link(label, "/workers", &fields)
         };
-        let log = Text::link(
-            "Earlier restarts",
-            url("/log", &[("event", "WorkersControlled")]),
-        );
-        blocks.push(Block::Steps(vec![
-            all("Restart all", "restart"),
-            all("Drain all", "drain"),
-            log,
-        ]));
-        return Ok(Page::new("Workers")
-            .above(above)
-            .live(live)
-            .part("workers", "", blocks));
+        let (restart, drain) = (all("Restart all", "restart"), all("Drain all", "drain"));
+        let filter = [("event", "WorkersControlled")];
+        let log = link("Earlier restarts", "/log", &filter);
+        blocks.push(Block::Steps(vec![restart, drain, log]));
+        let page = Page::new("Workers").above(above).live(live);
+        return Ok(page.part("workers", "", blocks));
     }
     let (verb, effect) = match action(&request)? {
         WorkerAction::Drain => (
@@ -81,18 +63,11 @@ pub(crate) async fn form(request: Request) -> Result {
         ),
     };
     let title = format!("{verb} {}", plural(workers.len() as u64, "worker"));
-    let fields = selection
-        .into_iter()
-        .chain([("action", request.text("action"))]);
-    blocks.insert(0, Block::Text(Text::plain(effect)));
-    blocks.push(
-        Form::change(
-            "/workers",
-            &title,
-            fields.map(|(name, value)| Field::hidden(name, value)),
-        )
-        .into(),
-    );
+    let action = ("action", request.text("action"));
+    let fields = selection.into_iter().chain([action]);
+    let fields = fields.map(|(name, value)| Field::hidden(name, value));
+    blocks.insert(0, Block::plain(effect));
+    blocks.push(Form::change("/workers", &title, fields).into());
     blocks.push(Block::Steps(vec![Text::link("Cancel", "/workers".into())]));
     Ok(Page::new(title).above(above).part("change", "", blocks))
 }
@@ -149,26 +124,20 @@ async fn selected(request: &Request) -> Result<(Vec<(Client, Vec<Worker>)>, Vec<
 
 fn row(worker: &Worker) -> Vec<Text> {
     let node = worker.node_id.to_string();
-    let ask = |label, action| {
-        Text::link(
-            label,
-            url(
-                "/workers",
-                &[("node", &node), ("worker", &worker.id), ("action", action)],
-            ),
-        )
-        .unbroken()
-    };
+    let actions = [("Restart", "restart"), ("Drain", "drain")].map(|(label, action)| {
+        let fields = [("node", &*node), ("worker", &worker.id), ("action", action)];
+        link(label, "/workers", &fields).unbroken()
+    });
     let state = Text::plain(worker.state.replace('_', " ")).unbroken();
     // A place of a pool may have no process at present.
     let has_process = !worker.id.is_empty();
     vec![
         match has_process {
-            true => Text::link(&worker.id, url("/log", &[("worker", &worker.id)])),
+            true => link(&worker.id, "/log", &[("worker", &worker.id)]),
             false => Text::none(),
         },
-        Text::link(&node, url("/workers", &[("node", &node)])),
-        Text::link(&worker.pool, url("/workers", &[("pool", &worker.pool)])),
+        link(&node, "/workers", &[("node", &node)]),
+        link(&worker.pool, "/workers", &[("pool", &worker.pool)]),
         crate::events::code_link(&worker.code),
         match worker.problem.as_str() {
             "" => state,
@@ -178,10 +147,6 @@ fn row(worker: &Worker) -> Vec<Text> {
         Text::count(worker.calls),
         Text::plain(format!("{} MiB", count(worker.rss_bytes >> 20))).number(),
         Text::plain(human_ms(worker.uptime_ms / 1_000 * 1_000)).number(),
-        Text::join(
-            [ask("Restart", "restart"), ask("Drain", "drain")]
-                .into_iter()
-                .filter(|_| has_process),
-        ),
+        Text::join(actions.into_iter().filter(|_| has_process)),
     ]
 }

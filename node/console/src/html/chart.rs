@@ -30,22 +30,13 @@ impl Chart {
         format: impl Fn(f64) -> String,
         ends: [Text; 2],
     ) -> Self {
-        Self::from(None, title.into(), points, &format, ends)
+        Self::with_baseline(None, &title.into(), points, &format, ends)
     }
 
-    /// The same for amounts, whose axis begins at zero.
-    pub fn of_amounts(
-        title: &str,
-        points: &[(f64, f64)],
-        format: impl Fn(f64) -> String,
-        ends: [Text; 2],
-    ) -> Self {
-        Self::from(Some(0.0), title.into(), points, &format, ends)
-    }
-
-    fn from(
+    /// Like [`Self::new`], but the axis begins at `low` if that is given.
+    pub fn with_baseline(
         low: Option<f64>,
-        title: String,
+        title: &str,
         points: &[(f64, f64)],
         format: &dyn Fn(f64) -> String,
         ends: [Text; 2],
@@ -79,12 +70,10 @@ impl Chart {
         let needed = (0..places.len())
             .filter(is_needed)
             .map(|index| places[index]);
+        let points: Vec<_> = needed.map(|(x, y)| format!("{x},{y}")).collect();
         Self {
-            title,
-            points: needed
-                .map(|(x, y)| format!("{x},{y}"))
-                .collect::<Vec<_>>()
-                .join(" "),
+            title: title.to_owned(),
+            points: points.join(" "),
             last: format(last),
             low: format(low),
             high: format(high),

@@ -74,6 +74,11 @@ impl Field {
         }
     }
 
+    /// A text field with one line.
+    pub fn line(name: &str, label: &str, value: &str) -> Self {
+        Self::new(name, label, value, Input::Line)
+    }
+
     pub fn hidden(name: impl Into<String>, value: impl Into<String>) -> Self {
         Self::new(name, "", value, Input::Hidden)
     }

@@ -8,7 +8,7 @@ use snakepit_machine::wording::split_hint;
 
 use super::chart::{Chart, Timeline};
 use super::form::Form;
-use super::text::Text;
+use super::text::{Text, plural};
 
 pub(crate) type Result<T = Page> = std::result::Result<T, Problem>;
 
@@ -100,9 +100,31 @@ impl From<Form> for Block {
 }
 
 impl Block {
+    pub fn plain(text: impl AsRef<str>) -> Self {
+        Self::Text(Text::plain(text))
+    }
+
+    pub fn dim(text: impl AsRef<str>) -> Self {
+        Self::Text(Text::dim(text))
+    }
+
+    pub fn note(text: impl AsRef<str>) -> Self {
+        Self::Note(Text::plain(text))
+    }
+
+    /// Says how many items a list leaves out, if any.
+    pub fn not_shown(number: u64, noun: &str) -> Option<Self> {
+        (number > 0).then(|| Self::dim(format!("{} not shown.", plural(number, noun))))
+    }
+
+    /// The navigation links that apply.
+    pub fn steps(links: impl IntoIterator<Item = Option<Text>>) -> Self {
+        Self::Steps(links.into_iter().flatten().collect())
+    }
+
     /// Why a part of a page is missing.
     pub fn problem(error: &ClientError) -> Self {
-        Self::Note(Text::plain(sentences(error.message()).join(" ")))
+        Self::note(sentences(error.message()).join(" "))
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) async fn charts(nodes: &BTreeMap<u64, Node>) -> Block {
     let samples = join_all(nodes.values().map(|node| node.client.list_samples())).await;
     let samples = add(samples.into_iter().flatten().collect());
     let (Some(first), Some(last)) = (samples.first(), samples.last()) else {
-        return Block::Text(Text::dim("Metrics appear ten seconds after a node starts."));
+        return Block::dim("Metrics appear ten seconds after a node starts.");
     };
     let chart = |title, value: fn(&Sample) -> f64| {
         let points: Vec<_> = samples
@@ -23,7 +23,7 @@ pub(super) async fn charts(nodes: &BTreeMap<u64, Node>) -> Block {
             .map(|sample| (sample.time_ms as f64, value(sample)))
             .collect();
         let ends = [first, last].map(|sample| Text::time(sample.time_ms));
-        Chart::of_amounts(title, &points, amount, ends)
+        Chart::with_baseline(Some(0.0), title, &points, &amount, ends)
     };
     Block::Charts(vec![
         chart("Requests per second", |sample| {

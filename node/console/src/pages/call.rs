@@ -4,14 +4,14 @@ use prost::Message as _;
 use serde_json::Value as Json;
 use snakepit_client::{CallAnswer, Client, EventQuery, JobId, ListedCall};
 use snakepit_evidence::journal::Journal;
-use snakepit_machine::Event;
+use snakepit_machine::{Event, SEALED_PREFIX};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 
 use super::reads::Versions;
 use super::{ROWS, values};
 use crate::events::{self, call_link, who};
 use crate::html::{Block, Page, Result, Table, Text, plural};
-use crate::links::{self, url};
+use crate::links::{self, link, session_link, url};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -31,12 +31,12 @@ pub(crate) async fn page(request: Request) -> Result {
     let tool = writes.first().map_or(&call.tool, |write| &write.cause.tool);
     let mut above = Text::link("Cluster", "/".into());
     if !session.is_empty() {
-        above = above + " / " + Text::link(session, links::session(session, 0));
+        above = above + " / " + session_link(session);
     }
     let facts = match call.call_id.is_empty() {
-        true => Block::Note(Text::plain(format!(
+        true => Block::note(format!(
             "Call {id} is not in the journal. Either it is still running, its pool's journal is off, or it does not exist."
-        ))),
+        )),
         false => facts(&journal),
     };
     let mut wrote =
@@ -46,25 +46,21 @@ pub(crate) async fn page(request: Request) -> Result {
         wrote.push(Block::Steps(vec![Text::link("Search further back →", all)]));
     }
     let last_write = writes.first().map_or(0, |write| write.position);
-    let page = Page::new(if tool.is_empty() {
+    let title = if tool.is_empty() {
         "Unknown call"
     } else {
         tool
-    })
-    .above(above + " / Call")
-    .part("facts", "", [facts])
-    .part(
-        "arguments",
-        "Arguments and result",
-        arguments_and_result(&journal),
-    )
-    .part("read", "Read", reads(&client, &journal, last_write).await)
-    .part("wrote", "Wrote", wrote)
-    .part(
-        "others",
-        "",
-        neighbours(&client, id, session, last_write).await?,
-    );
+    };
+    let values = arguments_and_result(&journal);
+    let reads = reads(&client, &journal, last_write).await;
+    let others = neighbours(&client, id, session, last_write).await?;
+    let page = Page::new(title)
+        .above(above + " / Call")
+        .part("facts", "", [facts])
+        .part("arguments", "Arguments and result", values)
+        .part("read", "Read", reads)
+        .part("wrote", "Wrote", wrote)
+        .part("others", "", others);
     // Nothing changes after the end of a call.
     Ok(if journal.end_position == 0 {
         page.live(live)
@@ -90,13 +86,11 @@ fn facts(journal: &Journal) -> Block {
         let JobId { name, session } = &job.id.parse::<JobId>().unwrap_or_default();
         let attempt = format!(", attempt {}, ", job.attempt);
         let submit = Text::link("submission", links::event(job.submit_position));
-        facts.push((
-            "Job",
-            Text::link(name, links::job(session, name)) + &*attempt + submit,
-        ));
+        let job = Text::link(name, links::job(session, name));
+        facts.push(("Job", job + &*attempt + submit));
     }
     if !call.worker.is_empty() {
-        let worker = Text::link(&call.worker, url("/log", &[("worker", &call.worker)]));
+        let worker = link(&call.worker, "/log", &[("worker", &call.worker)]);
         facts.extend([
             ("Waited", milliseconds(call.queued_us)),
             ("Ran", milliseconds(call.duration_us)),
@@ -105,19 +99,12 @@ fn facts(journal: &Journal) -> Block {
             ("Code", events::code_link(&call.code)),
         ]);
     }
-    let calls = Text::link("its calls", url("/calls", &[("tool", &call.tool)]));
-    facts.push((
-        "Tool",
-        Text::join([
-            Text::link(&call.tool, links::tool(&call.tool, &call.session_id)),
-            calls,
-        ]),
-    ));
+    let calls = link("its calls", "/calls", &[("tool", &call.tool)]);
+    let tool = Text::link(&call.tool, links::tool(&call.tool, &call.session_id));
+    facts.push(("Tool", Text::join([tool, calls])));
     let position = journal.end_position.max(journal.start_position);
-    facts.push((
-        "Id",
-        Text::link(&call.call_id, links::event(position)).code(),
-    ));
+    let id = Text::link(&call.call_id, links::event(position));
+    facts.push(("Id", id.code()));
     Block::Facts(facts)
 }
 
@@ -156,14 +143,10 @@ fn arguments_and_result(journal: &Journal) -> Vec<Block> {
     let mut blocks = Vec::new();
     match journal.named_arguments() {
         Some(arguments) => blocks.push(values::block(&arguments.into())),
-        _ if journal
-            .call
-            .session_id
-            .starts_with(snakepit_machine::SEALED_PREFIX) =>
-        {
-            blocks.push(Block::Text(Text::dim(
+        _ if journal.call.session_id.starts_with(SEALED_PREFIX) => {
+            blocks.push(Block::dim(
                 "The session is sealed, so its arguments are not readable in the log.",
-            )));
+            ));
         }
         _ => {
             let pool = Some(journal.call.pool.as_str()).filter(|pool| !pool.is_empty());
@@ -184,10 +167,8 @@ fn arguments_and_result(journal: &Journal) -> Vec<Block> {
         blocks.extend(outcome(&answer.outcome));
     }
     if journal.chunks > 0 {
-        blocks.push(Block::Text(Text::plain(format!(
-            "It returned {}.",
-            plural(journal.chunks, "chunk")
-        ))));
+        let chunks = plural(journal.chunks, "chunk");
+        blocks.push(Block::plain(format!("It returned {chunks}.")));
     }
     blocks
 }
@@ -195,10 +176,7 @@ fn arguments_and_result(journal: &Journal) -> Vec<Block> {
 /// What a tool has returned or raised.
 pub(crate) fn outcome(outcome: &std::result::Result<Json, ToolError>) -> [Block; 2] {
     match outcome {
-        Ok(value) => [
-            Block::Text(Text::plain("It returned:")),
-            values::block(value),
-        ],
+        Ok(value) => [Block::plain("It returned:"), values::block(value)],
         Err(error) => {
             let title = format!("{}: {}", error.r#type, error.message);
             let mut lines = vec![&*title, error.advice(), &error.traceback];
@@ -230,22 +208,12 @@ async fn reads(client: &Client, journal: &Journal, last_write: u64) -> Vec<Block
         };
         vec![link, value, events::author(&seen.cause)]
     });
-    let table = Table::new(
-        "Variables read by the call",
-        &["Variable", "Value", "Written by"],
-        rows,
-    );
+    let columns = ["Variable", "Value", "Written by"];
+    let table = Table::new("Variables read by the call", &columns, rows);
     let more = (call.reads.len() - shown.len()) as u64 + call.reads_left_out;
-    let more = (more > 0).then(|| {
-        Block::Text(Text::dim(format!(
-            "{} not shown.",
-            plural(more, "more read")
-        )))
-    });
-    [table.or("No reads were recorded.")]
-        .into_iter()
-        .chain(more)
-        .collect()
+    let mut blocks = vec![table.or("No reads were recorded.")];
+    blocks.extend(Block::not_shown(more, "more read"));
+    blocks
 }
 
 /// Links to the calls that have changed the session shortly before and after this position.
@@ -271,13 +239,11 @@ async fn neighbours(
         let other = causes.find(|cause| !cause.call_id.is_empty() && cause.call_id != id)?;
         Some(call_link(&other.tool, &other.call_id, session))
     };
+    let state = links::session(session, position);
     let steps = [
         link(&before.0).map(|link| Text::plain("← Earlier call: ") + link),
-        Some(Text::link(
-            "The session after this call",
-            links::session(session, position),
-        )),
+        Some(Text::link("The session after this call", state)),
         link(&after).map(|link| Text::plain("Later call: ") + link + " →"),
     ];
-    Ok(Some(Block::Steps(steps.into_iter().flatten().collect())))
+    Ok(Some(Block::steps(steps)))
 }

@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use futures_util::future::join_all;
 use snakepit_client::{CallCursor, CallQuery, ListedCall};
 
-use super::{ROWS, call, nodes};
+use super::{ROWS, call, nodes, older_link};
 use crate::events::{call_link, who};
-use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Table, Text, count, plural};
-use crate::links::{self, field, url};
+use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
+use crate::links::{field, link, session_link};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -37,8 +37,8 @@ pub(crate) async fn page(request: Request) -> Result {
     let live = live::start(&request, Subject::Cluster).await?;
     let fields = [
         Field::filter("outcome", "Outcome", outcome, ListedCall::outcomes()),
-        Field::new("tool", "Tool", tool, Input::Line),
-        Field::new("session", "Session", session, Input::Line),
+        Field::line("tool", "Tool", tool),
+        Field::line("session", "Session", session),
     ];
     let filters = Form::search("/calls", "Filter", fields).into();
     let mut page = Page::new("Calls").part("filters", "", [filters]);
@@ -68,19 +68,12 @@ async fn open(request: &Request, query: &CallQuery) -> Result<Vec<Block>> {
     }
     calls.sort_by_key(|call| Reverse(call.duration_ms));
     hidden += calls.len().saturating_sub(ROWS as usize) as u64;
-    let note = |node| {
-        Block::Note(Text::plain(format!(
-            "Could not list the calls on node {node}."
-        )))
-    };
+    let note = |node| Block::note(format!("Could not list the calls on node {node}."));
     let mut blocks: Vec<_> = silent.into_iter().map(note).collect();
     let rows = calls.iter().take(ROWS as usize).map(row);
     let columns = &COLUMNS[..COLUMNS.len() - 1];
     blocks.push(Table::new("Calls in progress", columns, rows).or("No calls found."));
-    if hidden > 0 {
-        let text = format!("{} not shown.", plural(hidden, "more call"));
-        blocks.push(Block::Text(Text::dim(text)));
-    }
+    blocks.extend(Block::not_shown(hidden, "more call"));
     Ok(blocks)
 }
 
@@ -95,22 +88,15 @@ async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Bl
         let (to, skip) = (field(to), field(skip as u64));
         let filters = FILTERS.map(|name| (name, request.text(name)));
         let fields = [&filters[..], &[("to", &*to), ("skip", &*skip)]].concat();
-        Text::link(label, url("/calls", &fields))
+        link(label, "/calls", &fields)
     };
-    let older = found
-        .next
-        .map(|next| match found.calls.len() == ROWS as usize {
-            true => step("Older calls →", next),
-            false => {
-                Text::dim(format!("Searched back to event {}. ", count(next.to + 1)))
-                    + step("Search further back →", next)
-            }
-        });
+    let (label, rows) = ("Older calls →", found.calls.len());
+    let older = |next: CallCursor| older_link(label, rows, next.to, |label| step(label, next));
     let newest = (from.to > 0).then(|| step("Newest calls", CallCursor::default()));
     let table = Table::new("Finished calls", COLUMNS, found.calls.iter().map(row));
     vec![
         table.or("No calls found. Pools do not record calls while their journal is off."),
-        Block::Steps(newest.into_iter().chain(older).collect()),
+        Block::steps([newest, found.next.map(older)]),
     ]
 }
 
@@ -121,7 +107,7 @@ fn row(call: &ListedCall) -> Vec<Text> {
         Text::duration(call.duration_ms),
         match call.session.as_str() {
             "" => Text::none(),
-            session => Text::link(session, links::session(session, 0)),
+            session => session_link(session),
         },
         who(&call.principal, false),
         match call.node {

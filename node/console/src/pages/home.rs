@@ -8,8 +8,8 @@ use snakepit_client::{Client, ClientError, EventQuery, Session, SessionQuery, St
 use super::nodes::{self, Node};
 use super::{ROWS, activity, jobs};
 use crate::events;
-use crate::html::{Block, Field, Form, Input, Page, Result, Table, Text, plural};
-use crate::links::{self, url};
+use crate::html::{Block, Field, Form, Page, Result, Table, Text, plural};
+use crate::links::{self, session_link, url};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -29,58 +29,41 @@ pub(crate) async fn page(request: Request) -> Result {
             activity::charts(&nodes),
             facts(&status, &nodes)
         );
-        (
-            facts,
-            charts,
-            nodes::table(&status, &nodes, &pools),
-            nodes::pool_table(&pools),
-        )
+        let table = nodes::table(&status, &nodes, &pools);
+        (facts, charts, [table, nodes::pool_table(&pools)])
     };
-    let ((facts, charts, nodes, pools), sessions, recent) =
+    let ((facts, charts, tables), sessions, recent) =
         tokio::join!(cluster, sessions(&client, &request), recent(&client));
-    let search = Field::new("search", "Id", request.text("search"), Input::Line).hint("order-*");
+    let search = Field::line("search", "Id", request.text("search")).hint("order-*");
+    let search = Form::search("/", "Search", [search]);
+    let sessions = sessions.unwrap_or_else(|error| vec![Block::problem(&error)]);
     Ok(Page::new("Cluster")
         .live(live)
         .part("facts", "", facts)
         .part("activity", "", [charts])
-        .part("nodes", "Nodes and pools", [nodes, pools])
-        .part(
-            "search",
-            "Sessions",
-            [Form::search("/", "Search", [search]).into()],
-        )
+        .part("nodes", "Nodes and pools", tables)
+        .part("search", "Sessions", [search.into()])
         .part("recent", "", recent)
-        .part(
-            "sessions",
-            "",
-            sessions.unwrap_or_else(|error| vec![Block::problem(&error)]),
-        ))
+        .part("sessions", "", sessions))
 }
 
 async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Block> {
     let (answering, members) = (nodes.len(), status.members.len());
     let answers = Text::plain(format!("{answering} of {members} responding"));
+    let answers = answers.class(if answering < members { "bad" } else { "" });
+    let log = Text::link(plural(status.position, "event"), "/log".into());
+    let backup = match status.backup_ms {
+        0 => Text::plain("none"),
+        time_ms => Text::time(time_ms),
+    };
     let mut facts = vec![
-        (
-            "Nodes",
-            answers.class(if answering < members { "bad" } else { "" }),
-        ),
+        ("Nodes", answers),
         ("Sessions", Text::count(status.sessions)),
-        (
-            "Log",
-            Text::link(plural(status.position, "event"), "/log".into()),
-        ),
+        ("Log", log),
     ];
     facts.extend(agreement(nodes).await.map(|text| ("Node logs", text)));
     facts.extend([
-        (
-            "Last backup",
-            if status.backup_ms > 0 {
-                Text::time(status.backup_ms)
-            } else {
-                Text::plain("none")
-            },
-        ),
+        ("Last backup", backup),
         ("Release", Text::plain(&status.version)),
         ("Id", Text::plain(&status.cluster_id).code()),
     ]);
@@ -90,7 +73,7 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
     let has_leader = nodes.values().any(|node| node.status.role == "leader");
     let note = (up.len() <= down.len() || !has_leader).then(|| {
         let note = "The console cannot reach a leader that has a quorum. Without one, the cluster cannot serve reads or writes.";
-        Block::Note(Text::plain(note))
+        Block::note(note)
     });
     let notes = note.into_iter().chain(jobs::pauses(status));
     notes.chain([Block::Facts(facts)]).collect()
@@ -98,14 +81,10 @@ async fn facts(status: &StatusResponse, nodes: &BTreeMap<u64, Node>) -> Vec<Bloc
 
 /// Whether all nodes have the same events, as far as all have them. `None` if the user may not know.
 async fn agreement(nodes: &BTreeMap<u64, Node>) -> Option<Text> {
-    let size = nodes
-        .values()
-        .map(|node| node.status.position)
-        .min()
-        .filter(|size| *size > 0)?;
-    let heads = try_join_all(nodes.values().map(|node| node.client.checkpoint(size)))
-        .await
-        .ok()?;
+    let positions = nodes.values().map(|node| node.status.position);
+    let size = positions.min().filter(|size| *size > 0)?;
+    let heads = nodes.values().map(|node| node.client.checkpoint(size));
+    let heads = try_join_all(heads).await.ok()?;
     Some(match heads.iter().all(|head| head.root == heads[0].root) {
         true if heads.iter().any(|head| head.note.is_empty()) => Text::plain("equal"),
         true => Text::plain("equal and signed"),
@@ -125,7 +104,7 @@ async fn recent(client: &Client) -> Option<Block> {
             ids.push(event.session_id);
         }
     }
-    let links = ids.iter().map(|id| Text::link(id, links::session(id, 0)));
+    let links = ids.iter().map(|id| session_link(id));
     (!ids.is_empty()).then(|| Block::Text(Text::dim("Last changed: ") + Text::join(links)))
 }
 
@@ -143,12 +122,8 @@ async fn sessions(
         Ok::<_, ClientError>((page, query.pattern))
     };
     let is_pattern = search.is_empty() || search.contains(['*', '?']);
-    let (mut page, mut pattern) = find(if is_pattern {
-        search.to_owned()
-    } else {
-        format!("{search}*")
-    })
-    .await?;
+    let wildcard = if is_pattern { "" } else { "*" };
+    let (mut page, mut pattern) = find(format!("{search}{wildcard}")).await?;
     if page.items.is_empty() && !is_pattern {
         // This reads all sessions, so it comes second.
         (page, pattern) = find(format!("*{search}*")).await?;
@@ -162,10 +137,8 @@ async fn sessions(
     ];
     let table = Table::new("Sessions", &columns, page.items.iter().map(row));
     let step = |label, after| {
-        Text::link(
-            label,
-            url("/", &[("search", &pattern), ("after", after)]) + "#search",
-        )
+        let address = url("/", &[("search", &pattern), ("after", after)]);
+        Text::link(label, address + "#search")
     };
     let steps = [
         (!after.is_empty()).then(|| step("First sessions", "")),
@@ -177,15 +150,12 @@ async fn sessions(
             )
         }),
     ];
-    Ok(vec![
-        table.or("No sessions found."),
-        Block::Steps(steps.into_iter().flatten().collect()),
-    ])
+    Ok(vec![table.or("No sessions found."), Block::steps(steps)])
 }
 
 fn row(session: &Session) -> Vec<Text> {
     vec![
-        Text::link(&session.id, links::session(&session.id, 0)),
+        session_link(&session.id),
         Text::count(session.variables),
         Text::count(session.updates),
         Text::time(session.created_ms),

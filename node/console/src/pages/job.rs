@@ -8,7 +8,7 @@ use snakepit_report::format::human_ms;
 use super::{ROWS, call, values};
 use crate::events::{call_link, who};
 use crate::html::{Block, Page, Result, Table, Text, plural};
-use crate::links::{self, url};
+use crate::links::{self, link, session_link};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -21,32 +21,24 @@ pub(crate) async fn page(request: Request) -> Result {
     let retried = retried.map(|position| earlier_job(&job, position));
     let steps = Block::Steps(action(&job).into_iter().collect());
     let summary = reason(&job).into_iter().chain([facts(&job), steps]);
+    let values = arguments_and_result(&job)?;
+    let attempts = attempts(&job).into_iter().chain(retried);
     Ok(Page::new(&job.name)
         .above(above(&job))
         .live(live)
         .part("facts", "", summary)
-        .part(
-            "values",
-            "Arguments and result",
-            arguments_and_result(&job)?,
-        )
-        .part(
-            "attempts",
-            "Attempts",
-            attempts(&job).into_iter().chain(retried),
-        ))
+        .part("values", "Arguments and result", values)
+        .part("attempts", "Attempts", attempts))
 }
 
 /// The job that the address or the form names.
 pub(crate) fn id(request: &Request) -> Result<JobId> {
-    Ok(JobId::new(
-        request.required("name")?,
-        request.required("session")?,
-    ))
+    let (name, session) = (request.required("name")?, request.required("session")?);
+    Ok(JobId::new(name, session))
 }
 
 pub(crate) fn above(job: &Job) -> Text {
-    let session = Text::link(&job.session_id, links::session(&job.session_id, 0));
+    let session = session_link(&job.session_id);
     Text::link("Jobs", "/jobs".into()) + " / " + session + " / Job"
 }
 
@@ -62,7 +54,7 @@ pub(super) fn state(job: &Job) -> Text {
 /// A link to the change that the state of a job allows.
 pub(super) fn action(job: &Job) -> Option<Text> {
     let fields = [("session", &*job.session_id), ("name", &job.name)];
-    let link = |label, path| Text::link(label, url(path, &fields)).unbroken();
+    let link = |label, path| link(label, path, &fields).unbroken();
     match job.is_open() {
         true => Some(link("Cancel", "/cancel")),
         false => job.can_retry().then(|| link("Retry", "/retry")),
@@ -75,20 +67,15 @@ fn reason(job: &Job) -> Option<Block> {
         (reason, None) => format!("Reason: {reason}."),
         (reason, Some(hint)) => format!("Reason: {reason}. Hint: {hint}."),
     };
-    Some(Block::Note(Text::plain(text)))
+    Some(Block::note(text))
 }
 
 pub(crate) fn facts(job: &Job) -> Block {
-    let submitted = Text::link(
-        format!("event {}", job.position),
-        links::event(job.position),
-    );
+    let position = job.position;
+    let submitted = Text::link(format!("event {position}"), links::event(position));
     let mut facts = vec![
         ("State", state(job)),
-        (
-            "Tool",
-            Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
-        ),
+        ("Tool", link(&job.tool, "/jobs", &[("tool", &job.tool)])),
         ("Runs as", who(&job.principal, job.principal_verified)),
         ("Submitted", Text::time(job.submitted_ms) + ", " + submitted),
     ];
@@ -117,23 +104,14 @@ fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
     let awaited = awaited.map(|name| Text::link(name, links::job(&job.session_id, name)));
     let more = submit.when_ended.len().saturating_sub(ROWS as usize) as u64;
     let more = (more > 0).then(|| Text::dim(plural(more, "more job")));
+    let awaited = (!submit.when_ended.is_empty()).then(|| Text::join(awaited.chain(more)));
+    let yes_or_no = |is| Text::plain(if is { "yes" } else { "no" });
     let options = [
         ("Cron", given(&submit.cron).map(Text::code)),
-        (
-            "Starts after",
-            (!submit.when_ended.is_empty()).then(|| Text::join(awaited.chain(more))),
-        ),
+        ("Starts after", awaited),
         ("Pool", given(&submit.pool)),
-        (
-            "Idempotent",
-            submit
-                .idempotent
-                .map(|is| Text::plain(if is { "yes" } else { "no" })),
-        ),
-        (
-            "Retries",
-            submit.retries.map(|number| Text::count(number.into())),
-        ),
+        ("Idempotent", submit.idempotent.map(yes_or_no)),
+        ("Retries", submit.retries.map(u64::from).map(Text::count)),
         ("Initial retry delay", submit.retry_delay_ms.map(time)),
         ("Timeout", submit.timeout_ms.map(time)),
     ];
@@ -144,18 +122,13 @@ fn options(job: &Job, submit: &Submit) -> Vec<(&'static str, Text)> {
 }
 
 fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
-    let refusal = || {
-        Block::Text(Text::dim(format!(
-            "Not shown: {}.",
-            without_hint(&job.refusal)
-        )))
-    };
+    let refusal = || Block::dim(format!("Not shown: {}.", without_hint(&job.refusal)));
     if !job.has_values() {
         return Ok(vec![refusal()]);
     }
     let arguments = job.arguments()?.unwrap_or_default();
     let mut blocks = vec![match arguments.is_empty() {
-        true => Block::Text(Text::dim("No arguments.")),
+        true => Block::dim("No arguments."),
         false => values::block(&arguments.into()),
     }];
     let options = job.arguments_if_declared()?;
@@ -164,10 +137,7 @@ fn arguments_and_result(job: &Job) -> Result<Vec<Block>> {
         blocks.extend([Block::Text(text), values::block(&options.into())]);
     }
     if let Some(progress) = job.progress()? {
-        blocks.extend([
-            Block::Text(Text::plain("Progress:")),
-            values::block(&progress),
-        ]);
+        blocks.extend([Block::plain("Progress:"), values::block(&progress)]);
     }
     if let Some(answer) = job.answer()? {
         blocks.extend(call::outcome(&answer.outcome));
@@ -190,7 +160,7 @@ fn earlier_job(job: &Job, position: u64) -> Block {
         ("session", &*job.session_id),
         ("to", &*to),
     ];
-    let link = Text::link("its earlier attempts", url("/log", &fields));
+    let link = link("its earlier attempts", "/log", &fields);
     Block::Text(Text::plain("This is a retry. The log has ") + link + ".")
 }
 
@@ -230,7 +200,7 @@ fn attempts(job: &Job) -> Vec<Block> {
             ("tool", &job.tool),
             ("session", &job.session_id),
         ];
-        Block::Steps(vec![Text::link("Earlier attempts →", url("/log", &fields))])
+        Block::Steps(vec![link("Earlier attempts →", "/log", &fields)])
     });
     [table].into_iter().chain(earlier).collect()
 }

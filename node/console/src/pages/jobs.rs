@@ -7,8 +7,8 @@ use snakepit_machine::wording::without_hint;
 use snakepit_report::format::cut_middle;
 
 use super::{ROWS, job};
-use crate::html::{Block, Field, Form, Input, Page, Result, Table, Text, count};
-use crate::links::{self, url};
+use crate::html::{Block, Field, Form, Page, Result, Table, Text, count};
+use crate::links::{self, link, session_link, url};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -43,7 +43,7 @@ pub(crate) async fn page(request: Request) -> Result {
     let status = request.quick_client().status().await?;
     let step = |label, after| {
         let fields = [&filters[..], &[("after", after)]].concat();
-        Text::link(label, url("/jobs", &fields))
+        link(label, "/jobs", &fields)
     };
     // A node searches a limited number of jobs, so a short page need not be the last one.
     let more = match found.jobs.len() == ROWS as usize {
@@ -56,22 +56,19 @@ pub(crate) async fn page(request: Request) -> Result {
     ];
     let list = [
         table("Jobs", &found.jobs).or("No jobs found."),
-        Block::Steps(steps.into_iter().flatten().collect()),
+        Block::steps(steps),
     ];
     let fields = [
         Field::filter("state", "State", state, JobState::ALL.map(JobState::name)),
-        Field::new("tool", "Tool", tool, Input::Line),
-        Field::new("session", "Session", session, Input::Line),
+        Field::line("tool", "Tool", tool),
+        Field::line("session", "Session", session),
     ];
+    let form = Form::search("/jobs", "Filter", fields);
     Ok(Page::new("Jobs")
         .live(live)
         .part("pauses", "", pauses(&status))
         .part("numbers", "", numbers(&found.tools))
-        .part(
-            "filters",
-            "",
-            [Form::search("/jobs", "Filter", fields).into()],
-        )
+        .part("filters", "", [form.into()])
         .part("jobs", "", list))
 }
 
@@ -90,7 +87,7 @@ pub(super) async fn of_session(client: &Client, session: &str) -> Vec<Block> {
     match client.find_jobs(&query, SESSION_ROWS, "").await {
         Ok(found) if found.jobs.is_empty() => Vec::new(),
         Ok(found) => {
-            let all = Text::link("More jobs →", url("/jobs", &[("session", session)]));
+            let all = link("More jobs →", "/jobs", &[("session", session)]);
             let more = (!found.next.is_empty()).then(|| Block::Steps(vec![all]));
             let table = table("Open jobs", &found.jobs).into();
             [table].into_iter().chain(more).collect()
@@ -138,8 +135,8 @@ fn row(job: &Job) -> Vec<Text> {
     }
     vec![
         Text::link(cut_middle(name, NAME_CHARS), links::job(session, name)).unbroken(),
-        Text::link(session, links::session(session, 0)),
-        Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
+        session_link(session),
+        link(&job.tool, "/jobs", &[("tool", &job.tool)]),
         job::state(job),
         reason,
         Text::count(job.attempt.into()),

@@ -4,10 +4,10 @@ use snakepit_client::{EventFilter, EventQuery, decode_event};
 use snakepit_evidence::event::EventJson;
 use snakepit_machine::Payload;
 
-use super::{ROWS, values};
+use super::{ROWS, older_link, values};
 use crate::events;
-use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Text, count};
-use crate::links::{self, field, url};
+use crate::html::{Block, Field, Form, Page, Problem, Result, Text, count};
+use crate::links::{self, field, link};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -49,40 +49,26 @@ pub(crate) async fn page(request: Request) -> Result {
     let (found, next) = events::newest(&request.client, query).await?;
     let step = |label: &str, to: u64| {
         let to = field(to);
-        let filters = FILTERS.iter().map(|(name, _)| (*name, request.text(name)));
-        let fields: Vec<_> = [("event", kind)]
-            .into_iter()
-            .chain(filters)
-            .chain([("to", &*to)])
-            .collect();
-        Text::link(label, url("/log", &fields))
+        let filters = FILTERS.map(|(name, _)| (name, request.text(name)));
+        let fields = [&[("event", kind)], &filters[..], &[("to", &*to)]].concat();
+        link(label, "/log", &fields)
     };
-    let older = next.map(|next| match found.len() == ROWS as usize {
-        true => step("Older events →", next),
-        false => {
-            Text::dim(format!("Searched back to event {}. ", count(next + 1)))
-                + step("Search further back →", next)
-        }
-    });
-    let steps = (to > 0)
-        .then(|| step("Newest events", 0))
-        .into_iter()
-        .chain(older);
+    let older = |next| older_link("Older events →", found.len(), next, |it| step(it, next));
+    let steps = [(to > 0).then(|| step("Newest events", 0)), next.map(older)];
     let table = events::table("Events", &found).or("No events found.");
     let page = Page::new(match to {
         0 => "Log".to_owned(),
         to => format!("Log up to event {}", count(to)),
     });
     let page = page.part("filters", "", [filters(&request).into()]);
-    let page = page.part("events", "", [table, Block::Steps(steps.collect())]);
+    let page = page.part("events", "", [table, Block::steps(steps)]);
     Ok(if to == 0 { page.live(live) } else { page })
 }
 
 fn filters(request: &Request) -> Form {
     let kinds = Payload::NAMES.iter().copied();
     let kind = Field::filter("event", "Event", request.text("event"), kinds);
-    let others =
-        FILTERS.map(|(name, label)| Field::new(name, label, request.text(name), Input::Line));
+    let others = FILTERS.map(|(name, label)| Field::line(name, label, request.text(name)));
     Form::search("/log", "Filter", [kind].into_iter().chain(others))
 }
 
@@ -104,21 +90,16 @@ pub(crate) async fn event(request: Request) -> Result {
         .map(|call| events::call_link(call.tool, call.id, ""))
         .collect();
     let calls = (calls.len() > 1).then(|| Block::Text(Text::plain("Calls: ") + Text::join(calls)));
+    let log = format!("/log?to={position}");
     let steps = [
         (position > 1).then(|| Text::link("← Earlier event", links::event(position - 1))),
-        Some(Text::link(
-            "The log up to this event",
-            format!("/log?to={position}"),
-        )),
+        Some(Text::link("The log up to this event", log)),
     ];
     let row = events::table("The event", std::slice::from_ref(&event)).into();
-    let steps = Block::Steps(steps.into_iter().flatten().collect());
+    let steps = Block::steps(steps);
+    let fields = values::lines(&json.unwrap_or_default());
     Ok(Page::new(format!("Event {}", count(position)))
         .above(Text::link("Log", "/log".into()) + " / Event")
         .part("event", "", [row].into_iter().chain(calls).chain([steps]))
-        .part(
-            "fields",
-            "All fields",
-            [values::lines(&json.unwrap_or_default())],
-        ))
+        .part("fields", "All fields", [fields]))
 }

@@ -14,5 +14,17 @@ pub(crate) mod tools;
 pub(crate) mod values;
 pub(crate) mod variable;
 
+use crate::html::{Text, count};
+
 /// Maximum number of rows of a table.
 const ROWS: u32 = 50;
+
+/// The link to the next page of a backward search through the log, which continues at `next`. A search reads a limited
+/// number of events, so a page with few `rows` need not be the last one.
+fn older_link(label: &str, rows: usize, next: u64, link: impl Fn(&str) -> Text) -> Text {
+    if rows == ROWS as usize {
+        return link(label);
+    }
+    let searched = format!("Searched back to event {}. ", count(next + 1));
+    Text::dim(searched) + link("Search further back →")
+}

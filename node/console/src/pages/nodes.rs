@@ -103,17 +103,12 @@ pub(super) fn pool_table(pools: &[Pool]) -> Block {
         let parts = || pools.iter().filter(|pool| pool.name == name);
         let sum = |number: fn(&Pool) -> u64| Text::count(parts().map(number).sum());
         let circuits = parts().flat_map(|pool| &pool.circuits).map(|circuit| {
-            let (tool, state, s) = (
-                &circuit.tool,
-                circuit.state.replace('_', " "),
-                circuit.retry_after_ms / 1_000,
-            );
+            let (tool, state) = (&circuit.tool, circuit.state.replace('_', " "));
+            let s = circuit.retry_after_ms / 1_000;
             Text::bad(format!("{tool}: {state}, retry in {s} s"))
         });
-        let (ready, desired) = (
-            parts().map(|pool| pool.ready).sum(),
-            parts().map(|pool| pool.desired).sum(),
-        );
+        let ready = parts().map(|pool| pool.ready).sum();
+        let desired = parts().map(|pool| pool.desired).sum();
         vec![
             Text::plain(name),
             workers(ready, desired, url("/workers", &[("pool", name)])),

@@ -7,8 +7,8 @@ use snakepit_client::{SessionView, VariableView, ViewSessionRequest};
 use super::values::{self, VALUE_CHARS};
 use super::{ROWS, jobs};
 use crate::events::{author, through};
-use crate::html::{Block, Field, Form, Input, Page, Problem, Result, Table, Text, Timeline};
-use crate::links::{self, field, url};
+use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text, Timeline};
+use crate::links::{self, field, link, url};
 use crate::live::{self, Subject};
 use crate::request::{Request, number};
 
@@ -37,14 +37,8 @@ impl Address<'_> {
     }
 
     fn link_at(&self, label: &str, position: u64) -> Text {
-        Text::link(
-            label,
-            Address {
-                at: &field(position),
-                ..*self
-            }
-            .url(),
-        )
+        let at = &field(position);
+        Text::link(label, Address { at, ..*self }.url())
     }
 }
 
@@ -74,27 +68,20 @@ pub(crate) async fn page(request: Request) -> Result {
     };
     let moments = [
         Field::hidden("id", id),
-        Field::new("at", "Point in time", address.at, Input::Line).hint("now, position or time"),
-        Field::new("compare", "Compare with", address.compare, Input::Line)
-            .hint("position or time"),
-        Field::new("from", "Start at name", address.from, Input::Line).hint("first variable"),
+        Field::line("at", "Point in time", address.at).hint("now, position or time"),
+        Field::line("compare", "Compare with", address.compare).hint("position or time"),
+        Field::line("from", "Start at name", address.from).hint("first variable"),
     ];
+    let moments = Form::search("/session", "Show", moments);
+    let variables = variables(&address, &view, other.as_ref());
     Ok(Page::new(id)
         .above(Text::link("Cluster", "/".into()) + " / Session")
         .live(live)
         .part("facts", "", [facts(id, &view)])
         .part("slider", "", [timeline(&address, &view)])
         .part("moment", "", moment(&address, &view))
-        .part(
-            "moments",
-            "",
-            [Form::search("/session", "Show", moments).into()],
-        )
-        .part(
-            "variables",
-            "Variables",
-            variables(&address, &view, other.as_ref()),
-        )
+        .part("moments", "", [moments.into()])
+        .part("variables", "Variables", variables)
         .part("jobs", if jobs.is_empty() { "" } else { "Open jobs" }, jobs))
 }
 
@@ -137,27 +124,21 @@ fn parse_moment(text: &str) -> Option<(u64, u64)> {
 fn facts(id: &str, view: &SessionView) -> Block {
     let mut facts = Vec::new();
     if view.exists {
-        let created = Text::time(view.created_ms);
-        let creator = view
-            .creator
-            .as_ref()
-            .filter(|cause| !cause.principal.is_empty());
-        facts.push((
-            "Created",
-            creator.map_or(created.clone(), |cause| created + " by " + author(cause)),
-        ));
+        let mut created = Text::time(view.created_ms);
+        if let Some(cause) = view.creator.as_ref().filter(|it| !it.principal.is_empty()) {
+            created = created + " by " + author(cause);
+        }
+        facts.push(("Created", created));
         facts.push(("Expires if idle", Text::time(view.expires_ms)));
         facts.push(("Variables", Text::count(view.variable_count)));
     }
-    let log = Text::link("all events", url("/log", &[("session", id)]));
-    let tools = Text::link("call a tool", url("/tools", &[("session", id)]));
-    let calls = Text::link("its calls", url("/calls", &[("session", id)]));
-    let jobs = Text::link("its jobs", url("/jobs", &[("session", id)]));
+    let log = link("all events", "/log", &[("session", id)]);
+    let tools = link("call a tool", "/tools", &[("session", id)]);
+    let calls = link("its calls", "/calls", &[("session", id)]);
+    let jobs = link("its jobs", "/jobs", &[("session", id)]);
     let jobs = view.exists.then_some(jobs);
-    facts.push((
-        "More",
-        Text::join([log, calls].into_iter().chain(jobs).chain([tools])),
-    ));
+    let more = [log, calls].into_iter().chain(jobs).chain([tools]);
+    facts.push(("More", Text::join(more)));
     Block::Facts(facts)
 }
 
@@ -186,11 +167,7 @@ fn moment(address: &Address<'_>, view: &SessionView) -> Vec<Block> {
         .changes
         .partition_point(|change| *change <= view.position);
     let change = |index: usize| view.changes.get(index).copied();
-    let (earlier, present, later) = (
-        change(next.wrapping_sub(2)),
-        change(next.wrapping_sub(1)),
-        change(next),
-    );
+    let [earlier, present, later] = [2, 1, 0].map(|back| change(next.wrapping_sub(back)));
     let step = |label, position: Option<u64>, class| match position {
         Some(position) => address.link_at(label, position).class(class),
         None => Text::dim(label),
@@ -201,16 +178,13 @@ fn moment(address: &Address<'_>, view: &SessionView) -> Vec<Block> {
         step("Now", (!address.at.is_empty()).then_some(0), ""),
     ];
     if let Some(earlier) = earlier {
-        let (at, compare) = (&field(present.unwrap_or(view.position)), &field(earlier));
-        steps.push(Text::link(
-            "Compare with the previous state",
-            Address {
-                at,
-                compare,
-                ..*address
-            }
-            .url(),
-        ));
+        let comparison = Address {
+            at: &field(present.unwrap_or(view.position)),
+            compare: &field(earlier),
+            ..*address
+        };
+        let label = "Compare with the previous state";
+        steps.push(Text::link(label, comparison.url()));
     }
     let Some((cause, position)) = view.cause.as_ref().zip(present) else {
         return vec![Block::Steps(steps)];
@@ -238,10 +212,10 @@ fn moment(address: &Address<'_>, view: &SessionView) -> Vec<Block> {
 fn variables(address: &Address<'_>, view: &SessionView, other: Option<&SessionView>) -> Vec<Block> {
     let mut blocks = Vec::new();
     if !view.exists {
-        blocks.push(Block::Note(Text::plain(match view.position {
+        blocks.push(Block::note(match view.position {
             0 => "The session did not exist yet at this point.",
             _ => "The session had expired or been deleted by this point. Move the slider back to see its variables.",
-        })));
+        }));
     }
     let (pairs, next_name) = pairs(view, other);
     let before = other.map(|other| format!("At {}", other.position));
@@ -259,10 +233,8 @@ fn variables(address: &Address<'_>, view: &SessionView, other: Option<&SessionVi
     }
     let page = |label, from| Text::link(label, Address { from, ..*address }.url());
     let first = (!address.from.is_empty()).then(|| page("First variables", ""));
-    let steps = first
-        .into_iter()
-        .chain(next_name.map(|from| page("More variables →", from)));
-    blocks.push(Block::Steps(steps.collect()));
+    let more = next_name.map(|from| page("More variables →", from));
+    blocks.push(Block::steps([first, more]));
     blocks
 }
 
@@ -318,13 +290,8 @@ fn row(session: &str, name: &str, (variable, other): Pair<'_>, is_comparison: bo
         let before = other.filter(|_| difference.is_some());
         let before =
             before.map_or_else(Text::none, |other| values::of_view(session, other, "code"));
-        cells.splice(
-            3..3,
-            [
-                difference.map_or_else(|| Text::dim("same"), Text::good),
-                before,
-            ],
-        );
+        let difference = difference.map_or_else(|| Text::dim("same"), Text::good);
+        cells.splice(3..3, [difference, before]);
     }
     cells
 }

@@ -5,7 +5,7 @@ use snakepit_proto::tools::ANY_TOOL;
 
 use super::ROWS;
 use crate::html::{Block, Page, Result, Table, Text};
-use crate::links::{self, url};
+use crate::links::{self, link};
 use crate::request::Request;
 
 pub(crate) async fn page(request: Request) -> Result {
@@ -24,20 +24,16 @@ pub(crate) async fn page(request: Request) -> Result {
             },
             Text::join(tool.nodes.iter().map(|node| Text::count(*node))),
             Text::join(
-                [("its calls", "/calls"), ("its jobs", "/jobs")].map(|(label, path)| {
-                    Text::link(label, url(path, &[("tool", &spec.name)])).unbroken()
-                }),
+                [("its calls", "/calls"), ("its jobs", "/jobs")]
+                    .map(|(label, path)| link(label, path, &[("tool", &spec.name)]).unbroken()),
             ),
         ]
     });
-    let table = Table::new(
-        "Tools",
-        &["Tool", "Description", "Session", "Nodes", "Lists"],
-        rows,
-    );
+    let columns = ["Tool", "Description", "Session", "Nodes", "Lists"];
+    let table = Table::new("Tools", &columns, rows);
     let next = tools.get(ROWS as usize).map(|next| {
         let fields = [("session", session), ("from", &next.spec.name)];
-        Block::Steps(vec![Text::link("More tools →", url("/tools", &fields))])
+        Block::Steps(vec![link("More tools →", "/tools", &fields)])
     });
     let table = table.or("There are no tools. Add a pool with: snakepit pool add");
     Ok(Page::new("Tools").part("tools", "", [table].into_iter().chain(next)))

@@ -13,7 +13,7 @@ use super::reads::Versions;
 use super::values::{self, VALUE_CHARS};
 use crate::events::{self, author, through};
 use crate::html::{Block, Chart, Page, Problem, Result, Table, Text};
-use crate::links::{self, url};
+use crate::links::{self, session_link, url};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -37,12 +37,8 @@ pub(crate) async fn page(request: Request) -> Result {
     let only_changes = request.number("changes")? > 0;
     let mut live = live::start(&request, Subject::Session(session)).await?;
     let all_events = url("/log", &[("session", session), ("variable", name)]);
-    let page = Page::new(name).above(
-        Text::link("Cluster", "/".into())
-            + " / "
-            + Text::link(session, links::session(session, 0))
-            + " / Variable",
-    );
+    let page = Page::new(name)
+        .above(Text::link("Cluster", "/".into()) + " / " + session_link(session) + " / Variable");
     let variable = values::variable(&request.client, (session, name), 0, VALUE_CHARS).await?;
     let Some(variable) = variable.filter(|variable| !variable.value_json.is_empty()) else {
         let note = Text::plain(
@@ -60,11 +56,8 @@ pub(crate) async fn page(request: Request) -> Result {
         ROWS as u32
     };
     let before = (1..variable.version).contains(&last).then_some(last + 1);
-    let history = client
-        .variable_history(session, name, limit, before)
-        .await?
-        .value
-        .entries;
+    let history = client.variable_history(session, name, limit, before);
+    let history = history.await?.value.entries;
     let (shown, older) = select(&history, only_changes);
     let journals = journals(&client, &shown).await;
     if journals
@@ -75,9 +68,9 @@ pub(crate) async fn page(request: Request) -> Result {
         live.version.clear();
     }
     let mut blocks = Vec::from_iter(journals.as_ref().err().map(|error| match error {
-        ClientError::Denied(_) => Block::Text(Text::dim(
-            "You need the auditor role to see which variables each call read.",
-        )),
+        ClientError::Denied(_) => {
+            Block::dim("You need the auditor role to see which variables each call read.")
+        }
         error => Block::problem(error),
     }));
     let journals = journals.unwrap_or_default();
@@ -93,12 +86,8 @@ pub(crate) async fn page(request: Request) -> Result {
     }
     let rows = shown.iter().map(|entry| {
         let journal = journals.get(entry.cause.call_id.as_str());
-        let mut cells = row(
-            session,
-            &variable,
-            entry,
-            had_read(entry, journal, &versions),
-        );
+        let inputs = had_read(entry, journal, &versions);
+        let mut cells = row(session, &variable, entry, inputs);
         if has_arguments {
             cells.insert(ARGUMENTS_COLUMN, arguments(journal));
         }
@@ -120,7 +109,7 @@ pub(crate) async fn page(request: Request) -> Result {
         before.map(|_| step("Newest versions", 0, only_changes)),
         (older > 0).then(|| step("Older versions →", older, only_changes)),
     ];
-    blocks.push(Block::Steps(steps.into_iter().flatten().collect()));
+    blocks.push(Block::steps(steps));
     Ok(page
         .live(live)
         .part("facts", "", [facts(session, &variable, all_events)])
@@ -174,11 +163,8 @@ pub(crate) async fn whole_value(request: Request) -> Result<Response> {
         let message = "the list exceeds the maximum size of a value; hint: save it with `snakepit session export`";
         return Err(Problem::invalid(message));
     }
-    Ok((
-        [(header::CONTENT_TYPE, "application/json; charset=utf-8")],
-        variable.value_json,
-    )
-        .into_response())
+    let headers = [(header::CONTENT_TYPE, "application/json; charset=utf-8")];
+    Ok((headers, variable.value_json).into_response())
 }
 
 fn facts(session: &str, variable: &VariableView, all_events: String) -> Block {
@@ -188,19 +174,15 @@ fn facts(session: &str, variable: &VariableView, all_events: String) -> Block {
         ("Version", Text::count(variable.version)),
     ];
     if !matches!(variable.constraints_json.as_str(), "" | "{}") {
-        facts.push((
-            "Constraints",
-            Text::plain(&variable.constraints_json).code(),
-        ));
+        let constraints = Text::plain(&variable.constraints_json);
+        facts.push(("Constraints", constraints.code()));
     }
-    let json = Text::link(
-        "as JSON",
-        links::value(session, &variable.name, variable.position),
-    );
-    facts.push((
-        "More",
-        Text::join([json, Text::link("all events", all_events)]),
-    ));
+    let json = links::value(session, &variable.name, variable.position);
+    let more = [
+        Text::link("as JSON", json),
+        Text::link("all events", all_events),
+    ];
+    facts.push(("More", Text::join(more)));
     Block::Facts(facts)
 }
 

@@ -92,9 +92,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         Some(deadline) => client.clone().with_timeout(deadline),
         None => client.clone(),
     };
-    let tool = limited
-        .find_tool(args.tool.as_deref().unwrap_or_default())
-        .await?;
+    let name = args.tool.as_deref().unwrap_or_default();
+    let tool = limited.find_tool(name).await?;
     let is_stream = match &tool {
         _ if args.resume.is_some() => true,
         Some(tool) => tool.only_streams() || (asks_for_stream && tool.supports_streaming),
@@ -127,15 +126,13 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let value = tool_results::value(answer)?;
     if asks_for_stream {
         // The tool returns one value, so this is the only chunk.
-        return stream::print(
-            context,
-            &Chunk {
-                data: value.to_string().into(),
-                call_id,
-                is_final: true,
-                ..Default::default()
-            },
-        );
+        let chunk = Chunk {
+            data: value.to_string().into(),
+            call_id,
+            is_final: true,
+            ..Default::default()
+        };
+        return stream::print(context, &chunk);
     }
     context.json(&value)
 }

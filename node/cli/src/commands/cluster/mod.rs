@@ -123,10 +123,8 @@ async fn start(context: &Context, layout: &Layout, id: u64, wait: Duration) -> R
     }
     let pid = spawn::start_ready(layout, node, wait, print_note).await?;
     let client = &node.client;
-    context.done(
-        &format!("started node {id} on {client}"),
-        &json!({ "node": id, "pid": pid, "client": client }),
-    )
+    let json = json!({ "node": id, "pid": pid, "client": client });
+    context.done(&format!("started node {id} on {client}"), &json)
 }
 
 async fn down(context: &Context, layout: &Layout) -> Result {

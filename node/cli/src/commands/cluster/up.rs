@@ -140,12 +140,8 @@ async fn print(
     client: &Client,
     pools: &[PoolStatus],
 ) -> Result {
-    let nodes = status::fetch(
-        client,
-        &Record::load(layout)?.nodes,
-        context.names_endpoints(),
-    )
-    .await;
+    let known = Record::load(layout)?.nodes;
+    let nodes = status::fetch(client, &known, context.names_endpoints()).await;
     let endpoints = record.endpoints();
     if context.is_json() {
         context.json(&json!({

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use serde_json::json;
-use snakepit_client::{Client, ClientError, JobId, JobQuery, JobState, Pauses};
+use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, JobState, Pauses};
 
-use crate::input::duration;
+use crate::input::{duration, or_unlimited};
 use crate::output::warn_of_pauses;
 use crate::shared::tool_results;
 use crate::{Context, Error, Result, failed, note};
@@ -166,11 +166,7 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
         tool: args.tool.unwrap_or_default(),
         node: args.node.unwrap_or_default(),
     };
-    let limit = if args.limit == 0 {
-        usize::MAX
-    } else {
-        args.limit
-    };
+    let limit = or_unlimited(args.limit);
     let read_max = limit.max(SORTED_MAX);
     let mut jobs = client.list_jobs(&query, read_max.saturating_add(1)).await?;
     if jobs.len() > read_max {
@@ -199,9 +195,14 @@ async fn show(context: &Context, client: &Client, id: &JobId) -> Result {
     tables::show(context, &job, retried)
 }
 
+/// Whether it is an active cron job.
+fn repeats(job: &Job) -> bool {
+    job.is_open() && !job.cron.is_empty()
+}
+
 async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Duration>) -> Result {
     let mut job = client.job_status(id).await.map_err(failure(id))?;
-    if job.is_open() && !job.cron.is_empty() {
+    if repeats(&job) {
         return Err(
             failed!("job {id} is a cron job, which repeats until it is cancelled").hint(CRON_HINT),
         );
@@ -221,35 +222,27 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
 
 async fn cancel(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_cancelled = client.cancel_job(id).await.map_err(failure(id))?;
-    let sentence = match is_cancelled {
-        true => format!("cancelled {id}"),
-        false => format!("job {id} had already finished"),
-    };
-    context.done(
-        &sentence,
-        &json!({ "id": id.to_string(), "cancelled": is_cancelled }),
-    )
+    let sentence = is_cancelled.then(|| format!("cancelled {id}"));
+    print_change(context, id, "cancelled", sentence)
 }
 
 async fn stop(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_stopped = client.stop_job(id).await.map_err(failure(id))?;
-    let sentence = match is_stopped {
-        true => format!("asked {id} to stop"),
-        false => format!("job {id} had already finished"),
-    };
-    context.done(
-        &sentence,
-        &json!({ "id": id.to_string(), "stopped": is_stopped }),
-    )
+    let sentence = is_stopped.then(|| format!("asked {id} to stop"));
+    print_change(context, id, "stopped", sentence)
+}
+
+/// Print what was done to a job, which the JSON `field` confirms. Without a sentence, the job had already finished.
+fn print_change(context: &Context, id: &JobId, field: &str, sentence: Option<String>) -> Result {
+    let json = json!({ "id": id.to_string(), field: sentence.is_some() });
+    let finished = || format!("job {id} had already finished");
+    context.done(&sentence.unwrap_or_else(finished), &json)
 }
 
 async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
     if let Err(error) = client.retry_job(id).await {
         if let ClientError::Refused(_) = error
-            && client
-                .job_status(id)
-                .await
-                .is_ok_and(|job| job.is_open() && !job.cron.is_empty())
+            && client.job_status(id).await.as_ref().is_ok_and(repeats)
         {
             return Err(
                 failed!("job {id} is a cron job, which runs again on its schedule").hint(CRON_HINT),
@@ -257,10 +250,8 @@ async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
         }
         return Err(failure(id)(error));
     }
-    context.done(
-        &format!("resubmitted {id}"),
-        &json!({ "id": id.to_string() }),
-    )
+    let sentence = format!("resubmitted {id}");
+    context.done(&sentence, &json!({ "id": id.to_string() }))
 }
 
 /// Convert the error of a request about a job, with a hint if its session may be missing.

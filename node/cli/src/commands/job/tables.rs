@@ -54,9 +54,7 @@ const COLUMNS: &[Column<Job>] = &[
         // Random names are so long that a table with 100 characters would have no room for it.
         Cell::text(reason).with_short(cut(reason, REASON_CHARS))
     }),
-    ("", "hint", |j| {
-        Cell::text(split_hint(&j.reason).1.unwrap_or_default())
-    }),
+    ("", "hint", hint),
 ];
 
 /// Titles of the columns that `ls` shows without `--wide`.
@@ -117,6 +115,10 @@ const ATTEMPTS_LISTED: [&str; 7] = [
     "attempt", "node", "code", "started", "duration", "outcome", "error",
 ];
 
+fn hint(job: &Job) -> Cell {
+    Cell::text(split_hint(&job.reason).1.unwrap_or_default())
+}
+
 /// The time of its end, or of its submit if it is open.
 pub(super) fn time_ms(job: &Job) -> u64 {
     if job.is_open() {
@@ -135,10 +137,7 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
     let if_declared = Some(job.arguments_if_declared()?)
         .filter(|all| !all.is_empty())
         .map(Json::from);
-    let output = job
-        .result
-        .as_ref()
-        .map(|result| (result.stdout.as_str(), result.stderr.as_str()));
+    let output = job.result.as_ref().map(|it| (&*it.stdout, &*it.stderr));
     let (stdout, stderr) = output.unwrap_or_default();
     let submit = job.submit.clone().unwrap_or_default();
     let (arguments, progress) = (job.arguments()?.map(Json::from), job.progress()?);
@@ -171,11 +170,13 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         let (session, tool) = (&job.session_id, &job.tool);
         format!("earlier attempts: snakepit log replay -s {session} --tool {tool} --to {position}")
     });
+    let hidden = if job.has_values() {
+        "not shown"
+    } else {
+        "values hidden"
+    };
     let more = [
-        (
-            "hint",
-            Cell::text(split_hint(&job.reason).1.unwrap_or_default()),
-        ),
+        ("hint", hint(job)),
         ("arguments", value(arguments)),
         ("given options", value(if_declared)),
         ("progress", value(progress)),
@@ -185,14 +186,7 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         ("stdout", Cell::toned(stdout.trim_end(), Tone::Long)),
         ("stderr", Cell::toned(stderr.trim_end(), Tone::Long)),
         ("retry", Cell::text(retried.unwrap_or_default())),
-        (
-            if job.has_values() {
-                "not shown"
-            } else {
-                "values hidden"
-            },
-            Cell::text(without_hint(&job.refusal)),
-        ),
+        (hidden, Cell::text(without_hint(&job.refusal))),
     ];
     let fields = titled(COLUMNS, job)
         .filter(|(title, _)| *title != "time")

@@ -11,8 +11,7 @@ mod verify;
 
 use self::events::EventOptions;
 use crate::input::MomentArg;
-use crate::shared::blame;
-use crate::shared::blame::BlameOptions;
+use crate::shared::blame::{self, BlameOptions};
 use crate::{Context, Result};
 
 #[derive(Debug, clap::Subcommand)]

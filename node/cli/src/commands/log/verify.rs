@@ -75,22 +75,12 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         }
         false => stopped_nodes(&args.dir, print_note)?,
     };
-    verify_all(
-        &mut nodes,
-        checkpoint.as_ref(),
-        args.since.map(|since| since.0),
-        print_note,
-    )
-    .await;
-    for node in nodes
-        .iter()
-        .filter(|node| node.base > 0 && !context.is_json())
-    {
-        note!(
-            "{}: the replay began at the base of event {}",
-            node.name,
-            node.base
-        );
+    let since = args.since.map(|since| since.0);
+    verify_all(&mut nodes, checkpoint.as_ref(), since, print_note).await;
+    for NodeLog { name, base, .. } in &nodes {
+        if *base > 0 && !context.is_json() {
+            note!("{name}: the replay began at the base of event {base}");
+        }
     }
     context.table(COLUMNS, &nodes)?;
     let (newer, readable): (Vec<_>, Vec<_>) =

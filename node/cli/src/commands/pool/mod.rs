@@ -8,8 +8,7 @@ use serde_json::json;
 
 use self::set::change;
 use crate::input::assignments::assignment;
-use crate::shared::bulk;
-use crate::shared::bulk::DELETIONS_MAX;
+use crate::shared::bulk::{self, DELETIONS_MAX};
 use crate::{Context, Error, Result};
 
 const NOT_PLACED: &str = "the pool does not run: no node has the required labels";
@@ -56,10 +55,9 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Resize { name, size } => {
             let setting = assignment(&format!("size={size}")).map_err(Error::usage)?;
             let (version, _) = change(context, &name, vec![setting], false).await?;
-            context.done(
-                &format!("set the size of {name} to {size} on each node"),
-                &json!({ "name": name, "size": size, "version": version }),
-            )
+            let sentence = format!("set the size of {name} to {size} on each node");
+            let json = json!({ "name": name, "size": size, "version": version });
+            context.done(&sentence, &json)
         }
         Verb::Rm { names } => {
             let client = context.client()?;

@@ -17,8 +17,7 @@ use snakepit_report::format::without_byte_order_mark;
 
 use crate::input::{MomentArg, duration, files, millis, pair};
 use crate::output::{Cell, Column, lines};
-use crate::shared::bulk;
-use crate::shared::bulk::{AffectedJobs, DELETIONS_MAX, Targets};
+use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX, Targets};
 use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]

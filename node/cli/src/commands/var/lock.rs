@@ -62,8 +62,6 @@ pub(super) async fn unlock(context: &Context, args: &Unlock) -> Result {
     if !stopped.existed {
         return Err(failed!("{name} is not locked"));
     }
-    context.done(
-        &format!("{name} is unlocked; its value is {}", stopped.value),
-        &json!({ "name": name, "value": stopped.value }),
-    )
+    let sentence = format!("{name} is unlocked; its value is {}", stopped.value);
+    context.done(&sentence, &json!({ "name": name, "value": stopped.value }))
 }

@@ -10,8 +10,7 @@ use snakepit_report::format::time;
 
 use crate::output::{Cell, Column, line, object};
 use crate::shared::blame::{BlameOptions, blame};
-use crate::shared::bulk;
-use crate::shared::bulk::Targets;
+use crate::shared::bulk::{self, Targets};
 use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
@@ -275,10 +274,8 @@ async fn depend(context: &Context, pair: &Pair, kind: &str) -> Result {
     let Pair { from, on, session } = pair;
     let client = context.client()?;
     client.add_dependency(&session.id, from, on, kind).await?;
-    context.done(
-        &format!("{from} depends on {on} ({kind})"),
-        &json!({ "from": from, "on": on, "kind": kind }),
-    )
+    let sentence = format!("{from} depends on {on} ({kind})");
+    context.done(&sentence, &json!({ "from": from, "on": on, "kind": kind }))
 }
 
 async fn undepend(context: &Context, pair: &Pair) -> Result {
@@ -287,10 +284,8 @@ async fn undepend(context: &Context, pair: &Pair) -> Result {
     if !client.remove_dependency(&session.id, from, on).await?.value {
         return Err(failed!("{from} does not depend on {on}"));
     }
-    context.done(
-        &format!("{from} no longer depends on {on}"),
-        &json!({ "from": from, "on": on }),
-    )
+    let sentence = format!("{from} no longer depends on {on}");
+    context.done(&sentence, &json!({ "from": from, "on": on }))
 }
 
 /// Change the access rules of a variable, or print them if `rules` is `None`. Empty rules let everybody use it.

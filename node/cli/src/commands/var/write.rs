@@ -213,10 +213,9 @@ pub(super) async fn add(context: &Context, args: &Add) -> Result {
     let commit = Commit::default().add(name, &amount);
     let changed = change(context, &args.place, name, commit).await?;
     let (version, sum) = (changed.version, changed.sum.unwrap_or_default());
-    context.done(
-        &format!("{name} is at version {version}, with the value {sum}"),
-        &json!({ "name": name, "version": version, "value": sum }),
-    )
+    let sentence = format!("{name} is at version {version}, with the value {sum}");
+    let json = json!({ "name": name, "version": version, "value": sum });
+    context.done(&sentence, &json)
 }
 
 pub(super) async fn append(context: &Context, args: &Append) -> Result {
@@ -235,10 +234,8 @@ pub(super) async fn append(context: &Context, args: &Append) -> Result {
         0 => "has not changed".to_owned(),
         _ => format!("is at version {version}"),
     };
-    context.done(
-        &format!("{name} {state}; number of items: {length}"),
-        &json!({ "name": name, "version": version, "length": length }),
-    )
+    let json = json!({ "name": name, "version": version, "length": length });
+    context.done(&format!("{name} {state}; number of items: {length}"), &json)
 }
 
 /// Commit a change of one variable.

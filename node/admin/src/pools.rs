@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value as Json, json};
 use snakepit_client::{Client, Pool, Worker};
-use snakepit_machine::wording::{is_kill_by_node, split_hint};
+use snakepit_machine::wording::{is_start_failure, split_hint};
 use snakepit_report::format::human_ms;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use tokio::time::{Instant, sleep};
@@ -294,18 +294,6 @@ impl Replacement {
     }
 }
 
-/// Whether a worker's problem is a failed start, and not the end of a worker that was ready. Nodes report only the text.
-fn is_start_failure(problem: &str) -> bool {
-    let exits = [
-        "exited with code ",
-        "killed by signal ",
-        "ended for an unknown reason",
-    ];
-    let is_crash = exits.iter().any(|exit| problem.starts_with(exit))
-        && !problem.contains(" before it was ready");
-    !problem.is_empty() && !is_crash && !is_kill_by_node(problem)
-}
-
 /// Whether a worker accepts calls. A tainted one does, although its predecessors crashed.
 pub fn is_serving(worker: &Worker) -> bool {
     matches!(worker.state.as_str(), "ready" | "busy" | "tainted")
@@ -313,7 +301,7 @@ pub fn is_serving(worker: &Worker) -> bool {
 
 /// The error of a pool without workers. `remedy` is added to the hint of `reason`.
 pub fn broken_pool(pool: &str, reason: &str, remedy: &str) -> Error {
-    failed!("pool {pool} has no worker: {reason}").further_hint(remedy)
+    failed!("pool {pool} has no worker: {reason}").append_hint(remedy)
 }
 
 #[cfg(test)]

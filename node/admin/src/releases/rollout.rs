@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use snakepit_client::{Client, STRICT_ROLLOUT, rollout_warnings};
 use snakepit_machine::RELEASE_PART_BYTES;
+use snakepit_machine::wording::promises_automatic_start;
 use snakepit_proto::cluster::{PoolReleases, Release, RolloutProgress};
 use snakepit_proto::release_id;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 
 use super::warnings::has_size_0;
-use super::{History, Warnings, explain};
+use super::{PastReleases, Warnings, explain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the standby workers of a current release may take to replace the old ones.
@@ -88,15 +89,10 @@ impl<'a> Rollout<'a> {
     }
 
     async fn state(&self, rollout: &str) -> Result<(PoolReleases, Vec<RolloutProgress>)> {
-        let response = self
-            .client
-            .releases(&self.pool, rollout)
-            .await
-            .map_err(explain)?;
-        Ok((
-            response.pools.into_iter().next().unwrap_or_default(),
-            response.nodes,
-        ))
+        let response = self.client.releases(&self.pool, rollout).await;
+        let response = response.map_err(explain)?;
+        let releases = response.pools.into_iter().next().unwrap_or_default();
+        Ok((releases, response.nodes))
     }
 
     async fn stage(&mut self) -> Result {
@@ -109,48 +105,41 @@ impl<'a> Rollout<'a> {
             self.release.rollout += STRICT_ROLLOUT;
         }
         let (releases, _) = self.state("").await?;
+        let is_same = |other: &Release| other.digest == self.release.digest;
+        let is_current = releases.current.as_ref().is_some_and(is_same);
         // The command was probably killed and repeated.
-        if let Some(candidate) = releases
-            .candidate
-            .filter(|it| it.digest == self.release.digest)
-        {
+        if let Some(candidate) = releases.candidate.filter(is_same) {
             let is_strict = candidate.rollout.ends_with(STRICT_ROLLOUT);
             if candidate.uploaded < candidate.size && is_strict == self.warnings.is_strict {
                 self.release.rollout = candidate.rollout;
                 return Ok(());
             }
             // Its workers may have read secrets that have been corrected since.
-            self.client
-                .cancel_rollout(&self.pool, &candidate.rollout)
-                .await?;
+            self.cancel(&candidate).await?;
         }
-        if releases
-            .current
-            .is_some_and(|it| it.digest == self.release.digest)
-        {
+        if is_current {
             tell!(
                 self.notes,
                 "this release is already current, so only its workers are replaced"
             );
         }
-        Ok(self
-            .client
-            .stage_release(&self.pool, self.release.clone())
-            .await?)
+        let release = self.release.clone();
+        Ok(self.client.stage_release(&self.pool, release).await?)
+    }
+
+    async fn cancel(&self, candidate: &Release) -> Result<bool> {
+        let cancelled = self.client.cancel_rollout(&self.pool, &candidate.rollout);
+        Ok(cancelled.await?)
     }
 
     async fn upload(&self) -> Result {
         let (releases, _) = self.state("").await?;
-        let Some(candidate) = releases
-            .candidate
-            .filter(|it| it.rollout == self.release.rollout)
-        else {
+        let is_own = |other: &Release| other.rollout == self.release.rollout;
+        let Some(candidate) = releases.candidate.filter(is_own) else {
             return Ok(());
         };
         if candidate.uploaded < candidate.size && self.bundle.is_empty() {
-            self.client
-                .cancel_rollout(&self.pool, &candidate.rollout)
-                .await?;
+            self.cancel(&candidate).await?;
             return Err(
                 failed!("another release was deployed meanwhile").hint("see `snakepit release ls`")
             );
@@ -175,7 +164,7 @@ impl<'a> Rollout<'a> {
         let mut deadline = None;
         loop {
             let (releases, nodes) = self.state(&rollout).await.map_err(|error| {
-                error.further_hint(
+                error.append_hint(
                     "the rollout continues, and `snakepit release ls` shows its outcome",
                 )
             })?;
@@ -188,8 +177,8 @@ impl<'a> Rollout<'a> {
                             .hint("go back with `snakepit release rollback`, and upgrade any nodes that are older than 0.5"));
                     }
                     return result.map_err(|error| {
-                        let error = error.after("the release is current, but does not run");
-                        error.further_hint("or go back with `snakepit release rollback`")
+                        let error = error.context("the release is current, but does not run");
+                        error.append_hint("or go back with `snakepit release rollback`")
                     });
                 }
             } else if is_own(&releases.candidate) {
@@ -222,15 +211,9 @@ impl<'a> Rollout<'a> {
 
     /// Why the rollout is neither the candidate nor the current release.
     async fn why_ended(&self, releases: &PoolReleases, nodes: &[RolloutProgress]) -> Result<Error> {
-        let pools = self
-            .client
-            .list_pools()
-            .await
-            .map(|it| it.value)
-            .unwrap_or_default();
-        let is_stopped = pools
-            .iter()
-            .any(|it| it.name == self.pool && has_size_0(&it.definition_json));
+        let pools = self.client.list_pools().await;
+        let mut pools = pools.iter().flat_map(|pools| &pools.value);
+        let is_stopped = pools.any(|it| it.name == self.pool && has_size_0(&it.definition_json));
         let in_force = match &releases.current {
             Some(current) if is_stopped => format!(
                 "{0} keeps release {1}, but has no workers; start them with `snakepit pool resize {0} SIZE`",
@@ -255,8 +238,8 @@ impl<'a> Rollout<'a> {
     }
 
     async fn logged_reason(&self) -> Result<Error> {
-        let mut history = History::open(self.client, &self.pool).await?;
-        while let Some(record) = history.next().await? {
+        let mut past = PastReleases::open(self.client, &self.pool).await?;
+        while let Some(record) = past.next().await? {
             if record.release.rollout == self.release.rollout {
                 return Ok(match &*record.reason {
                     _ if record.was_deployed() => {
@@ -272,11 +255,9 @@ impl<'a> Rollout<'a> {
 }
 
 fn node_error(node: &RolloutProgress) -> Error {
-    let mut error = Error::failed(&node.problem).after(&format!("node {}", node.node_id));
-    // That hint is for pools that keep trying.
-    error
-        .hint
-        .take_if(|hint| hint.ends_with("start automatically"));
+    let mut error = Error::failed(&node.problem).context(&format!("node {}", node.node_id));
+    // Unlike a pool, a failed rollout does not keep trying.
+    error.hint.take_if(|hint| promises_automatic_start(hint));
     error.hint("fix the cause, and deploy again")
 }
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use clap::builder::PossibleValuesParser;
 use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
 
-use crate::input::time_ms;
+use crate::input::{or_unlimited, time_ms};
 use crate::output::{Cell, Column, Tone, warn};
 use crate::{Context, Error, Result, note};
 
@@ -90,7 +90,7 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
                 }
             }
             Err(error) => {
-                warn(&Error::from(error).after(&format!("node {node} does not list its calls")))
+                warn(&Error::from(error).context(&format!("node {node} does not list its calls")))
             }
         }
     }
@@ -99,7 +99,7 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
 }
 
 async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<ListedCall>> {
-    let limit = if limit == 0 { usize::MAX } else { limit };
+    let limit = or_unlimited(limit);
     match client.list_ended_calls(query, limit).await {
         Ok((calls, has_more)) => {
             if has_more {
@@ -109,7 +109,7 @@ async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<L
         }
         // Only auditors read the log. Others still see what runs.
         Err(error @ ClientError::Denied(_)) if query.outcomes.is_empty() => {
-            warn(&Error::from(error).after("finished calls are not shown"));
+            warn(&Error::from(error).context("finished calls are not shown"));
             Ok(Vec::new())
         }
         Err(error) => Err(error.into()),

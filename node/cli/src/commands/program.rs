@@ -5,11 +5,11 @@ use std::time::Duration;
 use serde_json::json;
 use snakepit_client::{Client, Program, PutProgram};
 
-use crate::bulk::{DELETIONS_MAX, Targets};
 use crate::input::files::ValueArg;
 use crate::input::{duration, pair};
 use crate::output::{Cell, Column, object};
-use crate::{Context, Result, bulk};
+use crate::shared::bulk::{self, DELETIONS_MAX, Targets};
+use crate::{Context, Result};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -122,8 +122,6 @@ async fn put(context: &Context, client: &Client, args: Put) -> Result {
     };
     let (id, session) = (&args.id, &args.scope.session);
     let version = client.put_program(session, id, put).await?.value;
-    context.done(
-        &format!("{id} is at version {version}"),
-        &json!({ "id": id, "version": version }),
-    )
+    let sentence = format!("{id} is at version {version}");
+    context.done(&sentence, &json!({ "id": id, "version": version }))
 }

@@ -5,10 +5,10 @@ use snakepit_admin::tokens::new_access;
 use snakepit_client::{ClientError, Job, JobQuery, PutUserRequest, User};
 use snakepit_report::format::time;
 
-use crate::bulk::{AffectedJobs, DELETIONS_MAX};
 use crate::input::{duration, millis};
 use crate::output::{Cell, Column};
-use crate::{Context, Error, Result, bulk, failed, note};
+use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX};
+use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -144,7 +144,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
             )
         },
     });
-    let running = JobQuery::in_states(&["running"]);
+    let running = JobQuery::running_on(0);
     let delete = async |name: &str| {
         if !client.remove_user(name).await?.value {
             return Ok(None);

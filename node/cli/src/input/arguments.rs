@@ -42,6 +42,11 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The value of a `--limit` for which 0 means all.
+pub(crate) fn or_unlimited(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
+}
+
 /// Parse `key=value`.
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
@@ -67,13 +72,6 @@ pub(crate) fn value(bytes: &[u8], type_name: Option<&str>) -> Json {
         },
         _ => json_or_text(text),
     }
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct BlameOptions {
-    /// Skip versions that did not change the value
-    #[arg(long)]
-    pub changes: bool,
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! Lists of jobs: those of the cluster with filters, and the open ones of a session.
 
-use snakepit_client::{Client, ClientError, Job, JobQuery, Pauses, StatusResponse, ToolJobs};
+use snakepit_client::{
+    Client, ClientError, Job, JobQuery, JobState, Pauses, StatusResponse, ToolJobs,
+};
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::cut_middle;
 
 use super::{ROWS, job};
-use crate::html::{Block, Field, Form, Input, Page, Result, Table, Text, count};
-use crate::links::{self, url};
+use crate::html::{Block, Field, Form, Page, Result, Table, Text, count};
+use crate::links::{self, link, session_link, url};
 use crate::live::{self, Subject};
 use crate::request::Request;
 
@@ -41,7 +43,7 @@ pub(crate) async fn page(request: Request) -> Result {
     let status = request.quick_client().status().await?;
     let step = |label, after| {
         let fields = [&filters[..], &[("after", after)]].concat();
-        Text::link(label, url("/jobs", &fields))
+        link(label, "/jobs", &fields)
     };
     // A node searches a limited number of jobs, so a short page need not be the last one.
     let more = match found.jobs.len() == ROWS as usize {
@@ -54,22 +56,19 @@ pub(crate) async fn page(request: Request) -> Result {
     ];
     let list = [
         table("Jobs", &found.jobs).or("No jobs found."),
-        Block::Steps(steps.into_iter().flatten().collect()),
+        Block::steps(steps),
     ];
     let fields = [
-        Field::filter("state", "State", state, Job::STATES),
-        Field::new("tool", "Tool", tool, Input::Line),
-        Field::new("session", "Session", session, Input::Line),
+        Field::filter("state", "State", state, JobState::ALL.map(JobState::name)),
+        Field::line("tool", "Tool", tool),
+        Field::line("session", "Session", session),
     ];
+    let form = Form::search("/jobs", "Filter", fields);
     Ok(Page::new("Jobs")
         .live(live)
         .part("pauses", "", pauses(&status))
         .part("numbers", "", numbers(&found.tools))
-        .part(
-            "filters",
-            "",
-            [Form::search("/jobs", "Filter", fields).into()],
-        )
+        .part("filters", "", [form.into()])
         .part("jobs", "", list))
 }
 
@@ -84,15 +83,11 @@ pub(super) fn pauses(status: &StatusResponse) -> Option<Block> {
 
 /// The open jobs of a session; nothing if it has none.
 pub(super) async fn of_session(client: &Client, session: &str) -> Vec<Block> {
-    let query = JobQuery {
-        session: session.to_owned(),
-        states: Job::OPEN.map(str::to_owned).into(),
-        ..JobQuery::default()
-    };
+    let query = JobQuery::open_in(session);
     match client.find_jobs(&query, SESSION_ROWS, "").await {
         Ok(found) if found.jobs.is_empty() => Vec::new(),
         Ok(found) => {
-            let all = Text::link("More jobs →", url("/jobs", &[("session", session)]));
+            let all = link("More jobs →", "/jobs", &[("session", session)]);
             let more = (!found.next.is_empty()).then(|| Block::Steps(vec![all]));
             let table = table("Open jobs", &found.jobs).into();
             [table].into_iter().chain(more).collect()
@@ -109,15 +104,15 @@ fn numbers(tools: &[ToolJobs]) -> Vec<Block> {
     tools.sort_by_key(|jobs| std::cmp::Reverse(jobs.ready));
     let rows = tools.iter().take(ROWS as usize).map(|jobs| {
         let address = |state: &str| url("/jobs", &[("state", state), ("tool", &jobs.tool)]);
-        let number = |state: &str, number: u64| match number {
+        let number = |state: JobState, number: u64| match number {
             0 => Text::dim("0"),
-            _ => Text::link(count(number), address(state)).number(),
+            _ => Text::link(count(number), address(state.name())).number(),
         };
         vec![
             Text::link(&jobs.tool, address("")),
-            number("waiting", jobs.waiting),
-            number("ready", jobs.ready),
-            number("running", jobs.running),
+            number(JobState::Waiting, jobs.waiting),
+            number(JobState::Ready, jobs.ready),
+            number(JobState::Running, jobs.running),
         ]
     });
     let columns = ["Tool with open jobs", "Waiting", "Ready", "Running"];
@@ -135,13 +130,13 @@ fn table(label: &'static str, jobs: &[Job]) -> Table {
 fn row(job: &Job) -> Vec<Text> {
     let (session, name) = (&job.session_id, &job.name);
     let mut reason = Text::or_none(without_hint(&job.reason));
-    if job.state == "waiting" && job.due_ms > job.submitted_ms {
+    if job.is(JobState::Waiting) && job.due_ms > job.submitted_ms {
         reason = reason + ", due " + Text::time(job.due_ms);
     }
     vec![
         Text::link(cut_middle(name, NAME_CHARS), links::job(session, name)).unbroken(),
-        Text::link(session, links::session(session, 0)),
-        Text::link(&job.tool, url("/jobs", &[("tool", &job.tool)])),
+        session_link(session),
+        link(&job.tool, "/jobs", &[("tool", &job.tool)]),
         job::state(job),
         reason,
         Text::count(job.attempt.into()),

@@ -5,11 +5,14 @@ mod stream;
 
 use std::time::Duration;
 
-use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPosition};
+use snakepit_client::{
+    CallAnswer, CallRequest, Chunk, ClientError, StreamPosition, is_queued_as_job,
+};
 use snakepit_proto::bridge::ToolSpec;
 
 use crate::input::{Parameters, duration, pair};
-use crate::output::{answers, job_stream, print_note};
+use crate::output::print_note;
+use crate::shared::tool_results;
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -89,9 +92,8 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         Some(deadline) => client.clone().with_timeout(deadline),
         None => client.clone(),
     };
-    let tool = limited
-        .find_tool(args.tool.as_deref().unwrap_or_default())
-        .await?;
+    let name = args.tool.as_deref().unwrap_or_default();
+    let tool = limited.find_tool(name).await?;
     let is_stream = match &tool {
         _ if args.resume.is_some() => true,
         Some(tool) => tool.only_streams() || (asks_for_stream && tool.supports_streaming),
@@ -99,12 +101,9 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     };
     let mut request = request(args, tool.as_ref())?;
     request.is_limited_by_pool = !context.globals.is_timeout_given;
-    let is_job = |spec: &ToolSpec| {
-        spec.is_serial() || spec.durable.as_ref().is_some_and(|it| it.rate_runs > 0)
-    };
-    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_job) {
+    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_queued_as_job) {
         let id = client.submit_call(request).await.map_err(failure)?;
-        let followed = job_stream::follow(context, &id, "");
+        let followed = tool_results::follow_job(context, &id, "");
         let Some(limit) = limit else {
             return followed.await;
         };
@@ -124,18 +123,16 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         print_details(&answer);
     }
     let call_id = answer.call_id.clone();
-    let value = answers::value(answer)?;
+    let value = tool_results::value(answer)?;
     if asks_for_stream {
         // The tool returns one value, so this is the only chunk.
-        return stream::print(
-            context,
-            &Chunk {
-                data: value.to_string().into(),
-                call_id,
-                is_final: true,
-                ..Default::default()
-            },
-        );
+        let chunk = Chunk {
+            data: value.to_string().into(),
+            call_id,
+            is_final: true,
+            ..Default::default()
+        };
+        return stream::print(context, &chunk);
     }
     context.json(&value)
 }

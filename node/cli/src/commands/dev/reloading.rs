@@ -13,7 +13,8 @@ use snakepit_report::format::{counted, first_names, human_ms};
 use tokio::time::{Instant, sleep};
 
 use super::pool;
-use crate::output::{print_note, warn, worker_output};
+use crate::output::{print_note, warn};
+use crate::shared::worker_output;
 use crate::{Context, Error, Result, failed, note};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -125,7 +126,7 @@ impl<'a> Reloader<'a> {
         };
         let project = match project.await {
             Ok(project) => project,
-            Err(error) => return print_error(error.further_hint("save a change to try again")),
+            Err(error) => return print_error(error.append_hint("save a change to try again")),
         };
         self.reload = Some(Reload {
             project,
@@ -149,7 +150,8 @@ impl<'a> Reloader<'a> {
                 Err(error) => {
                     reload.pending.insert(*id);
                     warn(
-                        &Error::from(error).after(&format!("node {id} keeps the old code for now")),
+                        &Error::from(error)
+                            .context(&format!("node {id} keeps the old code for now")),
                     );
                 }
             }

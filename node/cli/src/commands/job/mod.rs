@@ -1,7 +1,6 @@
-//! `snakepit job`: submit jobs, look at them, and control them.
+//! `snakepit job`: submit, inspect and control jobs.
 
 mod bulk;
-mod pause;
 mod submit;
 mod tables;
 
@@ -10,10 +9,11 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use serde_json::json;
-use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, Pauses};
+use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, JobState, Pauses};
 
-use crate::input::duration;
-use crate::output::{answers, job_stream, warn_of_pauses};
+use crate::input::{duration, or_unlimited};
+use crate::output::warn_of_pauses;
+use crate::shared::tool_results;
 use crate::{Context, Error, Result, failed, note};
 
 /// Nodes list jobs by name. To sort them by time, `ls` reads this many, unless its limit is higher.
@@ -72,9 +72,9 @@ pub(crate) enum Verb {
     /// were not resubmitted.
     Retry(bulk::Selection),
     /// Stop starting jobs; running jobs continue, and you can still submit new ones
-    Pause(pause::PauseArgs),
+    Pause(PauseArgs),
     /// Resume starting jobs after `job pause` or a restore
-    Resume(pause::ResumeArgs),
+    Resume(ResumeArgs),
     /// Print the items that a job yields, one line of JSON each, until it finishes
     ///
     /// If the job's function runs again or items are no longer buffered, a warning goes to standard error. Scripts
@@ -113,7 +113,7 @@ impl Target {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     /// Only jobs in one of these comma-separated states
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(Job::STATES.into_iter().chain(["open"])), value_name = "STATE")]
+    #[arg(long, value_delimiter = ',', value_parser = state_parser(), value_name = "STATE")]
     state: Vec<String>,
     /// Only jobs for this tool
     #[arg(long, value_name = "TOOL")]
@@ -127,6 +127,12 @@ pub(crate) struct ListArgs {
     /// Maximum number of jobs to list; 0 for all
     #[arg(long, default_value_t = 100, value_name = "N")]
     limit: usize,
+}
+
+/// Accepts the names of all states, and `open` for those of unfinished jobs.
+fn state_parser() -> PossibleValuesParser {
+    let names = JobState::ALL.map(JobState::name);
+    PossibleValuesParser::new(names.into_iter().chain(["open"]))
 }
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
@@ -145,10 +151,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             Some(id) => retry(context, client, &id).await,
             None => bulk::retry(context, client, &jobs).await,
         },
-        Verb::Pause(args) => pause::pause(context, client, &args).await,
-        Verb::Resume(args) => pause::resume(context, client, &args).await,
+        Verb::Pause(args) => pause(context, client, &args).await,
+        Verb::Resume(args) => resume(context, client, &args).await,
         Verb::Stream { job, offset } => {
-            job_stream::follow(context, &job.id(), &offset.unwrap_or_default()).await
+            tool_results::follow_job(context, &job.id(), &offset.unwrap_or_default()).await
         }
     }
 }
@@ -160,11 +166,7 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
         tool: args.tool.unwrap_or_default(),
         node: args.node.unwrap_or_default(),
     };
-    let limit = if args.limit == 0 {
-        usize::MAX
-    } else {
-        args.limit
-    };
+    let limit = or_unlimited(args.limit);
     let read_max = limit.max(SORTED_MAX);
     let mut jobs = client.list_jobs(&query, read_max.saturating_add(1)).await?;
     if jobs.len() > read_max {
@@ -193,9 +195,14 @@ async fn show(context: &Context, client: &Client, id: &JobId) -> Result {
     tables::show(context, &job, retried)
 }
 
+/// Whether it is an active cron job.
+fn repeats(job: &Job) -> bool {
+    job.is_open() && !job.cron.is_empty()
+}
+
 async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Duration>) -> Result {
     let mut job = client.job_status(id).await.map_err(failure(id))?;
-    if job.is_open() && !job.cron.is_empty() {
+    if repeats(&job) {
         return Err(
             failed!("job {id} is a cron job, which repeats until it is cancelled").hint(CRON_HINT),
         );
@@ -205,44 +212,37 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
     }
     let answer = job.result().map_err(|error| match job.outcome.as_str() {
         _ if job.is_open() => Error::unavailable(error),
-        "deadline" => Error::from(error)
-            .further_hint("set this timeout with `snakepit job submit --deadline`"),
+        "deadline" => {
+            Error::from(error).append_hint("set this timeout with `snakepit job submit --deadline`")
+        }
         _ => error.into(),
     })?;
-    context.json(&answers::value(answer)?)
+    context.json(&tool_results::value(answer)?)
 }
 
 async fn cancel(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_cancelled = client.cancel_job(id).await.map_err(failure(id))?;
-    let sentence = match is_cancelled {
-        true => format!("cancelled {id}"),
-        false => format!("job {id} had already finished"),
-    };
-    context.done(
-        &sentence,
-        &json!({ "id": id.to_string(), "cancelled": is_cancelled }),
-    )
+    let sentence = is_cancelled.then(|| format!("cancelled {id}"));
+    print_change(context, id, "cancelled", sentence)
 }
 
 async fn stop(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_stopped = client.stop_job(id).await.map_err(failure(id))?;
-    let sentence = match is_stopped {
-        true => format!("asked {id} to stop"),
-        false => format!("job {id} had already finished"),
-    };
-    context.done(
-        &sentence,
-        &json!({ "id": id.to_string(), "stopped": is_stopped }),
-    )
+    let sentence = is_stopped.then(|| format!("asked {id} to stop"));
+    print_change(context, id, "stopped", sentence)
+}
+
+/// Print what was done to a job, which the JSON `field` confirms. Without a sentence, the job had already finished.
+fn print_change(context: &Context, id: &JobId, field: &str, sentence: Option<String>) -> Result {
+    let json = json!({ "id": id.to_string(), field: sentence.is_some() });
+    let finished = || format!("job {id} had already finished");
+    context.done(&sentence.unwrap_or_else(finished), &json)
 }
 
 async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
     if let Err(error) = client.retry_job(id).await {
         if let ClientError::Refused(_) = error
-            && client
-                .job_status(id)
-                .await
-                .is_ok_and(|job| job.is_open() && !job.cron.is_empty())
+            && client.job_status(id).await.as_ref().is_ok_and(repeats)
         {
             return Err(
                 failed!("job {id} is a cron job, which runs again on its schedule").hint(CRON_HINT),
@@ -250,19 +250,69 @@ async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
         }
         return Err(failure(id)(error));
     }
-    context.done(
-        &format!("resubmitted {id}"),
-        &json!({ "id": id.to_string() }),
-    )
+    let sentence = format!("resubmitted {id}");
+    context.done(&sentence, &json!({ "id": id.to_string() }))
 }
 
-/// The error of a request about a job.
+/// Convert the error of a request about a job, with a hint if its session may be missing.
 fn failure(id: &JobId) -> impl FnOnce(ClientError) -> Error {
     let lacks_session = id.session.is_empty();
     move |error| match error {
         ClientError::NotFound(_) if lacks_session => {
-            Error::from(error).further_hint("for a job in a session, use NAME@SESSION or --session")
+            Error::from(error).append_hint("for a job in a session, use NAME@SESSION or --session")
         }
         error => error.into(),
     }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PauseArgs {
+    /// Pause only this node, for example before maintenance [default: all nodes]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+    node: Option<u64>,
+    /// Wait for the running jobs on the paused nodes to finish, optionally with a timeout
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    wait: Option<Option<Duration>>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResumeArgs {
+    /// Lift only this node's pause [default: lift all pauses]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "ID")]
+    node: Option<u64>,
+}
+
+async fn pause(context: &Context, client: &Client, args: &PauseArgs) -> Result {
+    let node = args.node.unwrap_or(0);
+    let pauses = client.pause_jobs(node).await?;
+    print_pauses(context, &pauses)?;
+    if let Some(limit) = args.wait
+        && let Some(job) = client.wait_until_no_job_runs(node, limit).await?
+    {
+        let error = failed!("job {} is still running on node {}", job.id(), job.node);
+        return Err(error.hint("jobs remain paused; wait again, or use `snakepit job cancel`"));
+    }
+    Ok(())
+}
+
+async fn resume(context: &Context, client: &Client, args: &ResumeArgs) -> Result {
+    if let Some(node) = args.node {
+        let status = client.status().await?;
+        // A node that was removed can still have a pause.
+        let members = status.members.iter().map(|member| member.node_id);
+        if members
+            .chain(status.jobs_paused_nodes.iter().copied())
+            .all(|known| known != node)
+        {
+            return Err(failed!("node {node} is not a member of the cluster")
+                .hint("`snakepit cluster status` lists the members"));
+        }
+    }
+    let pauses = client.resume_jobs(args.node.unwrap_or(0)).await?;
+    print_pauses(context, &pauses)
+}
+
+fn print_pauses(context: &Context, pauses: &Pauses) -> Result {
+    let json = json!({ "all_paused": pauses.all, "paused_nodes": pauses.nodes });
+    context.done(&pauses.to_string(), &json)
 }

@@ -8,7 +8,8 @@ use snakepit_client::{Client, ClientError, Member, ReadWorkerLogsResponse, Worke
 use snakepit_report::format::{counted, time};
 
 use crate::input::signals::stopped;
-use crate::output::{warn, worker_output};
+use crate::output::warn;
+use crate::shared::worker_output;
 use crate::{Context, Error, Result, failed, note};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -70,7 +71,7 @@ impl Reader {
                 }
                 Err(error @ ClientError::Denied(_)) => return Err(error.into()),
                 Err(error) if self.failing.insert(node) => {
-                    warn(&Error::from(error).after(&format!("no output from node {node}")));
+                    warn(&Error::from(error).context(&format!("no output from node {node}")));
                 }
                 Err(_) => {}
             }

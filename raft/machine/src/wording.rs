@@ -17,6 +17,9 @@ pub const NO_SPACE: &str = "the disks of the cluster are nearly full, so only de
     events with `snakepit log archive`, or add space, then retry";
 /// Begins the reason of a job that its rate limit holds back. Such a job is not stuck.
 pub const WAITS_FOR_RATE: &str = "waits for the rate limit";
+/// The reason of a job that was postponed because of a conflict. It also ends the reason of a job that was stopped then.
+pub const DISCARDED_AFTER_CONFLICT: &str =
+    "another caller changed what the tool had read, so its changes were discarded";
 
 /// What messages say before the name of a limit. Elsewhere, such a name can be that of a variable.
 const BEFORE_LIMIT: [&str; 8] = [
@@ -57,6 +60,11 @@ pub fn without_hint(text: &str) -> &str {
 /// Whether the problem of a worker is that its node has killed it. Lists of workers have only this text.
 pub fn is_kill_by_node(problem: &str) -> bool {
     problem.starts_with("killed by its node")
+}
+
+/// Whether a job was postponed because of a conflict, and not at its tool's request. The event only has this text.
+pub fn is_postponed_by_conflict(reason: &str) -> bool {
+    reason == DISCARDED_AFTER_CONFLICT
 }
 
 /// The name of the setting whose limit an error reports. Only for the kinds `invalid` and `exhausted`.

@@ -1,241 +1,145 @@
-//! Runs tool calls. The table follows a call from its start to its end.
+//! Takes a client's tool call from request to response.
 //!
-//! | Module | Struct | |
-//! |---|---|---|
-//! | `call`, `execute` | `Router` | accepts the call, and chooses how it runs |
-//! | `intake`, `optional_arguments` | `Intake` | waits for its pool, and adds the arguments that the tool gets only if it declares them |
-//! | `catalog` | `Catalog` | finds the tool among those of all nodes |
-//! | `streams` | `Streams` | runs a call with many responses |
-//! | `streams::job` | `JobStreams` | follows the items of a job |
-//! | `jobs` | `DurableCalls` | turns the call of a durable tool into a job |
-//! | `idempotency` | `Idempotency` | lets a call with an idempotency key run only once |
-//! | `atomic` | `Executor` | runs the call; for an atomic tool, with `Prefetcher`, `SessionQueues` and `Committer` |
-//! | `placement` | `Bindings` | selects the node and the worker |
-//! | `attempts`, `response` | `Dispatcher` | sends the call there, and retries it if that is safe |
-//! | `journal`, `lost_calls` | `CallJournal` | records the call in the log, even if its node dies |
+//! Every call is accepted, planned and then run. [`Router::call`] does this for unary calls, and [`Router::stream`] for
+//! streams. The plan either submits a job, which `runner` executes on some node, or runs the call directly through
+//! `transactions` and `dispatch`.
 //!
-//! Apart from calls, `ClusterPools` decides which pools this node runs, and `JobAttempts` runs jobs.
+//! | Module | Purpose |
+//! |---|---|
+//! | `accept` | Validates the request, and turns it into a `ToolCall` |
+//! | `optional_arguments` | Adds the arguments that a tool only receives if it declares them |
+//! | `plan` | Decides whether the call is a job |
+//! | `durable` | Submits a call as a job, and waits for its result |
+//! | `idempotency` | Runs a direct call at most once per idempotency key |
+//! | `streams` | Runs and resumes streams, and streams the items of jobs |
 
-pub(crate) mod accept;
+mod accept;
 mod durable;
-mod execute;
 mod idempotency;
-mod intake;
 mod optional_arguments;
+mod plan;
 mod streams;
 
 use std::sync::Arc;
 
-use snakepit_pool::Pools;
-use tokio_util::sync::CancellationToken;
+use snakepit_pool::{Journal, ToolCall};
+use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 
-pub(crate) use self::accept::from_peer;
-pub(crate) use self::durable::DurableCalls;
-use self::idempotency::Idempotency;
-use self::intake::Intake;
-use self::streams::{JobStreams, Streams};
-use crate::dispatch::placement::bindings::Bindings;
-use crate::dispatch::{CallJournal, Dispatcher, LostCalls, Prefetcher};
+use self::plan::{CallMode, CallPlan};
+pub(crate) use self::streams::CallStream;
+use crate::dispatch::Dispatcher;
+use crate::dispatch::journal::{CallEnd, CallJournal, CallRecorder, OpenCall, end_with_result};
+use crate::failure::Failure;
 use crate::jobs::Jobs;
-use crate::peers::Peers;
-use crate::replica::Replica;
-use crate::tools::{Catalog, ClusterPools, JobTools, NodeReleases, Rollouts};
-use crate::transactions::{Committer, Executor, SessionQueues};
+use crate::replica::{Replica, RequestContext};
+use crate::runner::ItemBuffers;
+use crate::tools::Catalog;
+use crate::transactions::Transactions;
 
-/// Runs tool calls on the workers of all nodes.
-pub struct Router {
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) jobs: Arc<Jobs>,
-    pub(crate) pools: Pools,
-    pub(crate) peers: Peers,
-    pub(crate) journal: Arc<CallJournal>,
-    pub(crate) cluster_pools: Arc<ClusterPools>,
-    pub(crate) rollouts: Arc<Rollouts>,
-    pub(crate) catalog: Arc<Catalog>,
-    pub(crate) intake: Arc<Intake>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) job_tools: Arc<JobTools>,
-    pub(crate) committer: Arc<Committer>,
-    pub(crate) queues: Arc<SessionQueues>,
-    pub(crate) executor: Arc<Executor>,
-    pub(crate) idempotency: Arc<Idempotency>,
-    pub(crate) durable: Arc<DurableCalls>,
-    pub(crate) streams: Arc<Streams>,
-    pub(crate) job_streams: Arc<JobStreams>,
-}
-
-impl std::fmt::Debug for Router {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Router").finish_non_exhaustive()
-    }
+/// The entry point for the tool calls of clients.
+pub(crate) struct Router {
+    replica: Arc<Replica>,
+    jobs: Arc<Jobs>,
+    catalog: Arc<Catalog>,
+    journal: Arc<CallJournal>,
+    dispatcher: Arc<Dispatcher>,
+    transactions: Arc<Transactions>,
+    items: Arc<ItemBuffers>,
 }
 
 impl Router {
-    /// Builds the parts of a router. Each uses only those before it.
-    pub(crate) fn new(
-        replica: Arc<Replica>,
-        jobs: Arc<Jobs>,
-        pools: Pools,
-        peers: Peers,
-    ) -> Arc<Self> {
-        let journal = CallJournal::new(replica.clone());
-        let rollouts = Arc::new(Rollouts {
-            replica: replica.clone(),
-            peers: peers.clone(),
-            local: Arc::new(NodeReleases::new(
-                replica.clone(),
-                jobs.clone(),
-                pools.clone(),
-            )),
-        });
-        let cluster_pools = Arc::new(ClusterPools {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            releases: rollouts.local.clone(),
-            applied: Default::default(),
-        });
-        let catalog = Arc::new(Catalog {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            peers: peers.clone(),
-        });
-        let intake = Arc::new(Intake {
-            pools: pools.clone(),
-            peers: peers.clone(),
-            journal: journal.clone(),
-            catalog: catalog.clone(),
-            cluster_pools: cluster_pools.clone(),
-        });
-        let bindings = Arc::new(Bindings {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            peers: peers.clone(),
-            catalog: catalog.clone(),
-        });
-        let prefetcher = Arc::new(Prefetcher {
-            replica: replica.clone(),
-            habits: Default::default(),
-        });
-        let dispatcher = Arc::new(Dispatcher {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            peers: peers.clone(),
-            journal: journal.clone(),
-            catalog: catalog.clone(),
-            bindings: bindings.clone(),
-            prefetcher: prefetcher.clone(),
-        });
-        let job_tools = Arc::new(JobTools {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            peers: peers.clone(),
-            catalog: catalog.clone(),
-            cluster_pools: cluster_pools.clone(),
-        });
-        let committer = Arc::new(Committer {
-            replica: replica.clone(),
-            jobs: jobs.clone(),
-            journal: journal.clone(),
-            catalog: catalog.clone(),
-            job_tools: job_tools.clone(),
-        });
-        let queues = Arc::new(SessionQueues {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            peers: peers.clone(),
-            catalog: catalog.clone(),
-            prefetcher: prefetcher.clone(),
-            dispatcher: dispatcher.clone(),
-            lines: Default::default(),
-            turns: Default::default(),
-        });
-        let executor = Arc::new(Executor {
-            catalog: catalog.clone(),
-            prefetcher: prefetcher.clone(),
-            dispatcher: dispatcher.clone(),
-            queues: queues.clone(),
-            committer: committer.clone(),
-        });
-        let idempotency = Arc::new(Idempotency {
-            replica: replica.clone(),
-            peers: peers.clone(),
-            journal: journal.clone(),
-            catalog: catalog.clone(),
-            intake: intake.clone(),
-            prefetcher: prefetcher.clone(),
-            dispatcher: dispatcher.clone(),
-            committer: committer.clone(),
-            executor: executor.clone(),
-        });
-        let durable = Arc::new(DurableCalls {
-            replica: replica.clone(),
-            jobs: jobs.clone(),
-            journal: journal.clone(),
-            catalog: catalog.clone(),
-            job_tools: job_tools.clone(),
-            idempotency: idempotency.clone(),
-        });
-        let job_streams = Arc::new(JobStreams {
-            replica: replica.clone(),
-            jobs: jobs.clone(),
-            peers: peers.clone(),
-            catalog: catalog.clone(),
-            dispatcher: dispatcher.clone(),
-            items: Arc::default(),
-        });
-        let streams = Arc::new(Streams {
-            replica: replica.clone(),
-            pools: pools.clone(),
-            peers: peers.clone(),
-            journal: journal.clone(),
-            catalog: catalog.clone(),
-            intake: intake.clone(),
-            dispatcher: dispatcher.clone(),
-            idempotency: idempotency.clone(),
-            durable: durable.clone(),
-            job_streams: job_streams.clone(),
-        });
+    pub(crate) fn new(transactions: Arc<Transactions>, items: Arc<ItemBuffers>) -> Arc<Self> {
+        let dispatcher = transactions.dispatcher.clone();
         Arc::new(Self {
-            replica,
-            jobs,
-            pools,
-            peers,
-            journal,
-            cluster_pools,
-            rollouts,
-            catalog,
-            intake,
+            replica: dispatcher.catalog.replica.clone(),
+            jobs: transactions.jobs.clone(),
+            catalog: dispatcher.catalog.clone(),
+            journal: dispatcher.journal.clone(),
             dispatcher,
-            job_tools,
-            committer,
-            queues,
-            executor,
-            idempotency,
-            durable,
-            streams,
-            job_streams,
+            transactions,
+            items,
         })
     }
 
-    /// Starts the router's background tasks, which run until `stop`.
-    pub(crate) fn start(&self, stop: &CancellationToken) {
-        tokio::spawn(self.cluster_pools.clone().run_pool_updates(stop.clone()));
-        tokio::spawn(
-            stop.clone()
-                .run_until_cancelled_owned(self.rollouts.clone().run()),
-        );
-        tokio::spawn(self.dispatcher.clone().run_balancer(stop.clone()));
-        let starvation =
-            crate::tools::starvation::watch(self.replica.clone(), self.cluster_pools.pools.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(starvation));
-        let expiry = self.job_streams.items.clone().run_expiry();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(expiry));
-        let lost_calls = LostCalls {
-            replica: self.replica.clone(),
-            peers: self.peers.clone(),
-            journal: self.journal.clone(),
-            dispatcher: self.dispatcher.clone(),
+    /// Runs a unary call.
+    ///
+    /// If the caller disconnects, the call is cancelled, unless it is a job or has an idempotency key. Those keep running,
+    /// because the caller can fetch the response later.
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        context: &mut RequestContext,
+        request: ExecuteToolRequest,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let mut call = self.accept(context, request, CallMode::Unary).await?;
+        let response = match self.plan(&mut call, CallMode::Unary, context).await? {
+            CallPlan::Job => Box::pin(self.call_as_job(call, context)).await?,
+            CallPlan::Direct {
+                journal,
+                may_be_durable,
+            } => {
+                call.atomic = self.transactions.can_commit(&call).await?;
+                if call.idempotency_key.is_empty() {
+                    self.run_journaled(call, journal).await?
+                } else {
+                    Box::pin(self.run_keyed(call, journal, may_be_durable, context)).await?
+                }
+            }
         };
-        tokio::spawn(lost_calls.run(stop.clone()));
+        let arrays = context.arrays;
+        Ok(self.dispatcher.convert_arrays(response, arrays).await)
+    }
+
+    /// Runs a call with an idempotency key. It didn't wait for its tool before it was planned, because the log may already
+    /// have its response. If the key is unused and the tool turns out to be durable, the pool refuses the call, and it is
+    /// submitted as a job after all.
+    async fn run_keyed(
+        self: &Arc<Self>,
+        call: ToolCall,
+        journal: Journal,
+        may_be_durable: bool,
+        context: &mut RequestContext,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        let fallback = may_be_durable.then(|| call.clone());
+        let result = self.run_once(call, journal, context).await;
+        if let Some(call) = fallback
+            && result.as_ref().is_err_and(|failure| !failure.maybe_done())
+            && self.catalog.journal_and_durability(&call).1 == Some(true)
+            && !self.is_key_used(&call).await?
+        {
+            return self.call_as_job(call, context).await;
+        }
+        result
+    }
+
+    /// Runs a call, and records it as its pool's journal requires.
+    async fn run_journaled(
+        &self,
+        call: ToolCall,
+        journal: Journal,
+    ) -> Result<ExecuteToolResponse, Failure> {
+        match journal {
+            Journal::Off => self.transactions.run(&call, &mut CallEnd::Off).await,
+            Journal::Outcome => {
+                let mut end = CallEnd::Record(CallRecorder::start(&self.journal, &call).into());
+                let result = self.transactions.run(&call, &mut end).await;
+                if let CallEnd::Record(recorder) = end {
+                    recorder.record(&result);
+                }
+                result
+            }
+            Journal::Full => Box::pin(self.run_with_log(Arc::new(call))).await,
+        }
+    }
+
+    /// Logs the start of a call, runs it, and logs its end before responding.
+    async fn run_with_log(&self, call: Arc<ToolCall>) -> Result<ExecuteToolResponse, Failure> {
+        let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
+        let mut call_end = CallEnd::Event;
+        let result = self.transactions.run(&call, &mut call_end).await;
+        match call_end {
+            CallEnd::Written => open.discard(),
+            _ => open.end(end_with_result(&result)).await?,
+        }
+        result
     }
 }

@@ -1,41 +1,46 @@
-//! Arguments that a tool gets only if it has parameters with their names. They become ordinary arguments before the call
-//! is recorded, so the log and the workers of all releases see the same call.
+//! Resolves `parameters_if_declared`: client options, such as `pool`, that are passed to a tool only if it has a
+//! parameter with the same name.
+//!
+//! They become ordinary arguments before the call is recorded, so the log and the workers of every release see the same
+//! call.
 
 use std::collections::BTreeSet;
 
 use snakepit_pool::ToolCall;
 
+use super::Router;
 use super::accept::POOL;
-use crate::calls::intake::Intake;
-use crate::dispatch::placement::candidates;
+use super::plan::is_resumed;
 use crate::failure::Failure;
 use crate::telemetry::shared_options;
+use crate::tools::placement::candidates;
 
-impl Intake {
-    /// Moves the declared arguments of `parameters_if_declared` to the other arguments, and drops the rest. A call whose
-    /// key is in the log does not wait for its tool, unless it `must_run`. Then they stay where they are.
+impl Router {
+    /// Turns the optional arguments that the tool declares into ordinary ones, and drops the rest. If the tool is
+    /// unknown and the call's key is already in the log, they are left unresolved instead of waiting for the tool,
+    /// unless `must_run` is set.
     pub(super) async fn add_declared_arguments(
         &self,
         call: &mut ToolCall,
         must_run: bool,
     ) -> Result<(), Failure> {
         let mut optional = std::mem::take(&mut call.request.parameters_if_declared);
-        if !call.request.resume_call_id.is_empty() {
-            // The log has the arguments.
+        if is_resumed(call) {
+            // A resumed stream takes its arguments from the log.
             return Ok(());
         }
         optional.retain(|name, _| !call.request.parameters.contains_key(name));
         if !call.idempotency_key.is_empty() {
             call.optional_arguments.clone_from(&optional);
         }
-        let is_no_pool = optional.contains_key(POOL)
+        let is_unknown_pool = optional.contains_key(POOL)
             && !call.pool.is_empty()
-            && !self.has_pool(&call.pool).await?;
-        let unknown_pool = is_no_pool.then(|| std::mem::take(&mut call.pool));
+            && !self.catalog.has_pool(&call.pool).await?;
+        let unknown_pool = is_unknown_pool.then(|| std::mem::take(&mut call.pool));
         if !must_run
             && !call.idempotency_key.is_empty()
             && self.catalog.tool_spec(call.tool(), &call.pool).is_none()
-            && self.journal.has_started(call).await?
+            && self.is_key_used(call).await?
         {
             call.request.parameters_if_declared = optional;
             if let Some(pool) = unknown_pool {
@@ -43,11 +48,9 @@ impl Intake {
             }
             return Ok(());
         }
-        // The first one records a refusal, but does not wait if the call has an idempotency key.
-        self.wait_for_pool_of(call).await?;
-        self.catalog
-            .wait_for_tool(call.tool(), &call.pool, call.deadline)
-            .await?;
+        // Both waits are needed: the first records a failure in the journal, but skips calls with an idempotency key.
+        self.wait_for_pool(call).await?;
+        self.catalog.wait_for_tool_of(call).await?;
         let declared = self.declared_names(call, |name| optional.contains_key(name));
         match unknown_pool {
             Some(_) if declared.contains(POOL) => drop(call.request.metadata.remove(POOL)),
@@ -63,27 +66,23 @@ impl Intake {
         Ok(())
     }
 
-    /// The wanted names that are parameters of a call's tool. If pools differ in this, the call is bound to the one with
-    /// the most, so that no argument is lost.
+    /// The parameters of a call's tool that satisfy `is_wanted`. If pools disagree, pins the call to the pool that
+    /// declares the most, so that no argument is lost.
     fn declared_names(
         &self,
         call: &mut ToolCall,
         is_wanted: impl Fn(&str) -> bool,
     ) -> BTreeSet<String> {
-        let mut pools: Vec<_> = candidates(&*self.catalog, call)
-            .into_iter()
-            .map(|load| load.pool)
-            .collect();
+        let loads = candidates(&*self.catalog, call.tool(), &call.pool);
+        let mut pools: Vec<_> = loads.into_iter().map(|load| load.pool).collect();
         pools.dedup();
         if pools.is_empty() {
             pools.push(call.pool.clone());
         }
         let with_names = |pool: String| {
-            let spec = self
-                .catalog
-                .tool_spec(call.tool(), &pool)
-                .unwrap_or_default();
-            let names = spec.parameters.into_iter().map(|parameter| parameter.name);
+            let spec = self.catalog.tool_spec(call.tool(), &pool);
+            let parameters = spec.unwrap_or_default().parameters;
+            let names = parameters.into_iter().map(|parameter| parameter.name);
             (pool, names.filter(|name| is_wanted(name)).collect())
         };
         let mut pools: Vec<(String, BTreeSet<String>)> =
@@ -94,18 +93,5 @@ impl Intake {
             call.pool = pool;
         }
         names
-    }
-
-    /// Whether a node runs a pool with this name, or the cluster defines one.
-    async fn has_pool(&self, name: &str) -> Result<bool, Failure> {
-        if self.pools.affinity(name).is_some() || self.peers.node_with_pool(name).is_some() {
-            return Ok(true);
-        }
-        Ok(self
-            .cluster_pools
-            .pool_rows()
-            .await?
-            .iter()
-            .any(|row| row.name == name))
     }
 }

@@ -1,7 +1,8 @@
-//! Logs the end of calls that were lost with the node that accepted them.
+//! Logs the end of calls that were lost together with the node that accepted them.
 //!
-//! No row lists the calls that run, so nodes search the log for starts without an end. They do so only after an outage:
-//! each node for its own calls when it starts, and the leader for all calls when it is new or a node stops answering.
+//! No row tracks running calls, so nodes scan the log for starts without a matching end. They only do so after an
+//! outage: each node looks for its own calls at startup, and the leader looks for all calls after an election or when a
+//! node stops responding.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -13,57 +14,53 @@ use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::events;
 use snakepit_storage::StateStore;
-use tokio_util::sync::CancellationToken;
 
-use super::journal::lost_with_node;
-use crate::dispatch::Dispatcher;
-use crate::dispatch::journal::CallJournal;
+use super::Dispatcher;
+use super::journal::end_of_lost_node;
 use crate::failure::{Failure, invalid_data};
-use crate::peers::Peers;
-use crate::replica::Replica;
 
-/// Time between two checks.
+/// How often to check for an outage.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may be silent before its calls count as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Maximum number and total size of the events of one search.
+/// Limits on the number and total size of the events in one search.
 const SEARCH_EVENTS_MAX: usize = 1_000_000;
 const SEARCH_BYTES_MAX: usize = 1 << 30;
-/// Maximum number and total size of the events of one read.
+/// Limits on the number and total size of the events in one read.
 const READ_EVENTS: usize = 1_024;
 const READ_BYTES: usize = 1 << 20;
 
 /// A call whose start is in the log, but not its end.
-struct Started {
-    /// Without its arguments.
+struct StartedCall {
+    /// The call, without its arguments.
     call: ToolCall,
-    /// Since when its node has not confirmed it, and whether the node answers.
+    /// When the call was first found missing, and whether its node was reachable then.
     missing: Option<(Instant, bool)>,
 }
 
-/// The calls without an end, up to a position of the log.
+/// The calls that have started but not ended, as of a position in the log.
 #[derive(Default)]
 struct OpenCalls {
-    calls: HashMap<String, Started>,
+    calls: HashMap<String, StartedCall>,
     position: u64,
 }
 
-/// Reads the log backwards, down to a position, as far as it is on this node.
+/// Scans the log backwards from `next` to `known`, or as far as this node stores it.
 #[derive(Default)]
 struct Search {
     next: u64,
     known: u64,
-    /// The last event that is not on this node, once it is needed.
+    /// The position of the last event that this node doesn't store. Looked up on first use.
     absent: Option<u64>,
     events: usize,
     bytes: usize,
-    /// Calls whose end was read, but not their start.
+    /// Calls whose end has been seen, but not yet their start.
     ended: HashSet<String>,
     open: Vec<ToolCall>,
 }
 
 impl Search {
-    /// Reads some events. Returns whether the search continues.
+    /// Reads the next batch of events. Returns whether there is more to read.
     fn read(&mut self, state: &StateStore) -> io::Result<bool> {
         let absent = self.absent.map_or_else(|| state.last_absent(), Ok)?;
         self.absent = Some(absent);
@@ -88,8 +85,8 @@ impl Search {
             Payload::CallEnded(end) => drop(self.ended.insert(end.call_id)),
             Payload::CallKeyHeld(held) if held.released => drop(self.ended.insert(held.call_id)),
             Payload::CallStarted(start) => {
-                // An attempt of a job has no such start, so only the runner and the leader's sweeper end it.
-                // The sessions of earlier releases must open unchanged. Their starts do not name the call as their cause.
+                // Job attempts have no such event: only the runner and the leader's sweeper end them. Starts written by
+                // earlier releases don't name the call as their cause. Skip those, so that old sessions open unchanged.
                 if self.ended.remove(&start.call_id) || event.cause.call_id != start.call_id {
                     return;
                 }
@@ -112,75 +109,66 @@ impl Search {
     }
 }
 
-/// The background task that searches for them.
-pub(crate) struct LostCalls {
-    pub replica: Arc<Replica>,
-    pub peers: Peers,
-    pub journal: Arc<CallJournal>,
-    pub dispatcher: Arc<Dispatcher>,
-}
-
-impl LostCalls {
-    /// Logs the ends of lost calls after each outage, until `stop`.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        let search = async {
-            let (mut open, mut handled) = (OpenCalls::default(), None);
-            loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                let status = self.replica.group.status();
-                let is_leader = status.leader == Some(status.node_id);
-                let outage = is_leader.then(|| (status.term, self.peers.outages()));
-                if status.leader.is_none() || handled == Some(outage) {
-                    continue;
-                }
-                match self.log_lost_calls(&mut open, is_leader).await {
-                    Ok(is_done) => handled = is_done.then_some(outage),
-                    Err(failure) => tracing::debug!(?failure, "cannot search for lost calls now"),
-                }
+impl Dispatcher {
+    /// Searches for lost calls after each outage.
+    pub(super) async fn watch_lost_calls(self: Arc<Self>) {
+        let (mut open, mut handled) = (OpenCalls::default(), None);
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let status = self.replica.group.status();
+            let is_leader = status.leader == Some(status.node_id);
+            let outage = is_leader.then(|| (status.term, self.peers.outages()));
+            if status.leader.is_none() || handled == Some(outage) {
+                continue;
             }
-        };
-        stop.run_until_cancelled(search).await;
+            match self.log_lost_calls(&mut open, is_leader).await {
+                Ok(is_done) => handled = is_done.then_some(outage),
+                Err(failure) => tracing::debug!(?failure, "cannot search for lost calls now"),
+            }
+        }
     }
 
-    /// Logs the ends of the calls that were already missing at an earlier check. Returns whether no others are missing.
+    /// Logs the end of each call that was already missing at an earlier check. Returns false if another check is
+    /// needed.
     async fn log_lost_calls(&self, open: &mut OpenCalls, is_leader: bool) -> Result<bool, Failure> {
-        // A node logs the end of a call before it forgets the call. So this finds the ends of those that were missing.
+        // A node logs a call's end before it forgets the call, so after this barrier we see the end of any call that
+        // finished normally.
         let context = self.replica.internal_context(&Principal::default())?;
         self.replica.barrier(&context).await?;
         self.find_open_calls(open).await;
         let mut is_done = true;
-        for Started { call, missing } in open.calls.values_mut() {
+        for StartedCall { call, missing } in open.calls.values_mut() {
             let is_running = match call.origin {
-                node if node == self.replica.id() => Some(self.dispatcher.has_call(&call.call_id)),
-                // The leader watches it.
+                node if node == self.replica.id() => Some(self.has_call(&call.call_id)),
+                // The leader checks the calls of other nodes.
                 _ if !is_leader => Some(true),
                 node if self.peers.is_reachable(node) => {
                     self.peers.has_call(node, &call.call_id).await
                 }
                 _ => None,
             };
-            let answers = is_running.is_some();
+            let is_reachable = is_running.is_some();
             match *missing {
                 _ if is_running == Some(true) => *missing = None,
-                Some((since, answered)) if answered == answers => {
-                    if !answers && since.elapsed() < SILENCE_MAX {
+                Some((since, was_reachable)) if was_reachable == is_reachable => {
+                    if !is_reachable && since.elapsed() < SILENCE_MAX {
                         is_done = false;
                         continue;
                     }
-                    // If the node only stands still, it logs the real end later, under another request id.
+                    // If the node is merely frozen, it will log the real end later, under a different request id.
                     let request_id = format!("call:{}:lost", call.call_id);
-                    let logged = self
-                        .journal
-                        .log_end_or_warn(call, &request_id, lost_with_node());
+                    let logged =
+                        self.journal
+                            .log_end_or_warn(call, &request_id, end_of_lost_node());
                     is_done &= logged.await.is_ok();
                 }
-                _ => (*missing, is_done) = (Some((Instant::now(), answers)), false),
+                _ => (*missing, is_done) = (Some((Instant::now(), is_reachable)), false),
             }
         }
         Ok(is_done)
     }
 
-    /// Reads the events since the last search.
+    /// Updates `open` with the events since the last search.
     async fn find_open_calls(&self, open: &mut OpenCalls) {
         let last = self.replica.state.head().position;
         let mut search = Search {
@@ -193,7 +181,7 @@ impl LostCalls {
             let state = self.replica.state.clone();
             let read = tokio::task::spawn_blocking(move || (search.read(&state), search));
             let Ok((result, returned)) = read.await else {
-                // The node stops.
+                // The node is shutting down.
                 return open.calls.clear();
             };
             search = returned;
@@ -203,18 +191,14 @@ impl LostCalls {
                 false
             });
         }
-        // If events were left out, they may have the ends of the known calls.
+        // If the search skipped events, they may include the ends of calls that we consider open.
         let is_complete = search.next <= search.known;
         open.calls
             .retain(|call_id, _| is_complete && !search.ended.contains(call_id));
         for call in search.open {
-            open.calls.insert(
-                call.call_id.clone(),
-                Started {
-                    call,
-                    missing: None,
-                },
-            );
+            let missing = None;
+            open.calls
+                .insert(call.call_id.clone(), StartedCall { call, missing });
         }
         open.position = last;
     }

@@ -1,18 +1,22 @@
-//! The response to a call.
+//! Builds the response to a call, and adapts responses and streams to what the client understands.
 
+use std::future::ready;
 use std::time::Instant;
 
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use snakepit_machine::WorkerLabel;
 use snakepit_pool::CallOutcome;
-use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk, ToolError};
 use snakepit_proto::values::{self, Arrays};
+use tonic::Status;
 
-use crate::dispatch::Dispatcher;
+use super::Dispatcher;
 use crate::messages::convert;
+use crate::messages::convert::ResponseStream;
 
-/// Arrays with more bytes are converted to JSON on a separate thread.
+/// Larger arrays are converted to JSON on a blocking thread.
 const LARGE_BYTES: usize = 256 * 1024;
-/// Part of the message limit that is reserved for the other fields of a response, in bytes.
+/// The part of the message size limit that is reserved for a response's other fields.
 const FRAME_BYTES: usize = 1024;
 
 impl Dispatcher {
@@ -58,18 +62,14 @@ impl Dispatcher {
         response
     }
 
-    pub(crate) fn response(
+    /// Builds the response for a call that a worker of this node has answered.
+    pub(super) fn response(
         &self,
         call_id: String,
         started: Instant,
-        CallOutcome {
-            result: outcome,
-            queued_us,
-            worker_id,
-            label,
-            pool,
-        }: CallOutcome,
+        call: CallOutcome,
     ) -> ExecuteToolResponse {
+        let outcome = call.result;
         let execution_ms = outcome.execution_time_us / 1_000;
         let total_ms = convert::elapsed_ms(started);
         let error_message = outcome.error.as_ref().map(|error| error.message.clone());
@@ -77,7 +77,7 @@ impl Dispatcher {
         metadata.insert("execution_time".into(), execution_ms.to_string());
         metadata.insert("total_time_ms".into(), total_ms.to_string());
         metadata.insert("tool_type".into(), "remote".into());
-        let label = WorkerLabel::parse(&label);
+        let label = WorkerLabel::parse(&call.label);
         ExecuteToolResponse {
             success: outcome.success,
             result: outcome.value,
@@ -87,13 +87,13 @@ impl Dispatcher {
             binary_result: outcome.binary_value,
             error: outcome.error,
             node_id: self.replica.id(),
-            pool,
-            worker_id,
+            pool: call.pool,
+            worker_id: call.worker_id,
             call_id,
             stdout: outcome.stdout,
             stderr: outcome.stderr,
             execution_time_us: outcome.execution_time_us,
-            queued_us,
+            queued_us: call.queued_us,
             recorded: false,
             attempts: 1,
             call_reads: Default::default(),
@@ -103,4 +103,25 @@ impl Dispatcher {
             tool_version: label.tool_version.to_owned(),
         }
     }
+}
+
+/// Drops the chunk with the generator's return value, for a client or node that would mistake it for a yielded value.
+pub(crate) fn without_result(chunks: ResponseStream<ToolChunk>) -> ResponseStream<ToolChunk> {
+    Box::pin(chunks.try_filter(|chunk| ready(chunk.result.is_none())))
+}
+
+/// Calls `on_end` once: with the stream's first error, or with `None` when it ends. If the stream is dropped earlier,
+/// `on_end` is dropped without being called.
+pub(crate) fn on_stream_end(
+    chunks: impl Stream<Item = Result<ToolChunk, Status>> + Send + 'static,
+    on_end: impl FnOnce(Option<&Status>) + Send + 'static,
+) -> ResponseStream<ToolChunk> {
+    let mut on_end = Some(on_end);
+    let with_end = chunks.map(Some).chain(stream::iter([None]));
+    Box::pin(with_end.filter_map(move |item| {
+        if let Some(on_end) = on_end.take_if(|_| !matches!(item, Some(Ok(_)))) {
+            on_end(item.as_ref().and_then(|item| item.as_ref().err()));
+        }
+        ready(item)
+    }))
 }

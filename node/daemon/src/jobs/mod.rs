@@ -39,7 +39,7 @@ use std::sync::Arc;
 pub(crate) use self::arguments::Parameters;
 use self::ends::JobEnds;
 pub(crate) use self::follow::FollowedJob;
-pub(crate) use self::keys::hash as lasting_hash;
+pub(crate) use self::keys::hash as stable_hash;
 pub(crate) use self::past::job_after;
 pub(crate) use self::read::{explained_job, job_state};
 pub(crate) use self::submit::{MarkedSubmit, Serial, check_arguments_size, submit_of};

@@ -31,7 +31,7 @@ pub(super) async fn drain(
             work.as_mut().await;
             is_done = true;
             // If a whole cluster is stopped, the jobs of its busy nodes need the idle ones for a quorum.
-            node.router.peers.wait_until_none_drains().await;
+            node.peers.wait_until_none_drains().await;
         };
         let failure = tokio::select! {
             _ = tokio::time::timeout(grace - REQUESTS_GRACE, work_of_all) => None,
@@ -56,7 +56,7 @@ async fn finish_work(node: &Node, jobs: Option<&Runner>, grace: Duration) {
             jobs.stop(grace).await;
         }
     };
-    let stop_pools = node.router.pools.drain_and_stop(Instant::now() + grace);
+    let stop_pools = node.pools.drain_and_stop(Instant::now() + grace);
     // The runner comes first, so that it does not count the workers that are killed at the end as lost.
     tokio::join!(biased; stop_jobs, stop_pools);
     node.is_draining.store(false, Ordering::Relaxed);

@@ -41,7 +41,7 @@ use crate::peers::Peers;
 use crate::replica::{DiskSpace, IntegrityChecker, Monitor, Replica, too_full};
 use crate::services::Node;
 use crate::system::{hardware, open_files, signals};
-use crate::{ops, telemetry, web};
+use crate::{ops, runner, telemetry, web};
 
 /// Maximum time for each part of the node to stop, after the workers have stopped.
 const STOP_STEP_MAX: Duration = Duration::from_secs(2);
@@ -192,8 +192,7 @@ pub async fn run(
     let state = stores.state.clone();
     let replica = Replica::new(settings, group, state, keys, signing_key, peers.clone());
     let node = Node::new(replica.clone(), pools, peers);
-    let router = &node.router;
-    router.cluster_pools.apply().await?;
+    node.cluster_pools.apply().await?;
     if let HealOutcome::NoOtherCopy(reason) = &heal_outcome {
         replica.set_read_only(reason);
     }
@@ -244,7 +243,8 @@ pub async fn run(
         stop.clone()
             .run_until_cancelled_owned(node.capacity.clone().run()),
     );
-    router.start(&stop);
+    node.cluster_pools.start(&stop);
+    node.dispatcher.start(&stop);
     let checker = IntegrityChecker {
         replica: replica.clone(),
         archive: node.archive.clone(),
@@ -262,10 +262,12 @@ pub async fn run(
         stop.clone()
             .run_until_cancelled_owned(node.clone().sample_activity()),
     );
-    let jobs = dismissal.is_none().then(|| router.run_jobs(&stop));
+    let start_jobs = || runner::start(node.transactions.clone(), node.job_items.clone(), &stop);
+    let jobs = dismissal.is_none().then(start_jobs);
     let guard = node.replica.group.guard();
     let recorder_stop = CancellationToken::new();
-    let recorder = tokio::spawn(router.journal.clone().run_call_log(recorder_stop.clone()));
+    let journal = node.dispatcher.journal.clone();
+    let recorder = tokio::spawn(journal.run_record_writer(recorder_stop.clone()));
 
     // Everything that ends the node without a request.
     let mut failure = Box::pin(async {
@@ -287,13 +289,13 @@ pub async fn run(
     });
     let (result, grace) = tokio::select! {
         biased;
-        () = stop_request.cancelled() => (Ok(StopReason::Requested), router.pools.stop_grace()),
+        () = stop_request.cancelled() => (Ok(StopReason::Requested), node.pools.stop_grace()),
         // With this grace period, `drain` does not poll `failure` again.
         result = &mut failure => (result, REQUESTS_GRACE),
     };
     stop_request.cancel();
     tracing::info!("the node is stopping");
-    let releases = &router.rollouts.local;
+    let releases = &node.cluster_pools.releases;
     releases.is_stopping.store(true, Ordering::Relaxed);
     drain::drain(&node, jobs.as_ref(), grace, &stop, failure).await;
     // Their clients continue on other nodes. An open watch would delay the end of the servers.

@@ -107,8 +107,7 @@ pub(crate) async fn serve_clients(
         .add_service(sized_service!(SessionsServer, node))
         .add_service(sized_service!(JobsServer, node))
         .add_service(
-            node.router
-                .pools
+            node.pools
                 .offers(node.replica.settings.limits.message_bytes_max),
         )
         .add_service(health_service)
@@ -177,7 +176,7 @@ pub(crate) async fn serve_workers(
         .add_service(sessions.clone())
         .add_service(jobs.clone())
         .add_service(cluster.clone())
-        .add_service(node.router.pools.worker_service())
+        .add_service(node.pools.worker_service())
         .serve_with_incoming_shutdown(sockets.grpc, stop.clone().cancelled_owned());
     // All services are always ready, and answer unknown paths with `Unimplemented`.
     let services = tower::service_fn(move |request: hyper::Request<tonic::body::Body>| {

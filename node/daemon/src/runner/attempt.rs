@@ -1,120 +1,129 @@
-//! Runs an attempt on the workers of this node. Only the log decides whether a job runs again, so there is no placement,
-//! and nothing is retried here.
+//! Runs one attempt of a job on this node's workers.
+//!
+//! There is no placement and no retry here. The job was claimed for this node, and only a committed outcome or loss can
+//! make it run again (see `retry`). If the tool never started, the job is returned to the log without using a retry.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::wording::without_hint;
-use snakepit_machine::{Event, JobRow, Payload, Postponement};
+use snakepit_machine::{Event, JobRow, Payload};
 use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::worker;
 use snakepit_raft::{Attempt, Stop};
 use snakepit_storage::StateStore;
 
-use super::JobAttempts;
-use super::end::{End, loss};
+use super::JobExecutor;
 use super::items::{COUNT, RUN};
 use super::metrics::record_wait;
+use super::outcome::AttemptOutcome;
+use super::retry::{QUICK_RETURNS_MAX, lost_attempt};
 use crate::failure::{Failure, invalid_data};
 use crate::replica::versions::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::shared_options;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
-use crate::transactions::{CONFLICTS_WITH_VALUES_MAX, JobTurn};
+use crate::tools::supports_prefetch;
+use crate::transactions::PREFETCH_CONFLICTS_MAX;
 
-/// After this many returns in a row, a job gets long pauses, because each return costs events.
-const QUICK_RETURNS_MAX: u32 = 5;
-/// After this many returns in a row, a tiny timeout counts although the tool has not begun.
+/// After this many consecutive returns, a very short timeout fails the attempt even though the tool never started.
 const TINY_RETURNS_MAX: u32 = 2;
 
-impl JobAttempts {
-    /// Runs the tool of an attempt once. Dropping the future cancels it.
+impl JobExecutor {
+    /// Runs an attempt's tool once. Dropping the future cancels it.
     pub(super) async fn run_attempt(
         &self,
         attempt: &Attempt,
         reservation: &Reservation,
-    ) -> Result<End, Stop> {
-        match self.run_tool_of(attempt, reservation).await {
-            Err(Stop::Postponed(reason)) if self.returns(attempt).await >= QUICK_RETURNS_MAX => {
+    ) -> Result<AttemptOutcome, Stop> {
+        match self.run_tool(attempt, reservation).await {
+            Err(Stop::Postponed(reason))
+                if self.recent_returns(attempt).await >= QUICK_RETURNS_MAX =>
+            {
                 Err(Stop::Blocked(reason))
             }
-            Err(Stop::Returned(reason)) if self.returns(attempt).await >= QUICK_RETURNS_MAX => {
+            Err(Stop::Returned(reason))
+                if self.recent_returns(attempt).await >= QUICK_RETURNS_MAX =>
+            {
                 Err(Stop::Postponed(reason))
             }
             result => result,
         }
     }
 
-    async fn run_tool_of(&self, attempt: &Attempt, reservation: &Reservation) -> Result<End, Stop> {
+    async fn run_tool(
+        &self,
+        attempt: &Attempt,
+        reservation: &Reservation,
+    ) -> Result<AttemptOutcome, Stop> {
         let call = self.call_of(attempt, reservation).await;
-        let (mut call, takes_values, yields) =
-            call.map_err(|failure| without_arguments(self.replica.id(), failure))?;
+        let (mut call, uses_prefetch, yields) =
+            call.map_err(|failure| stop_without_arguments(self.replica.id(), failure))?;
         let _items = self.items.begin(&call, attempt.runs, yields);
-        let mut turn = None;
-        if takes_values {
-            if attempt.job.may_start_late() && self.queues.lines.is_open_for(&call) {
+        let mut permit = None;
+        if uses_prefetch {
+            if attempt.job.may_start_late() && self.transactions.queues.is_queued(&call) {
                 reservation.free_slot();
-                turn = Box::pin(self.queues.turn_of_job(&call)).await;
+                permit = Box::pin(self.transactions.wait_in_queue(&call)).await;
             }
-            call.read_index = match (attempt.runs, turn.as_ref().map_or(0, JobTurn::index)) {
-                (CONFLICTS_WITH_VALUES_MAX.., _) => 0,
-                // It must see the change with which it had a conflict.
-                (1.., 0) => self.prefetcher.new_read_index(&call).await,
+            call.read_index = match (
+                attempt.runs,
+                permit.as_ref().map_or(0, |permit| permit.index),
+            ) {
+                (PREFETCH_CONFLICTS_MAX.., _) => 0,
+                // A rerun must see the write that it conflicted with.
+                (1.., 0) => self.dispatcher.prefetcher.new_read_index(&call).await,
                 (_, index) => index.max(attempt.index),
             };
         }
-        // The end needs no arguments, and they may be large.
+        // Keep a copy of the call without its arguments, which may be large and aren't needed for the commit.
         let request = std::mem::take(&mut call.request);
         call.request.session_id.clone_from(&request.session_id);
         call.request.tool_name.clone_from(&request.tool_name);
-        let whole = ToolCall {
+        let with_arguments = ToolCall {
             request,
             ..call.clone()
         };
         let limit = Duration::from_millis(attempt.rules.timeout_ms);
-        match self.dispatcher.run_here(whole).await {
+        match self.dispatcher.run_locally(with_arguments).await {
             Ok(mut response) => {
                 if response.metadata.contains_key(COUNT) {
-                    response
-                        .metadata
-                        .insert(RUN.into(), attempt.runs.to_string());
+                    let run = attempt.runs.to_string();
+                    response.metadata.insert(RUN.into(), run);
                 }
-                Ok(End::of_response(call, response).with_turn(turn, takes_values))
+                Ok(AttemptOutcome::of_response(call, response).with_permit(permit, uses_prefetch))
             }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { maybe: false })) => {
                 let cause =
                     format!("the time limit of {limit:?} has passed before the tool could begin");
                 if limit >= JobAttempt::TINY_TIMEOUT
-                    || self.returns(attempt).await < TINY_RETURNS_MAX
+                    || self.recent_returns(attempt).await < TINY_RETURNS_MAX
                 {
                     return Err(Stop::Postponed(cause));
                 }
-                Ok(End::of_error(
-                    call,
-                    error,
-                    format!("{cause}; hint: raise timeout_s"),
-                ))
+                let reason = format!("{cause}; hint: raise timeout_s");
+                Ok(AttemptOutcome::of_error(call, error, reason))
             }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { .. })) => {
                 let reason = format!(
                     "the attempt has reached its time limit of {limit:?}, and may have done a part of its work; hint: raise timeout_s"
                 );
-                Ok(End::of_error(call, error, reason))
+                Ok(AttemptOutcome::of_error(call, error, reason))
             }
             Err(Failure::Call(error @ CallError::TooLarge { .. })) => {
                 let reason = error.to_string();
-                Ok(End::of_error(call, error, reason))
+                Ok(AttemptOutcome::of_error(call, error, reason))
             }
             Err(failure) if failure.maybe_done() => {
-                match (call.job.as_ref(), loss(&failure, attempt)) {
+                match (call.job.as_ref(), lost_attempt(&failure, attempt)) {
                     (Some(job), _) if job.is_loss_excused() => {
                         Err(Stop::Interrupted(without_hint(&failure.to_string()).into()))
                     }
-                    // Only an end can store the output.
+                    // The tool's last output can only be stored by committing an outcome.
                     (Some(job), Stop::Lost(reason)) if job.last_output().is_some() => {
-                        Ok(End::of_error(call, failure, reason))
+                        Ok(AttemptOutcome::of_error(call, failure, reason))
                     }
                     (_, stop) => Err(stop),
                 }
@@ -122,33 +131,13 @@ impl JobAttempts {
             Err(Failure::Call(CallError::QueueTimeout { pool, .. })) => Err(Stop::Returned(
                 format!("the tool has not begun, because the workers of pool {pool} were busy"),
             )),
-            // The hints of the pool are for callers, who must repeat their calls themselves.
+            // Drop the pool's hint, which tells direct callers to retry.
             Err(failure) => Err(Stop::Postponed(without_hint(&failure.to_string()).into())),
         }
     }
 
-    /// How often in a row the job was returned before this attempt, up to [`QUICK_RETURNS_MAX`].
-    async fn returns(&self, attempt: &Attempt) -> u32 {
-        let mut position = attempt.job.row.last_event;
-        let count = move |state: &StateStore| {
-            let mut returns = 0;
-            while returns < QUICK_RETURNS_MAX {
-                position = match event_at(state, position).map(|event| event.payload) {
-                    Ok(Payload::JobStarted(started)) => started.previous,
-                    Ok(Payload::JobDue(due)) => due.previous,
-                    Ok(Payload::JobPostponed(it)) if it.why == Postponement::Returned.name() => {
-                        returns += 1;
-                        it.previous
-                    }
-                    _ => break,
-                };
-            }
-            Ok(returns)
-        };
-        self.replica.read_blocking(count).await.unwrap_or(0)
-    }
-
-    /// The call of an attempt, whether its tool can get variables with it, and whether it is a generator.
+    /// Builds the call for an attempt. Also returns whether its variables can be prefetched, and whether its tool is a
+    /// generator.
     async fn call_of(
         &self,
         attempt: &Attempt,
@@ -166,20 +155,22 @@ impl JobAttempts {
             let parameters = provider.spec.iter().flat_map(|spec| &spec.parameters);
             let names = parameters.map(|parameter| &parameter.name);
             let declared = names.filter(|name| optional.contains_key(*name)).cloned();
-            let takes_values = !provider.offer && provider.spec.is_some_and(|spec| spec.atomic);
+
             let yields = provider.spec.is_some_and(ToolSpec::yields);
-            (declared.collect::<Vec<_>>(), takes_values, yields)
+            (
+                declared.collect::<Vec<_>>(),
+                supports_prefetch(provider),
+                yields,
+            )
         };
         let tool = self.pools.providers(&row.tool, pool, read).pop();
-        let (declared, takes_values, yields) = tool.unwrap_or_default();
-        for (name, value) in declared
-            .iter()
-            .filter_map(|name| optional.remove_entry(name))
-        {
+        let (declared, uses_prefetch, yields) = tool.unwrap_or_default();
+        let take = |name| optional.remove_entry(name);
+        for (name, value) in declared.iter().filter_map(take) {
             shared_options::report(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }
-        // A wrong id in the metadata must not hold up the job for ever.
+        // Ignore an invalid correlation id, which would otherwise block the job forever.
         let correlation_id = correlation::of_call(&mut request, &CorrelationId::default());
         let description = worker::JobAttempt {
             id: row.id(),
@@ -205,39 +196,37 @@ impl JobAttempts {
             job: Some(reservation.attempt(description)),
             ..ToolCall::default()
         };
-        let takes_values = call.atomic && takes_values;
-        Ok((call, takes_values, yields))
+        let uses_prefetch = call.atomic && uses_prefetch;
+        Ok((call, uses_prefetch, yields))
     }
 
     async fn job_event(&self, position: u64) -> Result<Event, Failure> {
-        match cached_event_at(&self.replica.state, position) {
-            Some(event) => Ok(event),
-            None => {
-                self.replica
-                    .read_blocking(move |state| event_at(state, position))
-                    .await
-            }
+        if let Some(event) = cached_event_at(&self.replica.state, position) {
+            return Ok(event);
         }
+        let read = move |state: &StateStore| event_at(state, position);
+        self.replica.read_blocking(read).await
     }
 
-    /// The arguments of a job, from the event that has submitted it.
+    /// Loads a job's arguments from its submit event.
     pub(super) async fn request_of(&self, row: &JobRow) -> Result<ExecuteToolRequest, Failure> {
         let position = row.submitted;
         let Payload::JobSubmitted(submitted) = self.job_event(position).await?.payload else {
             return Err(invalid_data(format!("event {position} has submitted no job")).into());
         };
-        self.jobs
+        self.transactions
+            .jobs
             .job_request(&row.session_id, &row.name, &submitted)
             .await
     }
 }
 
-/// What becomes of an attempt whose arguments this node cannot get.
-fn without_arguments(node: u64, failure: Failure) -> Stop {
+/// Decides what happens to an attempt whose arguments this node can't load.
+fn stop_without_arguments(node: u64, failure: Failure) -> Stop {
     match failure {
-        // The key of its session is erased.
+        // The session's key has been erased.
         Failure::Rejected(rejection) => Stop::Failed(rejection.to_string()),
-        // No node that responds has this key.
+        // No reachable node has the key.
         Failure::Unavailable(reason) => Stop::Blocked(reason),
         Failure::Storage(error) => {
             let hint = match error.kind() {
@@ -259,11 +248,11 @@ fn without_arguments(node: u64, failure: Failure) -> Stop {
 mod tests {
     use super::*;
 
-    /// Earlier releases have archived events without pinning them.
+    /// Earlier releases archived events without pinning those that open jobs need.
     #[test]
     fn a_job_whose_arguments_are_in_a_missing_segment_is_blocked() {
         let error = io::Error::new(io::ErrorKind::NotFound, "it is not here; hint: wait");
-        let Stop::Blocked(reason) = without_arguments(1, error.into()) else {
+        let Stop::Blocked(reason) = stop_without_arguments(1, error.into()) else {
             panic!("the job is not blocked");
         };
         assert!(reason.contains("it is not here; hint: copy"), "{reason}");

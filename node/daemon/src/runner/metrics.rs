@@ -1,4 +1,4 @@
-//! The metrics of jobs. Each node reports the jobs of the whole cluster, from its own rows.
+//! Job metrics. Every node reports the open jobs of the whole cluster, from its own rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,18 +9,18 @@ use snakepit_machine::{JobOutcome, ToolJobsRow};
 use snakepit_storage::StateStore;
 use tokio::time::MissedTickBehavior;
 
-use super::JobWorkers;
+use super::JobExecutor;
 use crate::locks::Locked as _;
 
 const OPEN: &str = "snakepit_jobs";
 const ENDED: &str = "snakepit_jobs_ended_total";
 const WAIT: &str = "snakepit_job_wait_seconds";
-/// Callers choose the names of tools that do not exist yet, so the number of labels needs a limit.
+/// Callers can submit jobs for tools that don't exist, so the number of labels must be capped.
 const TOOLS_MAX: usize = 256;
 const OTHER: &str = "other";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tools that have labels of their own. A series cannot be removed, so they keep them.
+/// The tools that have their own label. A series can't be removed, so a tool keeps its label forever.
 #[derive(Default)]
 struct Labels(BTreeSet<String>);
 
@@ -31,7 +31,7 @@ impl Labels {
                 return OTHER.to_owned();
             }
             self.0.insert(tool.to_owned());
-            // Prometheus sees the increase of a counter only if it has seen it before.
+            // Start the counters at zero, or Prometheus would miss their first increase.
             for outcome in JobOutcome::ALL {
                 count_ends(tool.to_owned(), *outcome, 0);
             }
@@ -39,7 +39,7 @@ impl Labels {
         tool.to_owned()
     }
 
-    /// The numbers of open jobs for each label, also for those that have none.
+    /// The number of open jobs per label, including labels that have none.
     fn totals(&mut self, tools: &[(String, ToolJobsRow)]) -> BTreeMap<String, ToolJobsRow> {
         let without_jobs = |label: &String| (label.clone(), ToolJobsRow::default());
         let mut totals: BTreeMap<_, _> = self.0.iter().map(without_jobs).collect();
@@ -53,10 +53,10 @@ impl Labels {
     }
 }
 
-impl JobWorkers {
-    /// Updates the metrics and the wanted tools, until the future is dropped.
-    pub(super) async fn run_meters(self: Arc<Self>) {
-        let replica = &self.router.replica;
+impl JobExecutor {
+    /// Periodically updates the metrics and `wanted_tools`.
+    pub(super) async fn run_metrics(self: Arc<Self>) {
+        let replica = &self.replica;
         let mut labels = Labels::default();
         labels.of(OTHER);
         drop(metrics::histogram!(WAIT));
@@ -88,7 +88,7 @@ impl JobWorkers {
     }
 }
 
-/// Records for how long a job was ready before its attempt.
+/// Records how long a job was ready before its attempt started.
 pub(super) fn record_wait(waited_ms: u64) {
     metrics::histogram!(WAIT).record(Duration::from_millis(waited_ms));
 }

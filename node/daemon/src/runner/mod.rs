@@ -1,24 +1,28 @@
-//! The part of jobs that needs tools and workers. The runner of the Raft group finds jobs, claims them, and notices losses.
+//! Runs job attempts on this node's workers.
 //!
-//! | Module | |
+//! The Raft group's runner (`raft/group/src/jobs`) finds ready jobs, claims them and detects lost attempts. This layer
+//! implements its [`Workers`] trait, and supplies everything that depends on tools and pools. A tool starts only after
+//! its claim is committed, and an attempt's result, changes and follow-up jobs are committed together or not at all.
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | `tools` | what the tools mean for a submit, and why a job does not start |
-//! | `durable` | turns the call of a durable tool into a job |
-//! | `guesses` | releases jobs that were serial only because their tool was not known |
-//! | `start` | which jobs this node takes, and the rules of their attempts |
-//! | `known_tools` | remembers the tools of each pool across restarts |
-//! | `attempt` | runs an attempt on the workers of this node |
-//! | `items` | buffers what attempts yield, for the streams of their jobs |
-//! | `end` | writes its end, with its result, its changes and the jobs that it has submitted |
-//! | `meters` | the metrics of jobs |
+//! | `claim` | Decides which jobs this node takes, with which timeout and how many retries |
+//! | `attempt` | Runs the tool once |
+//! | `items` | Buffers the values that a tool yields, for streaming clients |
+//! | `outcome` | Holds what a run produced |
+//! | `retry` | Decides whether and when a job runs again |
+//! | `finish` | Commits the outcome |
+//! | `provisional_serial` | Releases jobs that were serial only because their tool was unknown |
+//! | `metrics` | Reports job metrics |
 
 mod attempt;
-mod end;
-pub(crate) mod items;
-mod known_tools;
+mod claim;
+mod finish;
+mod items;
 mod metrics;
+mod outcome;
 mod provisional_serial;
-pub(crate) mod start;
+mod retry;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -28,23 +32,52 @@ use snakepit_pool::Pools;
 use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
 use tokio_util::sync::CancellationToken;
 
-use self::end::End;
-pub(crate) use self::items::ItemBuffers;
-use self::known_tools::KnownTools;
-use self::provisional_serial::Guesses;
-use crate::calls::Router;
-use crate::dispatch::{Dispatcher, Prefetcher};
-use crate::jobs::Jobs;
+use self::claim::KnownTools;
+pub(crate) use self::items::{ItemBuffers, yielded};
+use self::outcome::AttemptOutcome;
+use crate::dispatch::Dispatcher;
 use crate::replica::Replica;
-use crate::transactions::{Committer, SessionQueues};
+use crate::tools::Catalog;
+use crate::transactions::Transactions;
 
-/// The workers of this node, as the runner of jobs uses them.
-struct JobWorkers {
-    router: Arc<Router>,
-    attempts: JobAttempts,
-    /// The tools that have jobs, or had some lately. An adapter that accepts any name does not list its tools.
+/// Runs job attempts on this node's workers, on behalf of the Raft group's [`Runner`].
+struct JobExecutor {
+    replica: Arc<Replica>,
+    pools: Pools,
+    catalog: Arc<Catalog>,
+    dispatcher: Arc<Dispatcher>,
+    transactions: Arc<Transactions>,
+    items: Arc<ItemBuffers>,
+    /// The tools that have jobs, or recently had some. They are offered on behalf of wildcard adapters, which list no tools.
     wanted_tools: Mutex<BTreeSet<String>>,
     known_tools: KnownTools,
+}
+
+/// Runs jobs on this node until the returned runner is stopped. The background tasks run until `stop`.
+pub(crate) fn start(
+    transactions: Arc<Transactions>,
+    items: Arc<ItemBuffers>,
+    stop: &CancellationToken,
+) -> Runner {
+    let catalog = transactions.dispatcher.catalog.clone();
+    let (replica, pools) = (catalog.replica.clone(), catalog.pools.clone());
+    let executor = Arc::new(JobExecutor {
+        known_tools: KnownTools::start(&replica.settings.node.data_dir, &pools, stop),
+        wanted_tools: Mutex::default(),
+        dispatcher: transactions.dispatcher.clone(),
+        replica: replica.clone(),
+        pools,
+        catalog: catalog.clone(),
+        transactions,
+        items: items.clone(),
+    });
+    let metrics = executor.clone().run_metrics();
+    tokio::spawn(stop.clone().run_until_cancelled_owned(metrics));
+    let sweeper = provisional_serial::run_sweeper(catalog);
+    tokio::spawn(stop.clone().run_until_cancelled_owned(sweeper));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(items.run_expiry()));
+    let node_timeout = Duration::from_millis(replica.settings.jobs.node_timeout_ms);
+    replica.group.run_jobs(executor, node_timeout)
 }
 
 struct Reservation(snakepit_pool::Reservation);
@@ -59,59 +92,16 @@ impl snakepit_raft::Reservation for Reservation {
     }
 }
 
-/// Runs the attempts of jobs, and commits their outcomes.
-struct JobAttempts {
-    replica: Arc<Replica>,
-    jobs: Arc<Jobs>,
-    pools: Pools,
-    prefetcher: Arc<Prefetcher>,
-    dispatcher: Arc<Dispatcher>,
-    queues: Arc<SessionQueues>,
-    committer: Arc<Committer>,
-    items: Arc<ItemBuffers>,
-}
-
-impl Router {
-    /// Runs jobs on this node until the runner is stopped, and updates their metrics until `stop`.
-    pub fn run_jobs(self: &Arc<Self>, stop: &CancellationToken) -> Runner {
-        let workers = Arc::new(JobWorkers {
-            router: self.clone(),
-            attempts: JobAttempts {
-                replica: self.replica.clone(),
-                jobs: self.jobs.clone(),
-                pools: self.pools.clone(),
-                prefetcher: self.executor.prefetcher.clone(),
-                dispatcher: self.dispatcher.clone(),
-                queues: self.queues.clone(),
-                committer: self.committer.clone(),
-                items: self.job_streams.items.clone(),
-            },
-            wanted_tools: Mutex::default(),
-            known_tools: KnownTools::start(&self.replica.settings.node.data_dir, &self.pools, stop),
-        });
-        let meters = workers.clone().run_meters();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(meters));
-        let guesses = Guesses {
-            replica: self.replica.clone(),
-            job_tools: self.job_tools.clone(),
-        };
-        let guesses = guesses.release_guesses();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(guesses));
-        let node_timeout = Duration::from_millis(self.replica.settings.jobs.node_timeout_ms);
-        self.replica.group.run_jobs(workers, node_timeout)
-    }
-}
-
-impl Workers for JobWorkers {
+impl Workers for JobExecutor {
     type Reservation = Reservation;
-    type End = End;
+    type End = AttemptOutcome;
 
     fn offers(&self) -> Vec<PoolOffer> {
         self.pool_offers()
     }
 
     async fn capacity(&self, pool: &str) -> Capacity {
-        let capacity = self.router.pools.job_capacity(pool).await;
+        let capacity = self.pools.job_capacity(pool).await;
         Capacity {
             shares: capacity.shares,
             quick_tools: capacity.quick_tools,
@@ -120,8 +110,7 @@ impl Workers for JobWorkers {
 
     fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {
         let (row, terms) = (&job.row, self.terms_of(job)?);
-        let pools = &self.router.pools;
-        pools
+        self.pools
             .reserve_for_job(&job.pool, &row.tool, row.id(), terms)
             .map(Reservation)
     }
@@ -133,7 +122,11 @@ impl Workers for JobWorkers {
         })
     }
 
-    async fn run(&self, attempt: &Attempt, reservation: &mut Reservation) -> Result<End, Stop> {
+    async fn run(
+        &self,
+        attempt: &Attempt,
+        reservation: &mut Reservation,
+    ) -> Result<AttemptOutcome, Stop> {
         let reservation = &reservation.0;
         let overdue = async {
             attempt.stopped.cancelled().await;
@@ -141,14 +134,14 @@ impl Workers for JobWorkers {
         };
         tokio::select! {
             biased;
-            result = self.attempts.run_attempt(attempt, reservation) => result,
+            result = self.run_attempt(attempt, reservation) => result,
             grace = overdue => Err(Stop::Cancelled(format!(
                 "it was stopped, but its tool did not return within {grace:?}; hint: use until_stopped in the tool, or raise the pool's cancel_grace_ms"
             ))),
         }
     }
 
-    async fn end(&self, attempt: &Attempt, end: &mut End) -> Ending {
-        self.attempts.end_attempt(attempt, end).await
+    async fn end(&self, attempt: &Attempt, outcome: &mut AttemptOutcome) -> Ending {
+        self.finish_attempt(attempt, outcome).await
     }
 }

@@ -63,7 +63,7 @@ impl Node {
             }
             let time_ms = (now_ms + INTERVAL_MS / 10).next_multiple_of(INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(time_ms - now_ms)).await;
-            let pools = self.router.pools.stats();
+            let pools = self.pools.stats();
             let sample = Sample {
                 time_ms,
                 requests: activity.requests.swap(0, Ordering::Relaxed),

@@ -97,7 +97,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     let members = status.members.iter().map(|member| Member {
         web_address: match member.id == node.replica.id() {
             true => own_web.clone(),
-            false => node.router.peers.web_address(member.id).unwrap_or_default(),
+            false => node.peers.web_address(member.id).unwrap_or_default(),
         },
         voter: member.voter,
         matched_index: member.matched,
@@ -107,7 +107,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
             .map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
         ..members::message(member.id, member.address.clone())
     });
-    let workers = node.router.pools.readiness();
+    let workers = node.pools.readiness();
     let response = StatusResponse {
         node_id: node.replica.id(),
         cluster_id: node.replica.settings.node.cluster_id.clone(),
@@ -151,7 +151,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         relayed: false,
         jobs_paused: pauses.all,
         jobs_paused_nodes: pauses.nodes.into_iter().collect(),
-        stop_grace_ms: node.router.pools.stop_grace().as_millis() as u64,
+        stop_grace_ms: node.pools.stop_grace().as_millis() as u64,
     };
     Ok((0, response))
 }
@@ -280,7 +280,7 @@ pub(crate) async fn list_tools(
     scope: Scope,
     request: ListToolsRequest,
 ) -> Reply<ListToolsResponse> {
-    let mut tools = scope.node.router.catalog.tools(ToolSpec::clone);
+    let mut tools = scope.node.catalog.tools(ToolSpec::clone);
     for spec in tools.iter_mut().map(|tool| &mut tool.spec) {
         spec.input_schema_json = spec.input_schema().0.into_owned();
         spec.set_session(spec.session_use());
@@ -290,7 +290,7 @@ pub(crate) async fn list_tools(
 }
 
 async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersResponse> {
-    let mut workers = scope.node.router.pools.workers();
+    let mut workers = scope.node.pools.workers();
     // Only the node's own workers have the generation of their settings.
     let left_out = listings::shorten(&mut workers, RESPONSE_BYTES_MAX, |worker| {
         worker.generation == 0
@@ -302,7 +302,7 @@ pub(crate) async fn list_calls(
     scope: Scope,
     request: ListCallsRequest,
 ) -> Reply<ListCallsResponse> {
-    let mut calls = scope.node.router.pools.running_calls(&request.tool);
+    let mut calls = scope.node.pools.running_calls(&request.tool);
     if let Some(user) = &scope.context.user {
         // Calls without a session would show a limited user what others do.
         calls.retain(|call| match call.session_id.as_str() {
@@ -323,7 +323,7 @@ async fn control_workers(
     scope: Scope,
     request: ControlWorkersRequest,
 ) -> Reply<ControlWorkersResponse> {
-    let worker_ids = scope.node.router.cluster_pools.control_workers(&request)?;
+    let worker_ids = scope.node.cluster_pools.control_workers(&request)?;
     if !worker_ids.is_empty() {
         let logged = scope.propose(Body::LogWorkerControl(LogWorkerControl {
             action: request.action,
@@ -350,12 +350,12 @@ async fn read_worker_logs(
     if ![0, scope.node.replica.id()].contains(&request.of_node) {
         return relay::worker_logs(&scope, request.of_node, after).await;
     }
-    Ok((0, scope.node.router.pools.worker_logs(after)))
+    Ok((0, scope.node.pools.worker_logs(after)))
 }
 
 async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsResponse> {
     scope.node.replica.wait_for_latest(&scope.context).await;
-    let mut pools = scope.node.router.cluster_pools.list_pools().await?;
+    let mut pools = scope.node.cluster_pools.list_pools().await?;
     let user = scope.context.user.as_deref();
     if user.is_some_and(|user| !may_run_programs(user)) {
         for pool in &mut pools {
@@ -382,7 +382,6 @@ fn without_env(definition_json: &str) -> String {
 async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolResponse> {
     scope
         .node
-        .router
         .cluster_pools
         .put_pool(&scope.context, request)
         .await
@@ -412,7 +411,7 @@ impl Node {
             exact_arguments: spec.exact_arguments,
             output_schema_json: String::new(),
         };
-        let tools = self.router.catalog.tools(without_schema);
+        let tools = self.catalog.tools(without_schema);
         tools.into_iter().map(|tool| tool.spec).collect()
     }
 

@@ -32,20 +32,23 @@ use snakepit_proto::headers;
 
 pub(crate) use self::serve::{Reply, Scope};
 use crate::calls::Router;
+use crate::dispatch::Dispatcher;
 use crate::failure::Failure;
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
 use crate::replica::{Replica, RequestContext, RequestOptions, Subjects, VerifiedUser};
 use crate::retention::{Archive, BackupReports, Capacity, Dropper, Uploads};
+use crate::runner::ItemBuffers;
 use crate::shares::Shares;
+use crate::tools::{Catalog, ClusterPools};
+use crate::transactions::Transactions;
 
 /// Implements all gRPC services.
 #[derive(Clone, Debug)]
 pub struct Grpc(pub Arc<Node>);
 
 /// What the services of a node share.
-#[derive(Debug)]
 pub struct Node {
     /// The replicated data.
     pub replica: Arc<Replica>,
@@ -56,8 +59,15 @@ pub struct Node {
     pub(crate) backups: Arc<BackupReports>,
     pub(crate) uploads: Arc<Uploads>,
     pub(crate) dropper: Arc<Dropper>,
-    /// Runs tool calls.
-    pub router: Arc<Router>,
+    pub(crate) pools: Pools,
+    pub(crate) peers: Peers,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) cluster_pools: Arc<ClusterPools>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) job_items: Arc<ItemBuffers>,
+    /// Runs the tool calls of clients.
+    router: Arc<Router>,
     /// When the node started.
     pub started: Instant,
     /// Whether the node is stopping, and waits for its calls and jobs.
@@ -71,14 +81,31 @@ pub struct Node {
     last_cancelled_call: Mutex<String>,
 }
 
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").finish_non_exhaustive()
+    }
+}
+
 impl Node {
     /// Combines the parts of a node.
     pub fn new(replica: Arc<Replica>, pools: Pools, peers: Peers) -> Arc<Self> {
         let watches = watch::Hub::new(&replica.settings.limits);
         let jobs = Jobs::new(replica.clone());
         let backups = Arc::new(BackupReports::new(replica.clone()));
+        let catalog = Catalog::new(replica.clone(), pools.clone(), peers.clone());
+        let dispatcher = Dispatcher::new(catalog.clone());
+        let transactions = Transactions::new(dispatcher.clone(), jobs.clone());
+        let job_items = Arc::<ItemBuffers>::default();
         Arc::new(Self {
-            router: Router::new(replica.clone(), jobs.clone(), pools, peers),
+            router: Router::new(transactions.clone(), job_items.clone()),
+            cluster_pools: ClusterPools::new(catalog.clone(), jobs.clone()),
+            pools,
+            peers,
+            catalog,
+            dispatcher,
+            transactions,
+            job_items,
             jobs,
             subjects: Arc::new(Subjects::new(replica.clone())),
             archive: Arc::new(Archive::new(replica.clone())),
@@ -122,7 +149,7 @@ impl Node {
         let token = headers.get(headers::CALL_TOKEN);
         let call = token.map(|token| {
             let token = token.to_str().unwrap_or_default();
-            let call = self.router.pools.context_of_token(token);
+            let call = self.pools.context_of_token(token);
             call.ok_or_else(|| self.refuse_ended_call(token))
         });
         call.transpose()
@@ -130,7 +157,7 @@ impl Node {
 
     /// The error for a request of a call that has ended. Nobody gets the result of a cancelled call, so the node reports it.
     fn refuse_ended_call(&self, token: &str) -> Failure {
-        let Some(call) = self.router.pools.cancelled_call_of_token(token) else {
+        let Some(call) = self.pools.cancelled_call_of_token(token) else {
             return Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into());
         };
         let mut last = self.last_cancelled_call.locked();

@@ -11,8 +11,7 @@ use snakepit_release::Runtime;
 use super::serve::service;
 use crate::failure::{Failure, invalid_data};
 use crate::services::{Reply, Scope};
-use crate::tools::cluster_pools::check_definition;
-use crate::tools::releases::interpreter;
+use crate::tools::{check_definition, interpreter};
 
 service! {
     impl releases_server::Releases {}
@@ -21,7 +20,7 @@ service! {
 }
 
 async fn own_progress(scope: Scope, request: GetReleasesRequest) -> Reply<RolloutProgress> {
-    let local = &scope.node.router.rollouts.local;
+    let local = &scope.node.cluster_pools.releases;
     Ok((0, local.progress(&request.pool, &request.rollout)))
 }
 
@@ -64,7 +63,7 @@ async fn plan_here(
 pub(super) async fn plan(scope: Scope, request: PlanReleaseRequest) -> Reply<PlanReleaseResponse> {
     let mut plan = match plan_here(&scope, &request).await {
         Err(failure @ Failure::Refused(_)) => {
-            let peers = &scope.node.router.peers;
+            let peers = &scope.node.peers;
             peers.plan_release(&request).await.ok_or(failure)?
         }
         plan => plan?,
@@ -153,8 +152,10 @@ pub(super) async fn get(scope: Scope, request: GetReleasesRequest) -> Reply<GetR
         nodes: Vec::new(),
     };
     if !request.rollout.is_empty() {
-        let rollouts = &scope.node.router.rollouts;
-        response.nodes = rollouts.progress(&request.pool, &request.rollout).await;
+        let rollouts = &scope.node.cluster_pools.releases;
+        response.nodes = rollouts
+            .cluster_progress(&request.pool, &request.rollout)
+            .await;
     }
     Ok((barrier.index, response))
 }

@@ -1,24 +1,27 @@
-//! The tools of all nodes. Several pools can have a tool with the same name. Its description, its marks and its journal
-//! come from those that get the call, see `placement`. Otherwise an offer could change the tool of a pool.
+//! Looks up tools in the pools of all nodes.
+//!
+//! Several pools can provide a tool with the same name. Its spec, metadata and journal setting always come from the
+//! pools that would receive the call (see `placement`), so an external process can't override a tool of a real pool.
+//! Throughout this module, an empty `pool` argument means any pool.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_pool::{Journal, KnownTool, Pools, Provider, StartingPool, ToolCall};
+use snakepit_machine::{PoolRow, Rate};
+use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
+use snakepit_storage::StateStore;
 
+use super::Catalog;
 use crate::failure::Failure;
-use crate::peers::Peers;
-use crate::replica::Replica;
 
-/// Time between two looks at pools that start.
+/// How often to poll pools that are starting.
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A tool of the cluster.
 #[derive(Debug)]
 pub(crate) struct ListedTool {
-    /// Its description, from a pool that gets its calls.
+    /// The spec from a pool that receives its calls.
     pub(crate) spec: ToolSpec,
     /// Whether only external processes offer it.
     pub(crate) offer: bool,
@@ -26,15 +29,8 @@ pub(crate) struct ListedTool {
     pub(crate) nodes: Vec<u64>,
 }
 
-/// Looks up tools in the pools of all nodes.
-pub(crate) struct Catalog {
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) pools: Pools,
-    pub(crate) peers: Peers,
-}
-
 impl Catalog {
-    /// Reads the pools that can get a call, first those of this node. `pool` is the one that the call names, if any.
+    /// Applies `read` to each pool that is eligible for a call of the tool, starting with this node's.
     pub(crate) fn read_providers<T>(
         &self,
         tool: &str,
@@ -49,31 +45,32 @@ impl Catalog {
         found.filter_map(move |(priority, value)| (Some(priority) == highest).then_some(value))
     }
 
-    /// The description of a tool. `None` if no pool has this name, even if an adapter accepts any name.
-    pub(crate) fn tool_spec(&self, tool: &str, pool: &str) -> Option<ToolSpec> {
-        let mut specs = self.read_providers(tool, pool, |provider| provider.spec.cloned());
-        specs.next()?
+    /// The tool's spec in each eligible pool, or `None` for a wildcard adapter, which accepts any tool name.
+    pub(crate) fn specs(&self, tool: &str, pool: &str) -> impl Iterator<Item = Option<ToolSpec>> {
+        self.read_providers(tool, pool, |provider| provider.spec.cloned())
     }
 
-    /// Whether all pools that can get a call mark its tool as idempotent. `None` if no pool has the tool now.
+    /// The spec of a tool. `None` if no pool declares it, even if a wildcard adapter would accept the call.
+    pub(crate) fn tool_spec(&self, tool: &str, pool: &str) -> Option<ToolSpec> {
+        self.specs(tool, pool).next()?
+    }
+
+    /// Whether every eligible pool marks the tool as idempotent. `None` if no pool currently has the tool.
     pub(crate) fn is_marked_idempotent(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_marked = |provider: Provider<'_>| provider.mark("idempotent") == Some("true");
         let marks = self.read_providers(tool, pool, is_marked);
         marks.reduce(|one, other| one && other)
     }
 
-    /// Whether the tool of a call is atomic, and runs on workers that can get values with it.
-    pub(crate) fn takes_values(&self, call: &ToolCall) -> bool {
-        let is_atomic = |provider: Provider<'_>| {
-            !provider.offer && provider.spec.is_some_and(|spec| spec.atomic)
-        };
+    /// Whether variables can be prefetched for a call.
+    pub(crate) fn uses_prefetch(&self, call: &ToolCall) -> bool {
         call.atomic
             && self
-                .read_providers(call.tool(), &call.pool, is_atomic)
-                .any(|is_atomic| is_atomic)
+                .read_providers(call.tool(), &call.pool, supports_prefetch)
+                .any(|supports| supports)
     }
 
-    /// The version that all nodes declare for a call's tool. Empty if they differ, because no worker is chosen yet.
+    /// The version of a call's tool. Empty if the pools disagree, because no worker has been chosen yet.
     pub(crate) fn tool_version(&self, call: &ToolCall) -> String {
         let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);
         let versions = self.read_providers(call.tool(), &call.pool, version);
@@ -81,20 +78,15 @@ impl Catalog {
         agreed.flatten().unwrap_or_default()
     }
 
-    /// What the log contains about a call.
-    pub(crate) fn journal_of(&self, call: &ToolCall) -> Journal {
-        self.treatment_of(call).0
-    }
-
-    /// The journal of a call, and whether its tool is durable. The latter is `None` if no pool has the tool now.
-    pub(crate) fn treatment_of(&self, call: &ToolCall) -> (Journal, Option<bool>) {
+    /// The journal setting for a call, and whether its tool is durable (`None` if no pool currently has the tool).
+    pub(crate) fn journal_and_durability(&self, call: &ToolCall) -> (Journal, Option<bool>) {
         let read = |provider: Provider<'_>| (provider.journal, provider.durable().is_some());
         let known = self.read_providers(call.tool(), &call.pool, read);
-        // While new code is rolled out, only a job can run on all workers.
+        // During a rollout, only a job works with both versions of the tool, so one durable version is enough.
         if let Some((journal, is_durable)) = known.reduce(|one, other| (one.0, one.1 || other.1)) {
             return (journal, Some(is_durable));
         }
-        // Any of the pools that start may get the call.
+        // Any of the starting pools may end up with the call.
         let starting = self.starting_pools(&call.pool);
         let journals = starting.iter().map(|pool| pool.journal);
         let common = |one, other| match one == other {
@@ -104,7 +96,7 @@ impl Catalog {
         (journals.reduce(common).unwrap_or_default(), None)
     }
 
-    /// All tools, sorted by name. `copy` copies what is needed of a description.
+    /// All tools, sorted by name. `copy` extracts the parts of a spec that the caller needs.
     pub(crate) fn tools(&self, copy: impl Fn(&ToolSpec) -> ToolSpec) -> Vec<ListedTool> {
         let mut tools: BTreeMap<String, ListedTool> = BTreeMap::new();
         let mut add = |known: KnownTool<'_>| {
@@ -128,12 +120,12 @@ impl Catalog {
         tools.into_values().collect()
     }
 
-    /// The pools whose tools are unknown because they start: the one called `pool`; empty: all. First those of this node.
+    /// The pools whose tools are still unknown because they are starting, this node's first.
     pub(crate) fn starting_pools(&self, pool: &str) -> Vec<StartingPool> {
         let mut starting = self.pools.starting();
         starting.extend(self.peers.starting());
         starting.retain(|starting| pool.is_empty() || starting.name == pool);
-        // If a node of a pool knows its tools, the others will have the same.
+        // Once a pool has reported its tools on one node, assume the same tools on the others.
         if !starting.is_empty() {
             let started = [self.pools.with_tools(), self.peers.with_tools()].concat();
             starting.retain(|pool| !started.contains(&pool.name));
@@ -141,7 +133,7 @@ impl Catalog {
         starting
     }
 
-    /// Waits until the tools of all pools are known, at most for `limit`. Returns the pools that are still starting.
+    /// Waits up to `limit` for all pools to report their tools. Returns the pools that are still starting.
     pub(crate) async fn wait_for_pools(&self, limit: Duration) -> Vec<String> {
         let began_at = Instant::now();
         loop {
@@ -157,8 +149,8 @@ impl Catalog {
         }
     }
 
-    /// Waits until a pool has a tool, or until no pool starts that could have it. Fails if this takes longer than a call
-    /// may wait for a worker.
+    /// Waits until a pool has the tool, or no starting pool could still provide it. Fails at the deadline or after the
+    /// pool's queue timeout.
     pub(crate) async fn wait_for_tool(
         &self,
         tool: &str,
@@ -187,13 +179,43 @@ impl Catalog {
         Ok(())
     }
 
+    /// [`Self::wait_for_tool`] with the tool, the pool and the deadline of a call.
+    pub(crate) async fn wait_for_tool_of(&self, call: &ToolCall) -> Result<(), Failure> {
+        self.wait_for_tool(call.tool(), &call.pool, call.deadline)
+            .await
+    }
+
+    /// The pools that the cluster defines, as opposed to those in a node's settings.
+    pub(super) async fn pool_rows(&self) -> Result<Vec<PoolRow>, Failure> {
+        let read = |state: &StateStore| state.with_view(|view| view.list_pools());
+        self.replica.read_blocking(read).await
+    }
+
+    /// Whether any node runs a pool with this name, or the cluster defines one.
+    pub(crate) async fn has_pool(&self, name: &str) -> Result<bool, Failure> {
+        Ok(self.pools.affinity(name).is_some()
+            || self.peers.node_with_pool(name).is_some()
+            || self.pool_rows().await?.iter().any(|row| row.name == name))
+    }
+
     pub(crate) fn has_tool(&self, tool: &str, pool: &str) -> bool {
         !self.pools.providers(tool, pool, |_| ()).is_empty()
             || !self.peers.providers(tool, pool, |_| ()).is_empty()
     }
 
-    /// Whether a call may run more than once: its caller or the tool's author says so.
+    /// Whether the caller or the tool's author allows a call to run more than once.
     pub(crate) fn is_idempotent(&self, call: &ToolCall) -> bool {
         call.is_idempotent() || self.is_marked_idempotent(call.tool(), &call.pool) == Some(true)
     }
+}
+
+/// Whether a pool's workers accept prefetched variables for the tool. It must be atomic, and not from an external process.
+pub(crate) fn supports_prefetch(tool: Provider<'_>) -> bool {
+    !tool.offer && tool.spec.is_some_and(|spec| spec.atomic)
+}
+
+/// The rate limit that a pool declares for the tool.
+pub(crate) fn rate_limit(tool: Provider<'_>) -> Option<Rate> {
+    let durable = tool.durable()?;
+    Rate::new(durable.rate_runs, durable.rate_window_ms)
 }

@@ -1,5 +1,5 @@
-//! The pools that this node runs: those in its settings, and those of the cluster. A pool of the cluster replaces the
-//! pool with the same name in the settings.
+//! Runs this node's pools: those in its settings, and those that the cluster defines in the log. If both have a pool
+//! with the same name, the cluster's definition wins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,21 +7,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use snakepit_config::parse_pool;
-use snakepit_machine::{Answer, Body, PoolRow, PutPool, ReleasesRow, RowsExt as _, json};
+use snakepit_machine::{
+    Answer, Body, JobRows as _, PoolRow, PutPool, ReleasesRow, RowsExt as _, json,
+};
 use snakepit_pool::{Control, PoolSettings, Pools, labels};
 use snakepit_proto::cluster;
 use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
+use super::Catalog;
+use super::releases::Releases;
 use crate::failure::{Failure, invalid_data, request_id_reused};
+use crate::jobs::Jobs;
 use crate::replica::{Replica, RequestContext};
-use crate::tools::releases::NodeReleases;
 
 /// Minimum time between two checks for changed pools.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// The pools that a node must run, from its settings and its state. If it cannot read a definition in the state, for
-/// example from a newer release, it uses the pool with the same name in the settings, if any.
+/// The pools that this node must run. If a cluster definition can't be parsed, for example because a newer release
+/// wrote it, the pool with the same name in the settings is used, if there is one.
 fn merge(
     own_pools: &[PoolSettings],
     rows: Vec<PoolRow>,
@@ -49,7 +53,7 @@ fn merge(
     pools.into_values().collect()
 }
 
-/// The settings in the definition of a pool, and the form in which the log stores it.
+/// Parses a pool definition. Returns its settings, and the normalized JSON to store in the log.
 pub(crate) fn check_definition(
     name: &str,
     definition: &str,
@@ -62,20 +66,40 @@ pub(crate) fn check_definition(
 
 /// Defines and controls the pools of this node.
 pub(crate) struct ClusterPools {
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) pools: Pools,
-    pub(crate) releases: Arc<NodeReleases>,
-    /// Position of the last change that `pools` has got.
-    pub(crate) applied: AtomicU64,
+    replica: Arc<Replica>,
+    pools: Pools,
+    catalog: Arc<Catalog>,
+    pub(crate) releases: Arc<Releases>,
+    /// The position of the last pool change that the running pools reflect.
+    applied: AtomicU64,
 }
 
 impl ClusterPools {
+    pub(crate) fn new(catalog: Arc<Catalog>, jobs: Arc<Jobs>) -> Arc<Self> {
+        Arc::new(Self {
+            replica: catalog.replica.clone(),
+            pools: catalog.pools.clone(),
+            releases: Arc::new(Releases::new(&catalog, jobs)),
+            catalog,
+            applied: AtomicU64::default(),
+        })
+    }
+
+    /// Starts the tasks that apply pool changes, decide rollouts and detect starvation. They run until `stop`.
+    pub(crate) fn start(self: &Arc<Self>, stop: &CancellationToken) {
+        tokio::spawn(self.clone().run_pool_updates(stop.clone()));
+        let rollouts = self.releases.clone().run_rollouts();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(rollouts));
+        let starvation = sample_starvation(self.replica.clone(), self.pools.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(starvation));
+    }
+
     /// Whether the state has a change that the running pools do not reflect yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.applied.load(Ordering::Acquire) != self.replica.state.head().pools_position
     }
 
-    /// Runs the pools from the settings and the state of this node. Returns the releases in that state.
+    /// Updates the running pools to match the settings and the replicated state. Returns the releases in that state.
     pub(crate) async fn apply(&self) -> Result<Arc<ReleasesRow>, Failure> {
         let read = self.replica.read_blocking(|state| {
             state.with_view(|view| Ok((view.list_pools()?, view.releases().map_err(invalid_data)?)))
@@ -96,8 +120,8 @@ impl ClusterPools {
         Ok(releases)
     }
 
-    /// Applies changes of the pools and their releases until `stop`.
-    pub async fn run_pool_updates(self: Arc<Self>, stop: CancellationToken) {
+    /// Applies changes to pools and their releases until `stop`.
+    async fn run_pool_updates(self: Arc<Self>, stop: CancellationToken) {
         let mut applied_index = self.replica.group.applied_index();
         let mut last_position = None;
         loop {
@@ -124,11 +148,6 @@ impl ClusterPools {
         }
     }
 
-    pub(crate) async fn pool_rows(&self) -> Result<Vec<PoolRow>, Failure> {
-        let read = |state: &StateStore| state.with_view(|view| view.list_pools());
-        self.replica.read_blocking(read).await
-    }
-
     /// Adds or changes a pool of the cluster.
     pub(crate) async fn put_pool(
         &self,
@@ -136,7 +155,7 @@ impl ClusterPools {
         request: cluster::PutPoolRequest,
     ) -> Result<(u64, cluster::PutPoolResponse), Failure> {
         let (pool, definition_json) = check_definition(&request.name, &request.definition_json)?;
-        self.check_keeps_release(&pool).await?;
+        self.check_matches_release(&pool).await?;
         let body = Body::PutPool(PutPool {
             definition_json,
             name: pool.name,
@@ -150,8 +169,8 @@ impl ClusterPools {
         Ok((index, cluster::PutPoolResponse { version }))
     }
 
-    /// Refuse settings with which the workers of a deployed pool would run something else under the id of its release.
-    async fn check_keeps_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
+    /// Rejects settings that would make a deployed pool run different code under the same release id.
+    async fn check_matches_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
         let row = self
             .replica
             .read_blocking(|state| state.rows().releases().map_err(invalid_data));
@@ -173,7 +192,7 @@ impl ClusterPools {
 
     /// The pools of the cluster and of this node, with their status on this node.
     pub(crate) async fn list_pools(&self) -> Result<Vec<cluster::Pool>, Failure> {
-        let rows = self.pool_rows().await?;
+        let rows = self.catalog.pool_rows().await?;
         let pending = self.is_pending();
         let stats = self.pools.stats().into_iter();
         let mut pools: BTreeMap<String, cluster::Pool> =
@@ -221,8 +240,8 @@ impl ClusterPools {
     }
 }
 
-/// The same JSON document without whitespace, and with sorted keys. It names an inferred `concurrency`, because nodes of
-/// release 0.3 would not run the pool without it.
+/// Removes whitespace and sorts the keys. Also spells out an inferred `concurrency`, because nodes of release 0.3 won't
+/// run the pool without it.
 fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     let mut value = json::read(definition)
         .map_err(|error| Failure::Invalid(format!("the definition is not JSON: {error}")))?;
@@ -230,6 +249,25 @@ fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
         value["concurrency"] = pool.concurrency.name().into();
     }
     Ok(value.to_string())
+}
+
+/// Periodically tells the pools which tools have ready jobs, so that they can detect starvation. They can't see this
+/// themselves, because they only receive jobs that can start.
+async fn sample_starvation(replica: Arc<Replica>, pools: Pools) {
+    loop {
+        let (pools, node) = (pools.clone(), replica.id());
+        let sample = move |state: &StateStore| {
+            let rows = state.rows();
+            Ok(pools.sample_starvation(|tool, running_max| {
+                let jobs = rows.tool_jobs(tool).unwrap_or_default();
+                jobs.ready > 0
+                    && (running_max == 0 || jobs.running < running_max.into())
+                    && rows.pauses().is_ok_and(|pauses| !pauses.covers(node))
+            }))
+        };
+        let interval = replica.read_blocking(sample).await;
+        tokio::time::sleep(interval.unwrap_or(Duration::from_secs(1))).await;
+    }
 }
 
 #[cfg(test)]

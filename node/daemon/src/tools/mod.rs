@@ -1,12 +1,42 @@
-//! Tools.
+//! Knows which tools exist and where they can run, and keeps this node's pools up to date. It runs no calls itself.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `catalog` | Looks up a tool in the pools of all nodes, and waits for pools that are starting |
+//! | `placement` | Picks the node and the worker for a call |
+//! | `jobs` | Checks submits against their tools, and explains why a job isn't starting |
+//! | `cluster_pools` | Runs the pools that the settings and the cluster define |
+//! | `releases` | Installs deployed code, and decides rollouts |
 
 mod catalog;
-pub(crate) mod cluster_pools;
+mod cluster_pools;
 mod jobs;
-pub(crate) mod releases;
-pub(crate) mod starvation;
+pub(crate) mod placement;
+mod releases;
 
-pub(crate) use self::catalog::{Catalog, ListedTool};
-pub(crate) use self::cluster_pools::ClusterPools;
-pub(crate) use self::jobs::JobTools;
-pub(crate) use self::releases::{NodeReleases, Rollouts};
+use std::sync::Arc;
+
+use snakepit_pool::Pools;
+
+pub(crate) use self::catalog::{ListedTool, rate_limit, supports_prefetch};
+pub(crate) use self::cluster_pools::{ClusterPools, check_definition};
+pub(crate) use self::releases::interpreter;
+use crate::peers::Peers;
+use crate::replica::Replica;
+
+/// This node's view of the tools and pools of all nodes. What it knows about other nodes is up to one poll old.
+pub(crate) struct Catalog {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) pools: Pools,
+    pub(crate) peers: Peers,
+}
+
+impl Catalog {
+    pub(crate) fn new(replica: Arc<Replica>, pools: Pools, peers: Peers) -> Arc<Self> {
+        Arc::new(Self {
+            replica,
+            pools,
+            peers,
+        })
+    }
+}

@@ -1,51 +1,105 @@
-//! Writes the changes of an atomic tool together with the end of its call.
+//! Commits an atomic tool's changes, the jobs that it submitted and the end of its call, all in one command.
 //!
-//! All attempts of a call use the same request id, so only one of them takes effect.
+//! [`Transactions::build_commit`] builds this command for both calls and job attempts, and [`Transactions::commit`]
+//! proposes it for a call. Every run of a call uses the same request id, so at most one of them takes effect.
 
 use std::sync::Arc;
 
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
     Answer, COMMITS_SINCE, Commit, CommitJobs, CommittedCall, EndCall, Rejection, RejectionKind,
-    SubmitJob,
 };
 use snakepit_pool::{CallErrorKind, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
-use snakepit_proto::session::Submit;
+use snakepit_proto::session::{CommitRequest, Submit};
 use snakepit_raft::ProposeError;
 use tokio_util::sync::CancellationToken;
 
+use super::Transactions;
 use crate::dispatch::journal::{
-    end_command, end_id, ending, ending_with_result, label_of, other_attempt,
+    CallEnd, LoggedOutcome, end_command, end_id, end_with_result, end_without_result,
+    ended_by_other_attempt, worker_label,
 };
-use crate::dispatch::{CallEnd, CallJournal, LoggedOutcome};
 use crate::failure::Failure;
-use crate::jobs::Jobs;
-use crate::replica::{Replica, RequestContext};
-use crate::tools::{Catalog, JobTools};
+use crate::messages::requests;
+use crate::replica::RequestContext;
 
-/// What became of the changes of one attempt.
+/// The outcome of committing one run's changes.
 pub(super) enum CommitOutcome {
-    /// With the log index of the commit.
+    /// Committed at this log index.
     Committed(u64),
-    /// The changes of another call with the same idempotency key were committed before. This is its response.
-    Earlier(Box<ExecuteToolResponse>),
-    /// Something that the tool has read was changed.
+    /// Another call with the same idempotency key committed first. This is its response.
+    Superseded(Box<ExecuteToolResponse>),
+    /// Something that the tool read has changed since.
     Conflict(Rejection),
-    /// The changes are not allowed.
-    Refused(Rejection),
+    /// The changes are invalid or not permitted.
+    Rejected(Rejection),
 }
 
-/// Commits the changes of atomic tools.
-pub(crate) struct Committer {
-    pub replica: Arc<Replica>,
-    pub jobs: Arc<Jobs>,
-    pub journal: Arc<CallJournal>,
-    pub catalog: Arc<Catalog>,
-    pub job_tools: Arc<JobTools>,
+/// What a tool wants to commit: its reads and writes, and the jobs that it submitted.
+#[derive(Default)]
+pub(crate) struct Changes {
+    pub(super) commit: Commit,
+    submits: Vec<Submit>,
 }
 
-impl Committer {
+impl Changes {
+    pub(crate) fn none(session_id: &str) -> Self {
+        let mut changes = Self::default();
+        session_id.clone_into(&mut changes.commit.session_id);
+        changes
+    }
+
+    /// Converts a worker's request. Whichever session it names, a worker can only change `session_id`.
+    pub(crate) fn parse(
+        session_id: &str,
+        mut request: CommitRequest,
+        is_pipelined: bool,
+    ) -> Result<Self, Failure> {
+        let submits = std::mem::take(&mut request.submits);
+        let mut commit = match is_pipelined {
+            true => requests::chained_commit(request)?,
+            false => requests::commit(request)?,
+        };
+        session_id.clone_into(&mut commit.session_id);
+        Ok(Self { commit, submits })
+    }
+}
+
+impl Transactions {
+    /// Builds the commit of an atomic call or a job attempt, and the context to propose it in. The log attributes the
+    /// changes to the tool and its worker, acting for the caller. It only remains to add the end of the call or attempt.
+    ///
+    /// `queued` is cancelled once the proposal is in the proposal queue.
+    pub(crate) async fn build_commit(
+        &self,
+        call: &ToolCall,
+        response: Option<&ExecuteToolResponse>,
+        Changes { commit, submits }: Changes,
+        request_id: String,
+        queued: Option<CancellationToken>,
+    ) -> Result<(RequestContext, CommitJobs), Failure> {
+        let mut context = self.replica.internal_context(&call.principal)?;
+        context.queued = queued;
+        let origin = Arc::make_mut(&mut context.origin);
+        origin.request_id = request_id;
+        call.call_id.clone_into(&mut origin.call_id);
+        call.tool().clone_into(&mut origin.tool);
+        origin.worker = response.map(worker_label).unwrap_or_default();
+        let mut body = CommitJobs {
+            commit,
+            submit: Vec::new(),
+            end: None,
+        };
+        if !submits.is_empty() {
+            let (jobs, session_id) = (&self.jobs, &body.commit.session_id);
+            jobs.check_own_name(&context, session_id, &submits, true)?;
+            let marked = Box::pin(self.catalog.mark_submits(submits, true)).await?;
+            body.submit = Box::pin(jobs.new_jobs(&context, session_id, marked)).await?;
+        }
+        Ok((context, body))
+    }
+
     /// Whether the cluster can commit the changes of a call.
     pub(crate) async fn can_commit(&self, call: &ToolCall) -> Result<bool, Failure> {
         if call.session_id().is_empty() {
@@ -54,19 +108,20 @@ impl Committer {
         if self.replica.machine_version() >= COMMITS_SINCE {
             return Ok(true);
         }
-        // The cluster may need a write to know. Atomic tools are marked as idempotent, and other tools commit nothing.
+        // Finding out the cluster's version may take a write. Skip that unless the tool could be atomic, in which case
+        // it is marked as idempotent.
         if !self.catalog.is_idempotent(call) {
             return Ok(false);
         }
         let context = self.replica.internal_context(&call.principal)?;
-        let supports = self
-            .replica
-            .supports(&context, call.session_id(), COMMITS_SINCE);
+        let session_id = call.session_id();
+        let supports = self.replica.supports(&context, session_id, COMMITS_SINCE);
         Ok(Box::pin(supports).await)
     }
 
-    /// Ends a call that has started again under its idempotency key, also if it has no changes. An earlier start may still
-    /// commit, and this one may have seen its changes. With the same request id, the first end wins.
+    /// Ends a call that was restarted under its idempotency key with a commit, even if it has no changes. The earlier
+    /// run may still commit, and this one may have seen its changes. Both use the same request id, so the first to
+    /// commit wins.
     pub(crate) async fn commit_response(
         self: &Arc<Self>,
         call: &ToolCall,
@@ -76,40 +131,29 @@ impl Committer {
         if !call.atomic || matches!(end, CallEnd::Written) {
             return Ok(response);
         }
-        let body = Commit {
-            session_id: call.session_id().to_owned(),
-            ..Commit::default()
-        };
-        match self
-            .commit(call, (body, Vec::new()), &response, end, None)
-            .await
-        {
-            Ok(CommitOutcome::Earlier(earlier)) => Ok(*earlier),
-            // If the session has ended, no other start can commit either.
+        let changes = Changes::none(call.session_id());
+        match self.commit(call, changes, &response, end, None).await {
+            Ok(CommitOutcome::Superseded(earlier)) => Ok(*earlier),
+            // If the session is gone, no other run can commit either.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
             Err(failure) => Err(self.journal.not_logged(call, failure)),
         }
     }
 
-    /// Writes the changes and the jobs of a call together with its end. This continues if the caller goes away. `queued` is
-    /// cancelled when the commit has its place in the queue of proposals.
+    /// Commits a call's changes together with its end. The write continues if the caller disconnects.
     pub(super) async fn commit(
         self: &Arc<Self>,
         call: &ToolCall,
-        changes: (Commit, Vec<Submit>),
+        changes: Changes,
         response: &ExecuteToolResponse,
         end: &mut CallEnd,
         queued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
-        let commit = {
-            let (committer, call, response) = (self.clone(), call.clone(), response.clone());
-            let mut end = std::mem::replace(end, CallEnd::Written);
-            async move {
-                let outcome = committer
-                    .commit_with_end(&call, changes, response, &mut end, queued)
-                    .await;
-                (outcome, end)
-            }
+        let (this, call, response) = (self.clone(), call.clone(), response.clone());
+        let mut own_end = std::mem::replace(end, CallEnd::Written);
+        let commit = async move {
+            let outcome = this.commit_with_end(&call, changes, response, &mut own_end, queued);
+            (outcome.await, own_end)
         };
         let (outcome, returned_end) = self.journal.spawn(commit).await?;
         *end = returned_end;
@@ -119,149 +163,99 @@ impl Committer {
     async fn commit_with_end(
         &self,
         call: &ToolCall,
-        (mut body, submits): (Commit, Vec<Submit>),
+        changes: Changes,
         response: ExecuteToolResponse,
         end: &mut CallEnd,
         queued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
-        let attempt = body.attempt;
-        let mut context = self.commit_context(call, &response, end)?;
-        context.queued = queued;
-        let mut jobs = Vec::new();
-        if !submits.is_empty() {
-            jobs = match Box::pin(self.jobs_of_tool(&context, &body.session_id, submits)).await {
-                Ok(jobs) => jobs,
-                Err(failure) => {
-                    let refusal = lasting_refusal(&failure).ok_or(failure)?;
-                    return Ok(CommitOutcome::Refused(refusal));
-                }
-            };
-        }
-        let result = Ok(response);
-        body.call = match end {
+        let attempt = changes.commit.attempt;
+        let request_id = match end {
+            CallEnd::Shared(request_id) => request_id.clone(),
+            _ => end_id(&call.call_id),
+        };
+        let built = self.build_commit(call, Some(&response), changes, request_id, queued);
+        let (context, mut body) = match built.await {
+            Ok(built) => built,
+            Err(failure) => {
+                return Ok(CommitOutcome::Rejected(
+                    permanent_rejection(&failure).ok_or(failure)?,
+                ));
+            }
+        };
+        let (result, has_jobs) = (Ok(response), !body.submit.is_empty());
+        body.commit.call = match end {
             CallEnd::Record(recorder) => recorder
-                .ended(&result)
+                .to_record(&result)
                 .map(|record| CommittedCall::Record(record.into())),
             CallEnd::Event | CallEnd::Shared(_) => {
-                let end = end_command(call, ending_with_result(&result));
+                let end = end_command(call, end_with_result(&result));
                 Some(CommittedCall::End(end.into()))
             }
             CallEnd::Off | CallEnd::Written => None,
         };
-        let mut proposed = self.propose_commit(&context, body.clone(), &jobs).await;
-        if is_rejected(&proposed, RejectionKind::Invalid)
-            && let Some(CommittedCall::End(end)) = &mut body.call
+        let mut proposed = self.propose_commit(&context, body.clone()).await;
+        if matches!(&proposed, Err(Failure::Rejected(it)) if it.kind == RejectionKind::Invalid)
+            && let Some(CommittedCall::End(end)) = &mut body.commit.call
             && !std::mem::take(&mut end.result).is_empty()
         {
             // The result may be too large for the log. Its digest is enough.
-            proposed = self.propose_commit(&context, body, &jobs).await;
+            proposed = self.propose_commit(&context, body).await;
         }
         let (index, answer) = match proposed {
             Err(Failure::Rejected(rejection)) => return outcome_of(rejection),
-            // The cluster has a node that knows no jobs.
-            Err(Failure::Propose(ProposeError::Unsupported(reason))) if !jobs.is_empty() => {
-                return Ok(CommitOutcome::Refused(Rejection::refused(reason)));
+            // Some node in the cluster is too old to support jobs.
+            Err(Failure::Propose(ProposeError::Unsupported(reason))) if has_jobs => {
+                return Ok(CommitOutcome::Rejected(Rejection::refused(reason)));
             }
             other => other?,
         };
         let end = std::mem::replace(end, CallEnd::Written);
-        match (end, answer) {
-            (
-                CallEnd::Shared(_),
-                Answer::Committed {
-                    call: Some(ended), ..
-                },
-            ) => {
-                // The event may be that of another call.
+        let Answer::Committed {
+            call: ended,
+            attempt: committed_attempt,
+            ..
+        } = answer
+        else {
+            return Err(ended_by_other_attempt(call));
+        };
+        match (end, ended) {
+            (CallEnd::Shared(_), Some(ended)) => {
+                // Another call with the same key may have committed first.
                 self.replica.wait_until_applied(&context, index).await?;
-                if self.journal.committed_call(call, &ended).await? == call.call_id {
-                    return Ok(CommitOutcome::Committed(index));
+                if self.journal.committed_call(call, &ended).await? != call.call_id {
+                    let superseded = EndCall {
+                        outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
+                        error_type: "Superseded".into(),
+                        ..end_without_result(&result)
+                    };
+                    let (journal, request_id) = (&self.journal, end_id(&call.call_id));
+                    let _ = journal.log_end_or_warn(call, &request_id, superseded).await;
+                    let response = journal.committed_response(call, ended).await?;
+                    return Ok(CommitOutcome::Superseded(response.into()));
                 }
-                let superseded = EndCall {
-                    outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
-                    error_type: "Superseded".into(),
-                    ..ending(&result)
-                };
-                let request_id = end_id(&call.call_id);
-                let _ = self
-                    .journal
-                    .log_end_or_warn(call, &request_id, superseded)
-                    .await;
-                let response = self.journal.committed_response(call, ended).await?;
-                Ok(CommitOutcome::Earlier(response.into()))
             }
-            (end, Answer::Committed { attempt: done, .. }) if done == attempt => {
-                if let CallEnd::Record(recorder) = end {
-                    recorder.discard();
-                }
-                Ok(CommitOutcome::Committed(index))
-            }
-            _ => Err(other_attempt(call)),
+            _ if committed_attempt != attempt => return Err(ended_by_other_attempt(call)),
+            (CallEnd::Record(recorder), _) => recorder.discard(),
+            _ => {}
         }
+        Ok(CommitOutcome::Committed(index))
     }
 
+    /// A commit without jobs is proposed as the older command, which clusters without job support also accept.
     async fn propose_commit(
         &self,
         context: &RequestContext,
-        commit: Commit,
-        jobs: &[SubmitJob],
+        body: CommitJobs,
     ) -> Result<(u64, Answer), Failure> {
-        if jobs.is_empty() {
-            return self.replica.commit(context, commit).await;
+        match body.submit.is_empty() {
+            true => self.replica.commit(context, body.commit).await,
+            false => Box::pin(self.replica.commit_jobs(context, body)).await,
         }
-        Box::pin(self.replica.commit_jobs(
-            context,
-            CommitJobs {
-                commit,
-                submit: jobs.to_vec(),
-                end: None,
-            },
-        ))
-        .await
-    }
-
-    /// The jobs that an atomic tool has submitted, as parts of its commit.
-    pub(crate) async fn jobs_of_tool(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-        submits: Vec<Submit>,
-    ) -> Result<Vec<SubmitJob>, Failure> {
-        if submits.is_empty() {
-            return Ok(Vec::new());
-        }
-        self.jobs
-            .check_own_name(context, session_id, &submits, true)?;
-        let marked = self.job_tools.mark_submits(submits, true).await?;
-        self.jobs.new_jobs(context, session_id, marked).await
-    }
-
-    /// The context of a commit: the tool makes the changes, for the caller.
-    fn commit_context(
-        &self,
-        call: &ToolCall,
-        response: &ExecuteToolResponse,
-        end: &CallEnd,
-    ) -> Result<RequestContext, Failure> {
-        let mut context = self.replica.internal_context(&call.principal)?;
-        let origin = Arc::make_mut(&mut context.origin);
-        origin.request_id = match end {
-            CallEnd::Shared(request_id) => request_id.clone(),
-            _ => end_id(&call.call_id),
-        };
-        call.call_id.clone_into(&mut origin.call_id);
-        call.tool().clone_into(&mut origin.tool);
-        origin.worker = label_of(response);
-        Ok(context)
     }
 }
 
-fn is_rejected<T>(result: &Result<T, Failure>, kind: RejectionKind) -> bool {
-    matches!(result, Err(Failure::Rejected(rejection)) if rejection.kind == kind)
-}
-
-/// Why a commit is not allowed. `None` if it may be done, or may succeed later.
-pub(crate) fn lasting_refusal(failure: &Failure) -> Option<Rejection> {
+/// Returns the rejection if a commit has failed for good. `None` if it may have taken effect, or could succeed later.
+pub(crate) fn permanent_rejection(failure: &Failure) -> Option<Rejection> {
     let kind = match failure {
         Failure::Rejected(rejection) if rejection.kind == RejectionKind::Lost => return None,
         Failure::Rejected(rejection) => return Some(rejection.clone()),
@@ -278,16 +272,19 @@ pub(crate) fn lasting_refusal(failure: &Failure) -> Option<Rejection> {
 fn outcome_of(rejection: Rejection) -> Result<CommitOutcome, Failure> {
     match rejection.kind {
         RejectionKind::Conflict | RejectionKind::Outdated => Ok(CommitOutcome::Conflict(rejection)),
-        // The session or the attempt that has made the call has ended, or the outcome is unknown.
+        // The session is gone, the job attempt that made the call is over, or the outcome is unknown.
         RejectionKind::NotFound | RejectionKind::Fenced | RejectionKind::Lost => {
             Err(rejection.into())
         }
-        _ => Ok(CommitOutcome::Refused(rejection)),
+        _ => Ok(CommitOutcome::Rejected(rejection)),
     }
 }
 
-/// The response to a call whose changes are not allowed: the error that the tool would get if it wrote them itself.
-pub(crate) fn refused(response: ExecuteToolResponse, rejection: &Rejection) -> ExecuteToolResponse {
+/// Turns a response into the error that the tool would have raised if it had written its changes directly.
+pub(crate) fn rejected_response(
+    response: ExecuteToolResponse,
+    rejection: &Rejection,
+) -> ExecuteToolResponse {
     let (message, hint) = split_hint(&rejection.message);
     let hint = hint.unwrap_or_default();
     ExecuteToolResponse {
@@ -311,9 +308,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_change_is_an_error_of_the_tool() {
+    fn a_rejected_change_is_an_error_of_the_tool() {
         let rejection = Rejection::invalid("a.py:3: variable x: too large; hint: shorten it");
-        let response = refused(ExecuteToolResponse::default(), &rejection);
+        let response = rejected_response(ExecuteToolResponse::default(), &rejection);
         let error = response.error.unwrap();
         assert_eq!(response.error_message, "a.py:3: variable x: too large");
         assert_eq!(
@@ -331,7 +328,7 @@ mod tests {
         ));
         assert!(matches!(
             outcome(RejectionKind::Denied),
-            Ok(CommitOutcome::Refused(_))
+            Ok(CommitOutcome::Rejected(_))
         ));
         assert!(outcome(RejectionKind::NotFound).is_err());
     }

@@ -1,7 +1,8 @@
-//! Nodes take turns to run the calls of a busy session. The leader says whose turn it is.
+//! Advisory leases, through which nodes take turns running the calls of a contended session. The leader grants them in
+//! FIFO order. The peer protocol calls a lease a *turn*.
 //!
-//! A turn only avoids conflicts: each commit checks its reads anyway. So a node runs its calls without a turn if the leader
-//! does not answer, and a turn ends by itself if its node dies.
+//! A lease only avoids conflicts, since every commit validates its reads anyway. So a node runs its calls without one
+//! if the leader doesn't respond, and the lease of a dead node simply expires.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -12,17 +13,17 @@ use snakepit_proto::peer::{TurnRequest, TurnResponse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::SessionQueues;
+use super::Transactions;
 use crate::locks::Locked as _;
 
-/// A turn ends after this time.
-const TURN_MAX: Duration = Duration::from_millis(400);
-/// How long a node waits for its turn.
+/// A lease expires after this time.
+const LEASE_TTL: Duration = Duration::from_millis(400);
+/// How long a node waits for a lease.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct SessionTurns {
-    /// Has one permit, and serves those who wait in order. Each of them has a reference.
+struct Lease {
+    /// A fair semaphore with one permit. The holder and each waiter keep a reference to it.
     queue: Arc<Semaphore>,
     holder: Option<Holder>,
 }
@@ -34,10 +35,10 @@ struct Holder {
     _permit: OwnedSemaphorePermit,
 }
 
-impl SessionTurns {
-    fn end_overdue(&mut self) {
+impl Lease {
+    fn expire(&mut self) {
         self.holder
-            .take_if(|holder| holder.since.elapsed() >= TURN_MAX);
+            .take_if(|holder| holder.since.elapsed() >= LEASE_TTL);
     }
 
     fn is_unused(&self) -> bool {
@@ -47,43 +48,43 @@ impl SessionTurns {
 
 #[derive(Debug, Default)]
 struct Table {
-    sessions: HashMap<String, SessionTurns>,
-    /// The number of sessions at which those are removed whose nodes have gone.
+    sessions: HashMap<String, Lease>,
+    /// When the table reaches this size, the entries of nodes that never released their lease are removed.
     cleanup_at: usize,
 }
 
-/// Whose turn it is, in each busy session.
+/// The lease of each contended session. Only the leader's table is used.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<Table>);
+pub(crate) struct AdvisoryLeases(Mutex<Table>);
 
-impl Turns {
-    /// Ends the turn of a node, if it has it.
-    fn end(&self, session_id: &str, node: u64) {
+impl AdvisoryLeases {
+    /// Releases a lease, if `node` holds it.
+    fn release(&self, session_id: &str, node: u64) {
         let sessions = &mut self.0.locked().sessions;
-        if let Some(turns) = sessions.get_mut(session_id) {
-            turns.holder.take_if(|holder| holder.node == node);
-            if turns.is_unused() {
+        if let Some(lease) = sessions.get_mut(session_id) {
+            lease.holder.take_if(|holder| holder.node == node);
+            if lease.is_unused() {
                 sessions.remove(session_id);
             }
         }
     }
 
-    /// Waits until a node has the turn. Returns whether another node had it.
-    async fn begin(&self, session_id: &str, node: u64) -> bool {
+    /// Waits until `node` holds the lease. Returns whether another node held it.
+    async fn acquire(&self, session_id: &str, node: u64) -> bool {
         let queue = self.queue_of(session_id);
         let is_shared = queue.available_permits() == 0;
         let mut permit = pin!(queue.acquire_owned());
         loop {
-            let granted = timeout(TURN_MAX / 4, &mut permit).await;
+            let granted = timeout(LEASE_TTL / 4, &mut permit).await;
             let mut table = self.0.locked();
-            let Some(turns) = table.sessions.get_mut(session_id) else {
+            let Some(lease) = table.sessions.get_mut(session_id) else {
                 return is_shared;
             };
             let Ok(permit) = granted else {
-                turns.end_overdue();
+                lease.expire();
                 continue;
             };
-            turns.holder = permit.ok().map(|permit| Holder {
+            lease.holder = permit.ok().map(|permit| Holder {
                 node,
                 since: Instant::now(),
                 _permit: permit,
@@ -95,49 +96,54 @@ impl Turns {
     fn queue_of(&self, session_id: &str) -> Arc<Semaphore> {
         let mut table = self.0.locked();
         if table.sessions.len() >= table.cleanup_at {
-            table.sessions.retain(|_, turns| {
-                turns.end_overdue();
-                !turns.is_unused()
+            table.sessions.retain(|_, lease| {
+                lease.expire();
+                !lease.is_unused()
             });
             table.cleanup_at = 2 * table.sessions.len() + 16;
         }
-        let turns = table.sessions.entry(session_id.to_owned());
-        let turns = turns.or_insert_with(|| SessionTurns {
+        let lease = table.sessions.entry(session_id.to_owned());
+        let lease = lease.or_insert_with(|| Lease {
             queue: Arc::new(Semaphore::new(1)),
             holder: None,
         });
-        turns.queue.clone()
+        lease.queue.clone()
     }
 }
 
-impl SessionQueues {
-    /// Serves the request of a node for a turn.
-    pub(crate) async fn give_turn(&self, request: TurnRequest) -> TurnResponse {
+impl Transactions {
+    /// Serves a node's request to release its lease and, unless it is done, to acquire the next one.
+    pub(crate) async fn grant_lease(&self, request: TurnRequest) -> TurnResponse {
         let (session_id, node) = (&request.session_id, request.node_id);
-        self.turns.end(session_id, node);
-        let is_shared = !request.is_last && self.turns.begin(session_id, node).await;
+        self.leases.release(session_id, node);
+        let is_shared = !request.is_last && self.leases.acquire(session_id, node).await;
         TurnResponse {
-            // The leader applies a commit before it answers it, so this covers all earlier turns.
+            // The leader applies a commit before acknowledging it, so this index includes the commits of all earlier
+            // holders.
             index: self.replica.group.applied_index().get(),
             is_shared,
         }
     }
 
-    /// Ends this node's turn, and waits for its next one, unless that was the last. `None` if the leader gives none.
-    pub(super) async fn next_turn(&self, session_id: &str, is_last: bool) -> Option<TurnResponse> {
+    /// Releases this node's lease and, unless `is_last`, waits for the next one. `None` if the leader doesn't grant it.
+    pub(super) async fn renew_lease(
+        &self,
+        session_id: &str,
+        is_last: bool,
+    ) -> Option<TurnResponse> {
         let request = TurnRequest {
             session_id: session_id.to_owned(),
             node_id: self.replica.id(),
             is_last,
         };
         let leader = self.replica.group.status().leader?;
-        let turn = async {
+        let lease = async {
             match leader == self.replica.id() {
-                true => Some(self.give_turn(request).await),
-                false => self.peers.turn(leader, request).await,
+                true => Some(self.grant_lease(request).await),
+                false => self.catalog.peers.turn(leader, request).await,
             }
         };
-        timeout(WAIT_MAX, turn).await.ok()?
+        timeout(WAIT_MAX, lease).await.ok()?
     }
 }
 
@@ -148,35 +154,35 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nodes_get_the_turn_in_order() {
-        let turns = Turns::default();
-        assert!(!turns.begin("s", 1).await && !turns.begin("other", 2).await);
-        let (mut second, mut third) = (pin!(turns.begin("s", 2)), pin!(turns.begin("s", 3)));
+    async fn nodes_get_the_lease_in_order() {
+        let leases = AdvisoryLeases::default();
+        assert!(!leases.acquire("s", 1).await && !leases.acquire("other", 2).await);
+        let (mut second, mut third) = (pin!(leases.acquire("s", 2)), pin!(leases.acquire("s", 3)));
         assert!(poll!(&mut second).is_pending() && poll!(&mut third).is_pending());
-        turns.end("s", 3);
+        leases.release("s", 3);
         assert!(poll!(&mut second).is_pending(), "node 3 had no turn");
-        turns.end("s", 1);
+        leases.release("s", 1);
         assert!(poll!(&mut third).is_pending());
         assert!(second.await);
-        turns.end("s", 2);
+        leases.release("s", 2);
         assert!(third.await);
-        turns.end("s", 3);
-        turns.end("other", 2);
-        assert!(turns.0.locked().sessions.is_empty());
+        leases.release("s", 3);
+        leases.release("other", 2);
+        assert!(leases.0.locked().sessions.is_empty());
     }
 
     #[tokio::test]
-    async fn the_turns_of_a_dead_node_end_and_are_forgotten() {
-        let turns = Turns::default();
-        turns.begin("s", 1).await;
-        assert!(turns.begin("s", 2).await);
+    async fn the_leases_of_a_dead_node_expire_and_are_removed() {
+        let leases = AdvisoryLeases::default();
+        leases.acquire("s", 1).await;
+        assert!(leases.acquire("s", 2).await);
         for number in 0..1_000 {
             let session_id = number.to_string();
-            turns.begin(&session_id, 1).await;
-            let mut table = turns.0.locked();
+            leases.acquire(&session_id, 1).await;
+            let mut table = leases.0.locked();
             let holder = &mut table.sessions.get_mut(&session_id).unwrap().holder;
-            holder.as_mut().unwrap().since -= TURN_MAX;
+            holder.as_mut().unwrap().since -= LEASE_TTL;
         }
-        assert!(turns.0.locked().sessions.len() < 30);
+        assert!(leases.0.locked().sessions.len() < 30);
     }
 }

@@ -1,8 +1,9 @@
-//! Chains: calls of a line that go to one worker together. Each link sees the changes of those before it, although these
-//! are not committed yet. So the line does not wait for one commit after the other.
+//! Sends several queued calls to one worker at once, so that a queue doesn't wait for one commit after another.
 //!
-//! Each link has its own commit, which names the versions and the values that it has seen of earlier links. The state
-//! machine checks both. So a wrong order, a failed link or another writer is only a conflict, and the link runs again.
+//! The calls run speculatively: each sees the uncommitted changes of those before it. Each still has its own commit,
+//! which lists the versions and values that it saw, and the state machine validates both. So a reordering, a failed
+//! predecessor or an outside writer only causes a conflict, and the call runs again. The pool and the worker protocol
+//! call a pipeline a *chain*, and its calls *links*.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,67 +15,70 @@ use snakepit_pool::{Affinity, CallError, ChainLink, Load, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::SessionQueues;
-use crate::dispatch::placement::candidates;
-use crate::dispatch::prefetch::predictor::Wanted;
-use crate::dispatch::prefetch::snapshot::Moment;
-use crate::dispatch::{SharedMoment, Target};
+use super::Transactions;
+use crate::dispatch::prefetch::{ReadSet, SharedSnapshot, Snapshot};
 use crate::failure::Failure;
 use crate::replica::is_sealed;
+use crate::tools::placement::{Target, candidates};
 
-/// Calls that ran with the changes of earlier links.
-const LINKS: &str = "snakepit_tool_links_total";
-/// If no call of a round ends for this long, the next round begins.
-pub(super) const PATIENCE: Duration = Duration::from_millis(150);
+/// Counts the calls that ran on the uncommitted changes of earlier calls.
+const SPECULATIVE_RUNS: &str = "snakepit_tool_links_total";
+/// If no call of a batch finishes for this long, the queue moves on.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(150);
 
-static NEXT_CHAIN: AtomicU64 = AtomicU64::new(1);
+static NEXT_PIPELINE_ID: AtomicU64 = AtomicU64::new(1);
 
-/// Lets the links take a step in their order, although each is a task of its own. Dropping it lets the next one go on.
+/// Makes the calls of a pipeline take a step in order, although each runs in its own task. Dropping a guard unblocks
+/// the next call.
 #[derive(Debug)]
-pub(super) struct Baton {
-    before: Option<CancellationToken>,
-    /// Cancel this when the step is taken.
-    pub(super) passed: CancellationToken,
-    _pass_on_drop: DropGuard,
+pub(super) struct OrderGuard {
+    previous: Option<CancellationToken>,
+    /// Cancel this once the step is done, to unblock the next call early.
+    pub(super) done: CancellationToken,
+    _done_on_drop: DropGuard,
 }
 
-impl Baton {
-    /// The baton after `last`, which it then replaces.
+impl OrderGuard {
+    /// Creates the guard that follows `last`, and makes it the new `last`.
     fn after(last: &mut Option<CancellationToken>) -> Self {
-        let passed = CancellationToken::new();
+        let done = CancellationToken::new();
         Self {
-            before: last.replace(passed.clone()),
-            _pass_on_drop: passed.clone().drop_guard(),
-            passed,
+            previous: last.replace(done.clone()),
+            _done_on_drop: done.clone().drop_guard(),
+            done,
         }
     }
 
-    /// Waits until the link before has taken the step.
+    /// Waits until the previous call has taken the step, or has stalled.
     pub(super) async fn wait(&self) {
-        if let Some(before) = self.before.as_ref().filter(|before| !before.is_cancelled()) {
-            let _ = tokio::time::timeout(PATIENCE, before.cancelled()).await;
+        if let Some(previous) = self
+            .previous
+            .as_ref()
+            .filter(|previous| !previous.is_cancelled())
+        {
+            let _ = tokio::time::timeout(STALL_TIMEOUT, previous.cancelled()).await;
         }
     }
 }
 
-/// What a call needs to run in a chain.
+/// A call's position in a pipeline, and what it needs to run there.
 #[derive(Debug)]
-pub(super) struct Link {
-    link: ChainLink,
+pub(super) struct PipelinedCall {
+    position: ChainLink,
     pool: String,
-    moment: SharedMoment,
-    admission: Baton,
-    proposal: Baton,
+    snapshot: SharedSnapshot,
+    admission: OrderGuard,
+    proposal: OrderGuard,
 }
 
-impl Link {
-    pub(super) fn chain(&self) -> u64 {
-        self.link.chain
+impl PipelinedCall {
+    pub(super) fn pipeline_id(&self) -> u64 {
+        self.position.chain
     }
 
-    /// Whether it may see changes that are not committed.
-    pub(super) fn follows(&self) -> bool {
-        self.link.number > 1
+    /// Whether the call may see uncommitted changes, as all but the first do.
+    pub(super) fn is_speculative(&self) -> bool {
+        self.position.number > 1
     }
 
     pub(super) fn target(&self) -> Target {
@@ -86,9 +90,9 @@ impl Link {
     }
 }
 
-impl SessionQueues {
-    /// The pool on this node in which a call can be a link.
-    pub(super) fn chain_pool(&self, call: &ToolCall) -> Option<String> {
+impl Transactions {
+    /// The local pool in which a call can be pipelined, if any.
+    pub(super) fn pipeline_pool(&self, call: &ToolCall) -> Option<String> {
         if call.job.is_some() {
             return None;
         }
@@ -96,70 +100,72 @@ impl SessionQueues {
         if self.replica.machine_version() < CHAINS_SINCE || is_sealed(call.session_id()) {
             return None;
         }
-        let loads = candidates(&*self.catalog, call);
+        let loads = candidates(&*self.catalog, call.tool(), &call.pool);
         let pool = &loads.first()?.pool;
         let is_usable = |load: &Load| {
             let has_workers = load.slots > 0 && !load.circuit_open && !load.offer;
             load.node == self.replica.id() && load.pool == *pool && has_workers
         };
-        let may_move = self.pools.affinity(pool) == Some(Affinity::Hint);
+        let may_move = self.catalog.pools.affinity(pool) == Some(Affinity::Hint);
         (may_move && loads.iter().any(is_usable)).then(|| pool.clone())
     }
 
-    /// Whether a chain would wait here, while a single call could run on another node.
-    pub(super) fn is_quicker_elsewhere(&self, pool: &str) -> bool {
-        let workers = self.pools.serving_workers(pool);
-        !workers.iter().any(|(_, is_free)| *is_free) && self.peers.free_slots(pool, None) > 0
+    /// Whether a pipeline would have to wait here, while a single call could start on another node.
+    pub(super) fn is_faster_elsewhere(&self, pool: &str) -> bool {
+        let workers = self.catalog.pools.serving_workers(pool);
+        !workers.iter().any(|(_, is_free)| *is_free)
+            && self.catalog.peers.free_slots(pool, None) > 0
     }
 
-    /// A link for each of `count` calls of these tools, or none if they cannot form a chain.
-    pub(super) async fn make_chain(
+    /// Builds a pipeline for `count` calls of these tools. Empty if the session can't be read.
+    pub(super) async fn build_pipeline(
         &self,
         session_id: &str,
         pool: &str,
         tools: BTreeSet<&String>,
         count: usize,
-    ) -> Vec<Link> {
-        let mut wanted = Wanted::default();
+    ) -> Vec<PipelinedCall> {
+        let mut read_set = ReadSet::default();
         for tool in tools {
-            wanted.add(&self.prefetcher.habits.wanted(tool));
+            read_set.add(&self.dispatcher.prefetcher.predictor.predict(tool));
         }
-        let Some(moment) = Moment::take(&self.replica, session_id, wanted).await else {
+        let Some(snapshot) = Snapshot::take(&self.replica, session_id, read_set).await else {
             return Vec::new();
         };
-        let moment = SharedMoment::from(moment);
-        let chain = NEXT_CHAIN.fetch_add(1, Ordering::Relaxed);
+        let snapshot = SharedSnapshot::from(snapshot);
+        let chain = NEXT_PIPELINE_ID.fetch_add(1, Ordering::Relaxed);
         let (mut admitted, mut proposed) = (None, None);
-        let link = |number| Link {
-            link: ChainLink { chain, number },
+        let pipelined = |number| PipelinedCall {
+            position: ChainLink { chain, number },
             pool: pool.to_owned(),
-            moment: moment.clone(),
-            admission: Baton::after(&mut admitted),
-            proposal: Baton::after(&mut proposed),
+            snapshot: snapshot.clone(),
+            admission: OrderGuard::after(&mut admitted),
+            proposal: OrderGuard::after(&mut proposed),
         };
-        (1..).take(count).map(link).collect()
+        (1..).take(count).map(pipelined).collect()
     }
 
-    /// Runs a call as a link. Returns its response and the baton for its commit, or `None` if it has not run.
-    pub(super) async fn run_link(
+    /// Runs a pipelined call. Returns its response and the guard that orders its commit, or `None` if it didn't run.
+    pub(super) async fn run_pipelined(
         &self,
         mut call: ToolCall,
-        link: Link,
-    ) -> Result<Option<(ExecuteToolResponse, Baton)>, Failure> {
-        let follows = link.follows();
-        call.link = Some(link.link);
-        call.values = self.prefetcher.value_source(&call, link.moment, !follows);
-        link.admission.wait().await;
+        pipelined: PipelinedCall,
+    ) -> Result<Option<(ExecuteToolResponse, OrderGuard)>, Failure> {
+        let is_speculative = pipelined.is_speculative();
+        call.link = Some(pipelined.position);
+        let prefetcher = &self.dispatcher.prefetcher;
+        call.values = prefetcher.value_source(&call, pipelined.snapshot, !is_speculative);
+        pipelined.admission.wait().await;
         // The pool admits the call when it is polled for the first time.
-        let admitted = async { drop(link.admission) };
-        match join(self.dispatcher.run_here(call), admitted).await.0 {
+        let admitted = async { drop(pipelined.admission) };
+        match join(self.dispatcher.run_locally(call), admitted).await.0 {
             Err(Failure::Call(CallError::NoneFree { .. })) => Ok(None),
             Err(failure) => Err(failure),
             Ok(response) => {
-                if follows {
-                    metrics::counter!(LINKS).increment(1);
+                if is_speculative {
+                    metrics::counter!(SPECULATIVE_RUNS).increment(1);
                 }
-                Ok(Some((response, link.proposal)))
+                Ok(Some((response, pipelined.proposal)))
             }
         }
     }

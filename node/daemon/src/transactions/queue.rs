@@ -1,215 +1,233 @@
-//! The line of a busy session. After a conflict, the calls of the tool wait for each other instead of running in vain.
+//! Queues the calls of a contended session. Once a tool has had a conflict, its calls wait for each other instead of
+//! wasting runs.
 //!
-//! Each node has its own line for the calls that it has accepted, and the nodes take `turns`. A line runs in rounds. A round
-//! is one call, or a `chain` of calls. The line decides only when a call runs: the call itself commits and records, as always.
+//! Each node queues the calls that it accepted, and the nodes take turns through `leases`. A queue runs in batches,
+//! each either a single call or a `pipeline`. It only decides when a call runs: the call still commits and records
+//! itself. If a queue closes or a wait times out, the call simply runs unqueued.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_pool::ToolCall;
+use snakepit_proto::bridge::ExecuteToolResponse;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::SessionQueues;
-use super::pace::{Pace, Report};
-use super::pipeline::{Link, PATIENCE};
+use super::Transactions;
+use super::flow_control::{FlowControl, RunReport};
+use super::pipeline::{PipelinedCall, STALL_TIMEOUT};
 use crate::locks::Locked as _;
 
-/// Maximum number of lines on a node.
-const LINES_MAX: usize = 1_024;
-/// A tool that runs longer would hold up the others, so it does not use the line.
-pub(super) const SLOW: Duration = Duration::from_millis(50);
-/// An empty line ends after this time. Callers often come back at once.
+/// The maximum number of queues on a node.
+const QUEUES_MAX: usize = 1_024;
+/// A slower tool would hold up the others, so it isn't queued.
+const QUEUED_RUN_TIME_MAX: Duration = Duration::from_millis(50);
+/// How long an empty queue stays open, since callers often come straight back.
 const LINGER: Duration = Duration::from_millis(100);
-/// After this time, the other nodes get their turn before the next round.
-const TURN_TIME: Duration = Duration::from_millis(10);
-/// After this time, a call without a deadline leaves the line. It is long, because such a call then disturbs the others.
+/// How long a node keeps starting batches before it lets other nodes have the lease.
+const LEASE_SLICE: Duration = Duration::from_millis(10);
+/// How long a call without a deadline waits. This is generous, because a call that leaves the queue causes conflicts
+/// for the rest.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A call that waits.
+/// A queued call.
 #[derive(Debug)]
 struct Waiter {
-    /// When it came for the first time.
+    /// When the call first arrived. It keeps this position across reruns.
     since: Instant,
     tool: String,
-    /// The pool on this node in which it can be a link of a chain.
-    chain_pool: Option<String>,
-    start: oneshot::Sender<Place>,
+    /// The local pool in which the call can be pipelined, if any.
+    pipeline_pool: Option<String>,
+    start: oneshot::Sender<QueuePermit>,
 }
 
-/// The place of a call in a round. The round ends when all its places are dropped.
+/// Permission to run in the current batch. The batch ends when all its permits are released or dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    /// Rows at this log index have the commits of earlier rounds. 0 if it is unknown.
-    pub(super) index: u64,
-    pub(super) link: Option<Link>,
-    reports: mpsc::Sender<Report>,
+pub(crate) struct QueuePermit {
+    /// A log index that includes the commits of all earlier batches, or 0 if it is unknown.
+    pub(crate) index: u64,
+    pub(super) pipelined: Option<PipelinedCall>,
+    /// Filled in during the run, and sent to the queue on release.
+    pub(crate) report: RunReport,
+    reports: mpsc::Sender<RunReport>,
 }
 
-impl Place {
-    pub(super) fn leave(self, report: Report) {
-        // There is room for one report of each place.
-        let _ = self.reports.try_send(report);
+impl QueuePermit {
+    pub(crate) fn release(mut self, has_failed: bool) {
+        self.report.has_failed = has_failed;
+        // The channel has capacity for one report per permit.
+        let _ = self.reports.try_send(self.report);
     }
 }
 
-/// The way of a call to its place.
+/// A queued call's claim to a future permit.
 #[derive(Debug)]
-pub(super) struct Waiting(oneshot::Receiver<Place>);
+pub(super) struct Ticket(oneshot::Receiver<QueuePermit>);
 
-impl Waiting {
-    /// `None` if the call has left the line, or the line has ended.
-    pub(super) async fn place(self, call: &ToolCall) -> Option<Place> {
-        let deadline = call
-            .deadline
-            .map_or_else(|| Instant::now() + WAIT_MAX, Into::into);
+impl Ticket {
+    /// Waits for the permit. `None` if the wait times out or the queue is closed.
+    pub(super) async fn permit(self, call: &ToolCall) -> Option<QueuePermit> {
+        let latest = || Instant::now() + WAIT_MAX;
+        let deadline = call.deadline.map_or_else(latest, Into::into);
         timeout_at(deadline, self.0).await.ok()?.ok()
     }
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct SessionQueue {
     waiters: VecDeque<Waiter>,
-    /// The tools that have had conflicts. Calls of others run side by side.
+    /// The tools that have had conflicts. Calls of other tools bypass the queue.
     tools: BTreeSet<String>,
     arrived: Arc<Notify>,
 }
 
-/// The lines of this node, by session.
+/// This node's queues, by session.
 #[derive(Debug, Default)]
-pub(crate) struct Lines(Mutex<HashMap<String, Line>>);
+pub(crate) struct SessionQueues(Mutex<HashMap<String, SessionQueue>>);
 
-impl Lines {
-    /// Whether new calls like this one wait in a line.
-    pub(crate) fn is_open_for(&self, call: &ToolCall) -> bool {
-        let has_tool = |line: &Line| line.tools.contains(call.tool());
+impl SessionQueues {
+    /// Whether calls of this tool in this session are currently queued.
+    pub(crate) fn is_queued(&self, call: &ToolCall) -> bool {
+        let has_tool = |queue: &SessionQueue| queue.tools.contains(call.tool());
         self.0.locked().get(call.session_id()).is_some_and(has_tool)
     }
 
-    /// New calls like this one no longer wait.
-    pub(crate) fn release_tool(&self, call: &ToolCall) {
-        if let Some(line) = self.0.locked().get_mut(call.session_id()) {
-            line.tools.remove(call.tool());
+    /// Lets new calls of this tool bypass the session's queue.
+    pub(crate) fn stop_queueing(&self, call: &ToolCall) {
+        if let Some(queue) = self.0.locked().get_mut(call.session_id()) {
+            queue.tools.remove(call.tool());
         }
     }
 
     fn has_waiters(&self, session_id: &str) -> bool {
-        let has_waiters = |line: &Line| !line.waiters.is_empty();
+        let has_waiters = |queue: &SessionQueue| !queue.waiters.is_empty();
         self.0.locked().get(session_id).is_some_and(has_waiters)
     }
 
-    /// The pool in which the first call could begin a chain.
+    /// The pool in which the first queued call could start a pipeline.
     fn first_pool(&self, session_id: &str) -> Option<String> {
-        self.0
-            .locked()
+        let queues = self.0.locked();
+        queues
             .get(session_id)?
             .waiters
             .front()?
-            .chain_pool
+            .pipeline_pool
             .clone()
     }
 
-    /// Takes the first call, and those behind it that can be in one chain with it.
+    /// Dequeues the first call, and the following ones that can share its pipeline.
     fn take(&self, session_id: &str, count_max: usize) -> Vec<Waiter> {
-        let mut lines = self.0.locked();
-        let Some(line) = lines.get_mut(session_id) else {
+        let mut queues = self.0.locked();
+        let Some(queue) = queues.get_mut(session_id) else {
             return Vec::new();
         };
-        line.waiters.retain(|waiter| !waiter.start.is_closed());
-        let Some(first) = line.waiters.front() else {
+        queue.waiters.retain(|waiter| !waiter.start.is_closed());
+        let Some(first) = queue.waiters.front() else {
             return Vec::new();
         };
-        let pool = &first.chain_pool;
-        let fits = |waiter: &&Waiter| pool.is_some() && waiter.chain_pool == *pool;
-        let count = line.waiters.iter().take(count_max).take_while(fits).count();
-        line.waiters.drain(..count.max(1)).collect()
+        let pool = &first.pipeline_pool;
+        let fits = |waiter: &&Waiter| pool.is_some() && waiter.pipeline_pool == *pool;
+        let count = queue
+            .waiters
+            .iter()
+            .take(count_max)
+            .take_while(fits)
+            .count();
+        queue.waiters.drain(..count.max(1)).collect()
     }
 }
 
-/// Ends a line when it is dropped. Calls that still wait then run side by side.
-struct OpenLine {
-    queues: Arc<SessionQueues>,
+/// The task that drives one queue. Dropping it closes the queue, and any remaining calls run concurrently.
+struct QueueTask {
+    transactions: Arc<Transactions>,
     session_id: String,
     arrived: Arc<Notify>,
-    pace: Pace,
+    flow: FlowControl,
 }
 
-impl Drop for OpenLine {
+impl Drop for QueueTask {
     fn drop(&mut self) {
-        self.queues.lines.0.locked().remove(&self.session_id);
+        self.transactions.queues.0.locked().remove(&self.session_id);
     }
 }
 
-impl SessionQueues {
-    /// Makes calls like this one wait in a line from now on.
-    pub(crate) fn open_line(self: &Arc<Self>, call: &ToolCall) {
-        drop(self.join_line(call, Instant::now()));
+impl Transactions {
+    /// Starts queueing the calls of this tool in this session.
+    pub(crate) fn open_queue(self: &Arc<Self>, call: &ToolCall) {
+        drop(self.enqueue(call, Instant::now()));
     }
 
-    /// Puts a call into the line of its session, before those that came after `since`. Opens the line if necessary.
-    pub(super) fn join_line(self: &Arc<Self>, call: &ToolCall, since: Instant) -> Option<Waiting> {
-        let (start, place) = oneshot::channel();
+    /// Waits in the session's queue for a job's turn. Jobs are never pipelined. `None` if the queue is closed first.
+    pub(crate) async fn wait_in_queue(self: &Arc<Self>, call: &ToolCall) -> Option<QueuePermit> {
+        self.enqueue(call, Instant::now())?.permit(call).await
+    }
+
+    /// Inserts a call into its session's queue, ordered by `since`, and opens the queue if necessary. `None` if the
+    /// node has too many queues.
+    pub(super) fn enqueue(self: &Arc<Self>, call: &ToolCall, since: Instant) -> Option<Ticket> {
+        let (start, permit) = oneshot::channel();
         let waiter = Waiter {
             since,
             tool: call.tool().to_owned(),
-            chain_pool: self.chain_pool(call),
+            pipeline_pool: self.pipeline_pool(call),
             start,
         };
-        let mut lines = self.lines.0.locked();
-        let is_new = !lines.contains_key(call.session_id());
-        if is_new && lines.len() == LINES_MAX {
+        let mut queues = self.queues.0.locked();
+        let is_new = !queues.contains_key(call.session_id());
+        if is_new && queues.len() == QUEUES_MAX {
             return None;
         }
-        let line = lines.entry(call.session_id().to_owned()).or_default();
-        if !line.tools.contains(call.tool()) {
-            line.tools.insert(call.tool().to_owned());
+        let queue = queues.entry(call.session_id().to_owned()).or_default();
+        if !queue.tools.contains(call.tool()) {
+            queue.tools.insert(call.tool().to_owned());
         }
-        let before = line.waiters.partition_point(|other| other.since <= since);
-        line.waiters.insert(before, waiter);
-        let arrived = line.arrived.clone();
-        drop(lines);
+        let before = queue.waiters.partition_point(|other| other.since <= since);
+        queue.waiters.insert(before, waiter);
+        let arrived = queue.arrived.clone();
+        drop(queues);
         arrived.notify_one();
         if is_new {
-            let line = OpenLine {
-                queues: self.clone(),
+            let queue = QueueTask {
+                transactions: self.clone(),
                 session_id: call.session_id().to_owned(),
                 arrived,
-                pace: Pace::default(),
+                flow: FlowControl::default(),
             };
-            tokio::spawn(line.run());
+            tokio::spawn(queue.run());
         }
-        Some(Waiting(place))
+        Some(Ticket(permit))
     }
 }
 
-impl OpenLine {
+impl QueueTask {
     async fn run(mut self) {
-        let (queues, session_id) = (self.queues.clone(), self.session_id.clone());
-        // Each round needs the commits of the one before it at once.
-        let _demand = queues.replica.group.applied_index().follow();
-        while self.pace.is_useful() && self.wait_for_calls().await {
+        let (transactions, session_id) = (self.transactions.clone(), self.session_id.clone());
+        // Each batch needs the previous batch's commits applied locally without delay.
+        let _demand = transactions.replica.group.applied_index().follow();
+        while self.flow.is_useful() && self.wait_for_calls().await {
             while self.has_work() {
-                let turn = queues.next_turn(&session_id, false).await;
-                let turn = turn.unwrap_or_default();
-                let (began, mut index) = (Instant::now(), turn.index);
-                while self.has_work() && began.elapsed() < TURN_TIME {
-                    match self.run_round(index, turn.is_shared).await {
+                let lease = transactions.renew_lease(&session_id, false).await;
+                let lease = lease.unwrap_or_default();
+                let (began, mut index) = (Instant::now(), lease.index);
+                while self.has_work() && began.elapsed() < LEASE_SLICE {
+                    match self.run_batch(index, lease.is_shared).await {
                         Some(last_commit) => index = index.max(last_commit),
-                        // The next turn has an index that covers the other writer.
+                        // There was a conflict with an outside writer. A new lease comes with an index that includes
+                        // its write.
                         None => break,
                     }
                 }
             }
-            queues.next_turn(&session_id, true).await;
+            transactions.renew_lease(&session_id, true).await;
         }
     }
 
     fn has_work(&self) -> bool {
-        self.pace.is_useful() && self.queues.lines.has_waiters(&self.session_id)
+        self.flow.is_useful() && self.transactions.queues.has_waiters(&self.session_id)
     }
 
-    /// Returns false if no call comes in time.
+    /// Returns false if no call arrives in time.
     async fn wait_for_calls(&self) -> bool {
         while !self.has_work() {
             if timeout(LINGER, self.arrived.notified()).await.is_err() {
@@ -219,51 +237,68 @@ impl OpenLine {
         true
     }
 
-    /// Runs the next calls on rows that have this index. Returns the index of their last commit, unless one has failed.
-    async fn run_round(&mut self, index: u64, is_shared: bool) -> Option<u64> {
-        let (queues, session_id) = (&self.queues, &self.session_id);
-        let has_rows = index > 0 && queues.prefetcher.wait_for_rows(index).await.is_some();
-        let pool = queues.lines.first_pool(session_id);
-        let may_chain = has_rows && pool.is_some_and(|pool| !queues.is_quicker_elsewhere(&pool));
-        let count_max = if may_chain { self.pace.links() } else { 1 };
-        let waiters = queues.lines.take(session_id, count_max);
+    /// Runs the next batch on a snapshot that includes `index`. Returns the index of its last commit, or `None` if any
+    /// call must run again.
+    async fn run_batch(&mut self, index: u64, is_shared: bool) -> Option<u64> {
+        let (transactions, session_id) = (&self.transactions, &self.session_id);
+        let prefetcher = &transactions.dispatcher.prefetcher;
+        let is_applied = index > 0 && prefetcher.wait_until_applied(index).await.is_some();
+        let pool = transactions.queues.first_pool(session_id);
+        let may_pipeline =
+            is_applied && pool.is_some_and(|pool| !transactions.is_faster_elsewhere(&pool));
+        let count_max = if may_pipeline { self.flow.window() } else { 1 };
+        let waiters = transactions.queues.take(session_id, count_max);
         let count = waiters.len();
-        let mut links = Vec::new().into_iter();
-        if let Some(pool) = waiters.get(1).and_then(|second| second.chain_pool.as_ref()) {
+        let mut calls = Vec::new().into_iter();
+        if let Some(pool) = waiters
+            .get(1)
+            .and_then(|second| second.pipeline_pool.as_ref())
+        {
             let tools = waiters.iter().map(|waiter| &waiter.tool).collect();
-            let chain = queues.make_chain(session_id, pool, tools, count);
-            links = chain.await.into_iter();
+            let pipeline = transactions.build_pipeline(session_id, pool, tools, count);
+            calls = pipeline.await.into_iter();
         }
-        let chain = links.as_slice().first().map(Link::chain);
+        let pipeline = calls.as_slice().first().map(PipelinedCall::pipeline_id);
         let (reports, mut received) = mpsc::channel(count.max(1));
         for waiter in waiters {
-            let (link, reports) = (links.next(), reports.clone());
-            let _ = waiter.start.send(Place {
+            let (pipelined, reports) = (calls.next(), reports.clone());
+            let _ = waiter.start.send(QueuePermit {
                 index,
-                link,
+                pipelined,
+                report: RunReport::default(),
                 reports,
             });
         }
         drop(reports);
         let mut reports = Vec::with_capacity(count);
-        while let Ok(Some(report)) = timeout(PATIENCE, received.recv()).await {
+        while let Ok(Some(report)) = timeout(STALL_TIMEOUT, received.recv()).await {
             reports.push(report);
         }
-        if let Some(chain) = chain.filter(|_| !received.is_closed()) {
-            tokio::spawn(dissolve(queues.clone(), chain, received));
+        if let Some(pipeline) = pipeline.filter(|_| !received.is_closed()) {
+            tokio::spawn(recall_pipeline(transactions.clone(), pipeline, received));
         }
         let last_commit = reports.iter().map(|report| report.index).max();
         let has_failed = reports.iter().any(|report| report.has_failed);
-        let had_rivals = is_shared || count > 1 || queues.lines.has_waiters(session_id);
-        self.pace.learn(reports, had_rivals);
+        let was_contended = is_shared || count > 1 || transactions.queues.has_waiters(session_id);
+        self.flow.learn(reports, was_contended);
         (!has_failed).then(|| last_commit.unwrap_or(0))
     }
 }
 
-/// Recalls the links of a slow chain until all have ended. One that is still in the pool's queue reaches its worker later.
-async fn dissolve(queues: Arc<SessionQueues>, chain: u64, mut reports: mpsc::Receiver<Report>) {
+/// Recalls the calls of a stalled pipeline from their worker. This repeats until all have ended, because a call that is
+/// still in the pool's queue reaches the worker later.
+async fn recall_pipeline(
+    transactions: Arc<Transactions>,
+    pipeline: u64,
+    mut reports: mpsc::Receiver<RunReport>,
+) {
     while !reports.is_closed() {
-        queues.pools.recall_links(chain);
-        while let Ok(Some(_)) = timeout(PATIENCE, reports.recv()).await {}
+        transactions.catalog.pools.recall_links(pipeline);
+        while let Ok(Some(_)) = timeout(STALL_TIMEOUT, reports.recv()).await {}
     }
+}
+
+/// Whether the tool that produced a response is quick enough to be queued.
+pub(crate) fn is_quick_enough(response: &ExecuteToolResponse) -> bool {
+    Duration::from_micros(response.execution_time_us) <= QUEUED_RUN_TIME_MAX
 }

@@ -94,15 +94,8 @@ impl WebClient {
     /// must not take the tools of the others away.
     pub(crate) async fn wait_for_tools(&self) -> Result<(), Status> {
         let limit = Duration::from_millis(self.node.replica.settings.limits.request_timeout_ms);
-        let starting = self.node.router.catalog.wait_for_pools(limit).await;
-        if !starting.is_empty()
-            && self
-                .node
-                .router
-                .catalog
-                .tools(|_| ToolSpec::default())
-                .is_empty()
-        {
+        let starting = self.node.catalog.wait_for_pools(limit).await;
+        if !starting.is_empty() && self.node.catalog.tools(|_| ToolSpec::default()).is_empty() {
             return Err(unavailable(format!(
                 "the tools are not known yet, because these pools are starting: {}; hint: retry",
                 starting.join(", ")

@@ -6,7 +6,7 @@
 mod calls;
 mod checks;
 mod node;
-#[path = "../../../../node/daemon/src/dispatch/placement/choice.rs"]
+#[path = "../../../../node/daemon/src/tools/placement/rules.rs"]
 mod placement;
 mod runner;
 

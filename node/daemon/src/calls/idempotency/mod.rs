@@ -1,11 +1,13 @@
-//! Calls with an idempotency key run once. The start of such a call is in the log, under a request id that is made from
-//! the key, so only one call can have the key. Repeated calls wait for the end of this call.
+//! Runs a direct call at most once per idempotency key.
 //!
-//! If it is lost, an idempotent call starts again, in a new round. The lost call may only have stood still. Two rules give
-//! all callers the same response: a round ends as lost in the log before the next one begins, and all later rounds end
-//! with the request id under which the first one would commit.
+//! A call claims its key by logging its start under a request id derived from the key, so only one call can own it.
+//! Retries wait for the owner to finish, and return its recorded response.
+//!
+//! If the owner is lost and the tool is idempotent, the call starts again in a new *round*. The lost call may only have
+//! been frozen, so two rules ensure that all callers get the same response: a round is logged as lost before the next
+//! one starts, and every later round commits under the same request id as the first.
 
-mod token_user;
+mod revocation;
 
 use std::convert::Infallible;
 use std::io;
@@ -13,47 +15,44 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_machine::{
-    Answer, Body, HoldCallKey, JobRows as _, Payload, RowsExt as _, attempt_of, stored,
+    Answer, Body, HoldCallKey, JobRows as _, Payload, RowsExt as _, attempt_of,
 };
 use snakepit_pool::{CallError, Journal, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use tonic::Code;
 
-use self::token_user::TokenUser;
+use self::revocation::TokenUser;
+use super::Router;
 use super::accept::new_call_id;
-use crate::calls::intake::Intake;
 use crate::dispatch::journal::{
-    cancelled, digests_of_same_call, end_id, ending_with_result, lost, lost_with_node,
+    CallEnd, LoggedOutcome, call_lost, cancelled, end_id, end_of_lost_node, end_with_result,
+    equivalent_digests,
 };
-use crate::dispatch::{CallEnd, CallJournal, Dispatcher, LoggedOutcome, Prefetcher};
 use crate::failure::{Failure, after_lost_attempt, request_id_reused};
-use crate::peers::Peers;
-use crate::replica::{Replica, RequestContext, RequestPermit};
-use crate::tools::Catalog;
-use crate::transactions::{Committer, Executor};
+use crate::replica::{RequestContext, RequestPermit};
 
-/// Time between two checks of a call that another caller has started.
+/// How often a retry polls for the end of the call that owns the key.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long the node of a call may be unreachable before the call counts as lost.
+/// How long a call's node may be unreachable before the call counts as lost.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(2);
-/// How often a lost call with an idempotency key starts again.
+/// The maximum number of rounds for one key.
 const ROUNDS_MAX: u32 = 16;
-/// Time between two checks whether the log still remembers the start of a running call. Even at 20,000 requests per
-/// second on its session, the log remembers it for longer.
+/// How often a running call checks that its key won't expire. The state machine remembers a request id for longer than
+/// this, even at 20,000 requests per second on its session.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The request ids under which the log has the start and the end of a call with an idempotency key.
+/// The request ids under which one round is logged.
 #[derive(Clone)]
-struct KeyIds {
-    /// How often the call has started, from 1.
+struct RoundIds {
+    /// The number of the round, starting at 1.
     round: u32,
     start: String,
     end: String,
-    /// For the changes of an atomic tool. It is the same in all rounds, so they are written once.
+    /// For an atomic tool's commit. It is the same in every round, so the changes are applied only once.
     commit: String,
 }
 
-impl KeyIds {
+impl RoundIds {
     fn new(key: &str, round: u32) -> Self {
         let start = format!("{key}:{round}");
         Self {
@@ -65,12 +64,12 @@ impl KeyIds {
     }
 }
 
-/// The beginning of the request ids of an idempotency key.
-fn request_key(key: &str) -> String {
+/// The prefix of a key's request ids.
+fn hash_key(key: &str) -> String {
     format!("once:{}", blake3::hash(key.as_bytes()).to_hex())
 }
 
-/// The failure of a call whose idempotency key belongs to a different one.
+/// The error for a key that was already used for a different call.
 pub(super) fn key_reused() -> Failure {
     Failure::key_reused(
         "the idempotency key was already used for a call with another tool or other arguments; hint: use a unique key \
@@ -78,70 +77,33 @@ pub(super) fn key_reused() -> Failure {
     )
 }
 
-/// The call that has an idempotency key.
+/// Which call turned out to own the key.
 enum KeyOwner {
-    /// This call. It has run.
+    /// This call, which has run.
     This(Box<ExecuteToolResponse>),
-    /// The call of an earlier request. This call has not run.
+    /// An earlier call. This call hasn't run.
     Other(Box<ToolCall>, StartedCall),
-    /// The call of the next round. This call has run, but counted as lost before its end.
+    /// The next round. This call ran, but was declared lost before it finished.
     Next(Box<ToolCall>),
 }
 
-/// The start of a call, as the log has it.
+/// The logged start of a call.
 struct StartedCall {
     call_id: String,
     node: u64,
     position: u64,
 }
 
-/// What became of the call that has the key.
-enum Waited {
+/// The outcome of waiting for the owner of a key.
+enum WaitOutcome {
     Ended(Box<ExecuteToolResponse>),
-    /// It was lost, and may start again.
+    /// The owner was lost, and the call may start again.
     Lost,
-    /// It did not run, so the key is free.
+    /// The owner never ran, so the key is free.
     KeyIsFree,
 }
 
-impl CallJournal {
-    /// The beginning of the request ids of a call's key.
-    async fn key_of(&self, call: &ToolCall) -> Result<String, Failure> {
-        // In the first release, all principals shared the keys. Its data may have a call of this principal.
-        let shared = request_key(&call.idempotency_key);
-        let first = KeyIds::new(&shared, 1);
-        if let Some(Answer::CallStarted { position, .. }) =
-            self.stored_answer(call, &first.start).await?
-            && self.event_at(position).await?.principal.name == call.principal.name
-        {
-            return Ok(shared);
-        }
-        // Otherwise, somebody could get the response to the call of somebody else.
-        let own = format!("{}\n{}", call.principal.name, call.idempotency_key);
-        Ok(request_key(&own))
-    }
-
-    /// Whether the log has the start of a call with this key.
-    pub(super) async fn has_started(&self, call: &ToolCall) -> Result<bool, Failure> {
-        let ids = KeyIds::new(&self.key_of(call).await?, 1);
-        Ok(self.logged_answer(call, &ids.start).await?.is_some())
-    }
-}
-
-/// Runs calls with an idempotency key.
-pub(crate) struct Idempotency {
-    pub replica: Arc<Replica>,
-    pub peers: Peers,
-    pub journal: Arc<CallJournal>,
-    pub catalog: Arc<Catalog>,
-    pub intake: Arc<Intake>,
-    pub prefetcher: Arc<Prefetcher>,
-    pub dispatcher: Arc<Dispatcher>,
-    pub committer: Arc<Committer>,
-    pub executor: Arc<Executor>,
-}
-
-impl Idempotency {
+impl Router {
     /// Runs a call with an idempotency key, or returns the recorded response if it has run before.
     pub(super) async fn run_once(
         self: &Arc<Self>,
@@ -149,17 +111,16 @@ impl Idempotency {
         journal: Journal,
         context: &RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let key = self.journal.key_of(&call).await?;
+        let key = self.key_prefix(&call).await?;
         let mut round = 1;
         while round <= ROUNDS_MAX {
-            let ids = KeyIds::new(&key, round);
-            // The call runs to its end even if its caller goes away, because a repeated call returns its response.
+            let ids = RoundIds::new(&key, round);
+            // Spawned so that it finishes even if the caller disconnects, since a retry will want its response.
             let (user, permit) = (TokenUser::of(context), context.permit.clone());
-            let run = self
-                .clone()
-                .run_with_key(call, ids.clone(), journal, user, permit);
+            let this = self.clone();
+            let run = this.claim_and_run(call, ids.clone(), journal == Journal::Full, user, permit);
             let owner = self.journal.spawn(run).await.flatten();
-            let other = match owner.map_err(|failure| self.in_round(round, failure))? {
+            let other = match owner.map_err(|failure| self.round_failure(round, failure))? {
                 KeyOwner::This(response) => return Ok(*response),
                 KeyOwner::Other(this, other) => {
                     call = *this;
@@ -176,10 +137,10 @@ impl Idempotency {
                 }
             };
             self.check_same_arguments(&call, other.position).await?;
-            match self.wait_for_other(&call, &ids, other).await? {
-                Waited::Ended(response) => return Ok(*response),
-                Waited::Lost => round += 1,
-                Waited::KeyIsFree => {}
+            match self.wait_for_owner(&call, &ids, other).await? {
+                WaitOutcome::Ended(response) => return Ok(*response),
+                WaitOutcome::Lost => round += 1,
+                WaitOutcome::KeyIsFree => {}
             }
         }
         Err(Failure::Unavailable(format!(
@@ -187,46 +148,67 @@ impl Idempotency {
         )))
     }
 
-    /// The failure of a round. An earlier round may have taken effect, even if this one has not.
-    fn in_round(&self, round: u32, failure: Failure) -> Failure {
+    /// Adjusts the error of a later round: an earlier round may have taken effect, even if this one didn't.
+    fn round_failure(&self, round: u32, failure: Failure) -> Failure {
         if round == 1 || failure.maybe_done() {
             return failure;
         }
         let status = self.replica.status(failure);
         Failure::Remote(match status.code() {
-            // Clients wait for a free worker only if the call is not done.
+            // Clients only wait for a free worker if the error says that the call had no effect.
             Code::ResourceExhausted => status,
             _ => after_lost_attempt(&status),
         })
     }
 
-    /// Runs a call and logs its end, unless another call has its key. Holds the permit until then.
-    async fn run_with_key(
+    /// The prefix of the request ids for a call's key.
+    async fn key_prefix(&self, call: &ToolCall) -> Result<String, Failure> {
+        // In the first release, keys were shared between principals. Its data may still hold a call by this principal.
+        let shared = hash_key(&call.idempotency_key);
+        let first = RoundIds::new(&shared, 1);
+        if let Some(Answer::CallStarted { position, .. }) =
+            self.journal.local_answer(call, &first.start).await?
+            && self.journal.event_at(position).await?.principal.name == call.principal.name
+        {
+            return Ok(shared);
+        }
+        // Scope the key to the principal, or one user could fetch another's response.
+        let own = format!("{}\n{}", call.principal.name, call.idempotency_key);
+        Ok(hash_key(&own))
+    }
+
+    /// Whether a call has an idempotency key under which a direct call has already started.
+    pub(super) async fn is_key_used(&self, call: &ToolCall) -> Result<bool, Failure> {
+        if call.idempotency_key.is_empty() {
+            return Ok(false);
+        }
+        let ids = RoundIds::new(&Box::pin(self.key_prefix(call)).await?, 1);
+        let start = Box::pin(self.journal.latest_answer(call, &ids.start));
+        Ok(start.await?.is_some())
+    }
+
+    /// Tries to claim the key and, if that succeeds, runs the call and logs its end. Holds the request's permit until
+    /// then.
+    async fn claim_and_run(
         self: Arc<Self>,
         mut call: ToolCall,
-        ids: KeyIds,
-        journal: Journal,
+        ids: RoundIds,
+        with_arguments: bool,
         user: TokenUser,
         _permit: Option<RequestPermit>,
     ) -> Result<KeyOwner, Failure> {
+        let journal = &self.journal;
         if !call.request.parameters_if_declared.is_empty()
-            && self
-                .journal
-                .logged_answer(&call, &ids.start)
-                .await?
-                .is_none()
+            && journal.latest_answer(&call, &ids.start).await?.is_none()
         {
-            Box::pin(self.intake.add_declared_arguments(&mut call, true)).await?;
+            Box::pin(self.add_declared_arguments(&mut call, true)).await?;
         }
-        let _running = self.journal.mark_running(&call.call_id);
-        let (version, with_arguments) =
-            (self.catalog.tool_version(&call), journal == Journal::Full);
-        let start = self
-            .journal
-            .log_start(&call, &version, &ids.start, ids.round, with_arguments);
+        let _running = journal.mark_running(&call.call_id);
+        let version = self.catalog.tool_version(&call);
+        let start = journal.log_start(&call, &version, &ids.start, ids.round, with_arguments);
         let start = start.await;
         if start.as_ref().is_err_and(Failure::maybe_done) {
-            // The log may have the start of this call, which will not run.
+            // The start may have been logged, but this call won't run.
             self.release_key(&call, &ids).await;
         }
         let Answer::CallStarted {
@@ -246,7 +228,8 @@ impl Idempotency {
             return Ok(KeyOwner::Other(Box::new(call), other));
         }
         if !call.request.parameters_if_declared.is_empty() {
-            // The key has become free just now. The next attempt waits for the tool, and gives it all its arguments.
+            // The key was released just now, so the optional arguments are still unresolved. The client's retry will
+            // wait for the tool and resolve them.
             self.release_key(&call, &ids).await;
             return Err(Failure::Unavailable(
                 "the tool is not known yet; hint: retry".into(),
@@ -258,83 +241,79 @@ impl Idempotency {
         })
     }
 
-    /// Runs a call that has its key, and logs its end. If the call does not run, other calls get the key. `None` if its
-    /// round has ended without it.
+    /// Runs the call that owns the key, and logs its end. Releases the key if the tool never ran. `None` if the round
+    /// was declared lost meanwhile.
     async fn run_and_hold_key(
         self: &Arc<Self>,
         call: &ToolCall,
-        ids: &KeyIds,
+        ids: &RoundIds,
         user: &TokenUser,
     ) -> Result<Option<ExecuteToolResponse>, Failure> {
         let started = Instant::now();
         let mut call_end = CallEnd::Shared(ids.commit.clone());
         let run = async {
-            let response = self.executor.run(call, &mut call_end).await?;
-            match ids.round {
-                1 => Ok(response),
-                _ => {
-                    Box::pin(
-                        self.committer
-                            .commit_response(call, response, &mut call_end),
-                    )
-                    .await
-                }
+            let response = self.transactions.run(call, &mut call_end).await?;
+            if ids.round == 1 {
+                return Ok(response);
             }
+            let commit = self
+                .transactions
+                .commit_response(call, response, &mut call_end);
+            Box::pin(commit).await
         };
         let result = tokio::select! {
             result = run => Some(result),
-            () = self.until_access_ends(user, call.session_id()) => None,
+            () = self.until_revoked(user, call.session_id()) => None,
             never = self.hold_key(call, ids) => match never {},
         };
         let result = match result {
             Some(result) if matches!(call_end, CallEnd::Written) => return result.map(Some),
-            // Its error may only say that it could no longer write. The next attempt of the job must not get this answer.
+            // The tool may only have failed because its writes were fenced. The job's next attempt must not get this
+            // response.
             Some(Ok(response)) if !response.success && self.has_outlived_attempt(call).await => {
-                Err(lost(&call.call_id, LoggedOutcome::Lost.as_str()))
+                Err(call_lost(&call.call_id, LoggedOutcome::Lost.as_str()))
             }
             Some(result) => result,
             None => Err(cancelled()),
         };
-        let ending = ending_with_result(&result);
+        let end = end_with_result(&result);
         let did_not_run = result.as_ref().is_err_and(|failure| !failure.maybe_done());
         if did_not_run && self.release_key(call, ids).await {
-            // The next call with this key uses the other request id.
-            let _ = self
-                .journal
-                .log_end_or_warn(call, &end_id(&call.call_id), ending)
-                .await;
+            // Leave the round's request id free for the key's next owner.
+            let request_id = end_id(&call.call_id);
+            let _ = self.journal.log_end_or_warn(call, &request_id, end).await;
             return result.map(Some);
         }
         if started.elapsed() >= KEY_CHECK_INTERVAL {
-            // The log must not forget the start before the end.
+            // The start must not expire before the end does.
             self.renew_key(call, ids).await;
         }
-        let logged = self.journal.log_end(call, &ids.end, ending).await?;
+        let logged = self.journal.log_end(call, &ids.end, end).await?;
         let response = result?;
-        let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if outcome == LoggedOutcome::Lost.as_str());
+        let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if LoggedOutcome::from_name(outcome) == Some(LoggedOutcome::Lost));
         Ok((!counts_as_lost || !self.catalog.is_idempotent(call)).then_some(response))
     }
 
-    /// Whether an attempt of a job has made a call, and has ended.
+    /// Whether a call was made by a job attempt that is now over.
     async fn has_outlived_attempt(&self, call: &ToolCall) -> bool {
         let Some(attempt) = attempt_of(&call.call_id) else {
             return false;
         };
-        // The leader may have refused a write before this node has applied the end.
-        self.prefetcher.new_read_index(call).await;
+        // The leader may have fenced a write before this node applied the end of the attempt.
+        self.dispatcher.prefetcher.new_read_index(call).await;
         matches!(self.replica.state.rows().attempt(attempt), Ok(None))
     }
 
-    /// Keeps the start of a running call in the log's memory of requests, which forgets old ones.
-    async fn hold_key(&self, call: &ToolCall, ids: &KeyIds) -> Infallible {
+    /// Keeps renewing a running call's key, because the state machine forgets old request ids.
+    async fn hold_key(&self, call: &ToolCall, ids: &RoundIds) -> Infallible {
         loop {
             tokio::time::sleep(KEY_CHECK_INTERVAL).await;
             self.renew_key(call, ids).await;
         }
     }
 
-    /// Lets the log remember the start of a call for the full time from now on, if it could forget it soon.
-    async fn renew_key(&self, call: &ToolCall, ids: &KeyIds) {
+    /// Renews the key if it could expire soon.
+    async fn renew_key(&self, call: &ToolCall, ids: &RoundIds) {
         let (session_id, request_id) = (call.session_id().to_owned(), ids.start.clone());
         let is_recent = self.replica.read_blocking(move |state| {
             let is_recent = state.rows().has_recent_answer(&session_id, &request_id);
@@ -348,11 +327,11 @@ impl Idempotency {
         }
     }
 
-    /// Lets other calls have the key of a call that did not run. Returns false if the cluster does not support this.
-    async fn release_key(&self, call: &ToolCall, ids: &KeyIds) -> bool {
+    /// Releases the key of a call that didn't run. Returns false if the cluster doesn't support that.
+    async fn release_key(&self, call: &ToolCall, ids: &RoundIds) -> bool {
         match self.propose_key(call, ids, true).await {
             Ok(_) => true,
-            // The key may be free, so the end must not be logged under the id that the next call uses.
+            // The key may have been released, so the end must not use the request id that its next owner needs.
             Err(failure) => failure.maybe_done(),
         }
     }
@@ -360,7 +339,7 @@ impl Idempotency {
     async fn propose_key(
         &self,
         call: &ToolCall,
-        ids: &KeyIds,
+        ids: &RoundIds,
         released: bool,
     ) -> Result<Answer, Failure> {
         let body = Body::HoldCallKey(HoldCallKey {
@@ -374,67 +353,58 @@ impl Idempotency {
             .await
     }
 
-    /// Refuses a key that belongs to a call with different arguments.
+    /// Fails if the key's owner, which started at `position`, had different arguments.
     async fn check_same_arguments(&self, call: &ToolCall, position: u64) -> Result<(), Failure> {
         let context = self.replica.internal_context(&call.principal)?;
-        let mut digests = Vec::new();
-        for digest in digests_of_same_call(call) {
-            digests.push(
-                self.replica
-                    .sealer()
-                    .logged_digest(&context, call.session_id(), digest)
-                    .await?,
-            );
+        let (sealer, mut digests) = (self.replica.sealer(), Vec::new());
+        for digest in equivalent_digests(call) {
+            let logged = sealer.logged_digest(&context, call.session_id(), digest);
+            digests.push(logged.await?);
         }
-        // The leader has answered. This node may not have the start of the call yet.
+        // The answer came from the leader, so this node may not have applied the start yet.
         self.replica.barrier(&context).await?;
         match self.journal.event_at(position).await?.payload {
-            Payload::CallStarted(stored::CallStarted {
-                arguments_digest, ..
-            }) if digests.contains(&arguments_digest) => Ok(()),
+            Payload::CallStarted(start) if digests.contains(&start.arguments_digest) => Ok(()),
             _ => Err(key_reused()),
         }
     }
 
-    /// Waits for the end of a call that another request has started.
-    async fn wait_for_other(
+    /// Waits for the call that owns the key to finish.
+    async fn wait_for_owner(
         &self,
         call: &ToolCall,
-        ids: &KeyIds,
+        ids: &RoundIds,
         StartedCall { call_id, node, .. }: StartedCall,
-    ) -> Result<Waited, Failure> {
-        let mut other = self.other_call(node, &call_id, call);
+    ) -> Result<WaitOutcome, Failure> {
+        let mut other = self.probe(node, &call_id, call);
         loop {
-            // Check this first: if the call ends between the two checks, its end is in the log.
-            let may_run = self.may_run(&mut other).await;
+            // Probe first: if the call finishes between the two checks, its end will be in the log.
+            let may_be_running = self.may_be_running(&mut other).await;
             let end = self.journal.logged_end(call, &ids.end).await?;
-            if end.is_some() && self.has_key(call, ids, &call_id).await? == Some(false) {
+            if end.is_some() && self.owns_key(call, ids, &call_id).await? == Some(false) {
                 // The end belongs to another call.
-                return Ok(Waited::KeyIsFree);
+                return Ok(WaitOutcome::KeyIsFree);
             }
             if let Some(Answer::Committed {
                 call: Some(ended), ..
-            }) = self.journal.logged_answer(call, &ids.commit).await?
+            }) = self.journal.latest_answer(call, &ids.commit).await?
             {
                 let response = self.journal.committed_response(call, ended).await?;
-                return Ok(Waited::Ended(Box::new(response)));
+                return Ok(WaitOutcome::Ended(Box::new(response)));
             }
             match end {
                 Some((outcome, result)) => match LoggedOutcome::from_name(&outcome) {
                     Some(LoggedOutcome::Ok | LoggedOutcome::Raised) if !result.is_empty() => {
-                        let response = self
-                            .journal
-                            .recorded_response(call, &call_id, result)
-                            .await?;
-                        return Ok(Waited::Ended(Box::new(response)));
+                        let response = self.journal.recorded_response(call, &call_id, result);
+                        return Ok(WaitOutcome::Ended(Box::new(response.await?)));
                     }
-                    Some(LoggedOutcome::Refused) => return Ok(Waited::Lost),
-                    _ if self.may_run_again(call).await? => return Ok(Waited::Lost),
-                    _ => return Err(lost(&call_id, &outcome)),
+                    Some(LoggedOutcome::Refused) => return Ok(WaitOutcome::Lost),
+                    _ if self.may_run_again(call).await? => return Ok(WaitOutcome::Lost),
+                    _ => return Err(call_lost(&call_id, &outcome)),
                 },
-                None if may_run => {}
-                None if self.has_key(call, ids, &call_id).await? != Some(true) => {
-                    return Ok(Waited::KeyIsFree);
+                None if may_be_running => {}
+                None if self.owns_key(call, ids, &call_id).await? != Some(true) => {
+                    return Ok(WaitOutcome::KeyIsFree);
                 }
                 None if self.may_run_again(call).await? => {
                     let lost_call = ToolCall {
@@ -442,12 +412,12 @@ impl Idempotency {
                         reads: None,
                         ..call.clone()
                     };
-                    // The real end may still come first. The next check finds out.
+                    // The real end may still win this race. The next iteration finds out.
                     self.journal
-                        .log_end(&lost_call, &ids.end, lost_with_node())
+                        .log_end(&lost_call, &ids.end, end_of_lost_node())
                         .await?;
                 }
-                None => return Err(lost(&call_id, LoggedOutcome::Lost.as_str())),
+                None => return Err(call_lost(&call_id, LoggedOutcome::Lost.as_str())),
             }
             if !call.has_time_for(POLL_INTERVAL) {
                 return Err(CallError::DeadlineExceeded { maybe: true }.into());
@@ -456,33 +426,31 @@ impl Idempotency {
         }
     }
 
-    /// Whether a lost call may start again. After the loss of a node, its tool may be unknown for a while.
+    /// Whether a lost call may start again. Waits for its tool, which can be unknown for a while after a node is lost.
     pub(super) async fn may_run_again(&self, call: &ToolCall) -> Result<bool, Failure> {
         if !call.is_idempotent() {
-            self.catalog
-                .wait_for_tool(call.tool(), &call.pool, call.deadline)
-                .await?;
+            self.catalog.wait_for_tool_of(call).await?;
         }
         Ok(self.catalog.is_idempotent(call))
     }
 
-    /// Whether the key belongs to this call, according to the log. `None` if the key is free.
-    async fn has_key(
+    /// Whether `call_id` owns the key, according to the log. `None` if the key is free.
+    async fn owns_key(
         &self,
         call: &ToolCall,
-        ids: &KeyIds,
+        ids: &RoundIds,
         call_id: &str,
     ) -> Result<Option<bool>, Failure> {
-        Ok(match self.journal.logged_answer(call, &ids.start).await? {
+        Ok(match self.journal.latest_answer(call, &ids.start).await? {
             Some(Answer::CallStarted { call_id: owner, .. }) => Some(owner == call_id),
             _ => None,
         })
     }
 
-    /// A call that may run on another node. `call` decides how long that node may be unreachable: an idempotent call can
-    /// start again at once.
-    pub(super) fn other_call(&self, node: u64, call_id: &str, call: &ToolCall) -> OtherCall {
-        OtherCall {
+    /// Creates a probe for the call `call_id` on `node`. If `call` is idempotent, an unreachable node gets no grace
+    /// period, because running it again is safe.
+    pub(super) fn probe(&self, node: u64, call_id: &str, call: &ToolCall) -> CallProbe {
+        CallProbe {
             node,
             call_id: call_id.to_owned(),
             unreachable_since: None,
@@ -494,12 +462,12 @@ impl Idempotency {
         }
     }
 
-    /// Whether a call runs, as far as its node can be reached.
-    pub(super) async fn may_run(&self, call: &mut OtherCall) -> bool {
+    /// Whether the probed call may still be running.
+    pub(super) async fn may_be_running(&self, call: &mut CallProbe) -> bool {
         if call.node == self.replica.id() {
             return self.dispatcher.has_call(&call.call_id);
         }
-        match self.peers.has_call(call.node, &call.call_id).await {
+        match self.catalog.peers.has_call(call.node, &call.call_id).await {
             Some(is_running) => {
                 call.unreachable_since = None;
                 is_running
@@ -512,8 +480,8 @@ impl Idempotency {
     }
 }
 
-/// A call that was started by another request, and whether its node can be reached.
-pub(super) struct OtherCall {
+/// Tracks whether a call that another request started is still alive.
+pub(super) struct CallProbe {
     node: u64,
     call_id: String,
     unreachable_since: Option<Instant>,

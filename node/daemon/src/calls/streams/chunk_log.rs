@@ -1,5 +1,7 @@
-//! Streams of pools with `journal = "full"`: a chunk is in the log before the client receives it. While one entry is
-//! written, the chunks for the next one are collected.
+//! Logs the chunks of a stream whose pool has `journal = "full"`.
+//!
+//! A chunk is in the log before the client receives it, so the stream can be resumed on any node. While one log entry
+//! is being written, the chunks for the next one accumulate.
 
 use std::sync::Arc;
 
@@ -12,81 +14,80 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::repetition::Repetition;
-use super::{BUFFERED_CHUNKS_MAX, Streams};
-use crate::dispatch::journal::{cancelled, failed};
-use crate::dispatch::{LoggedOutcome, OpenCall, StreamRun};
+use super::BUFFERED_CHUNKS_MAX;
+use super::replay::ReplayCheck;
+use crate::calls::Router;
+use crate::dispatch::journal::{LoggedOutcome, OpenCall, StreamTimer, cancelled, end_of_failure};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 
-/// Maximum number of chunks in one entry of the log.
+/// The maximum number of chunks in one log entry.
 const ENTRY_CHUNKS_MAX: usize = 256;
 
-/// The request id for an entry with chunks.
+/// The request id for a batch of chunks.
 pub(super) fn batch_id(call_id: &str, batch: u64) -> String {
     format!("call:{call_id}:chunks:{batch}")
 }
 
-impl Streams {
-    /// Runs a streaming call and logs its chunks. Returns the chunks after those that it repeats.
+impl Router {
+    /// Runs a stream, and logs its chunks. The chunks that `replay` expects to be repeated aren't sent to the client.
     pub(super) async fn stream_with_log(
         self: &Arc<Self>,
         call: ToolCall,
-        repetition: Repetition,
+        replay: ReplayCheck,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let call = Arc::new(call);
         let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
-        let run = StreamRun::begin(&call, self.replica.id());
-        let chunks = match self.start_stream(&call).await {
+        let timer = StreamTimer::begin(&call, self.replica.id());
+        let chunks = match self.dispatcher.start_stream(&call).await {
             Ok(chunks) => chunks,
             Err(failure) => {
-                open.end(failed(&failure)).await?;
+                open.end(end_of_failure(&failure)).await?;
                 return Err(failure);
             }
         };
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
-        let streams = self.clone();
+        let router = self.clone();
         tokio::spawn(async move {
             let mut count = 0;
-            let result = streams
-                .log_chunks(&call, chunks, &client, repetition, &mut count)
-                .await;
-            let mut ending = match &result {
+            let logged = router.log_chunks(&call, chunks, &client, replay, &mut count);
+            let result = logged.await;
+            let mut end = match &result {
                 Ok(returned) => EndCall {
-                    outcome: LoggedOutcome::Ok.as_str().to_owned(),
-                    // Among the chunks, a node of an earlier release would resume it as a yielded value.
+                    // Store the return value here. If it were a chunk, an older node would resume it as a yielded
+                    // value.
                     result: (returned.as_ref())
                         .map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
-                    ..EndCall::default()
+                    ..LoggedOutcome::Ok.into_end("")
                 },
                 Err(failure) => EndCall {
                     // A client that resumes the stream gets this message.
                     result: failure.to_string().into_bytes(),
-                    ..failed(failure)
+                    ..end_of_failure(failure)
                 },
             };
-            ending.chunks = count;
-            if let Some(run) = run {
-                run.add_to_end(&mut ending);
+            end.chunks = count;
+            if let Some(timer) = timer {
+                timer.add_to_end(&mut end);
             }
-            let logged = open.end(ending).await;
-            // The client sees the end of the stream only after the log has it.
+            let logged = open.end(end).await;
+            // The client only sees the end of the stream once it is logged.
             if let Some(last) = logged.and(result).transpose() {
-                let last = last.map_err(|failure| streams.replica.status(failure));
+                let last = last.map_err(|failure| router.replica.status(failure));
                 let _ = client.send(last.map(ToolChunk::of_result)).await;
             }
         });
         Ok(Box::pin(ReceiverStream::new(response)))
     }
 
-    /// Logs the chunks of a stream, and sends those after the repeated ones to the client. `count` is the number of chunks
-    /// in the log, also after an error. Returns what the generator has returned.
+    /// Logs each batch of chunks, and then sends the new ones to the client. Returns the generator's return value.
+    /// `count` is the number of chunks, and is valid even after an error.
     async fn log_chunks(
         &self,
         call: &ToolCall,
         chunks: ResponseStream<ToolChunk>,
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
-        mut repetition: Repetition,
+        mut replay: ReplayCheck,
         count: &mut u64,
     ) -> Result<Option<ExecuteToolResponse>, Failure> {
         let mut chunks = chunks.ready_chunks(ENTRY_CHUNKS_MAX);
@@ -97,7 +98,7 @@ impl Streams {
                 () = client.closed() => return Err(cancelled()),
             };
             let Some(results) = results else {
-                return repetition.check().map(|()| returned);
+                return replay.check().map(|()| returned);
             };
             let first = *count;
             let mut new_chunks = Vec::with_capacity(results.len());
@@ -130,15 +131,14 @@ impl Streams {
                     chunks: new_chunks.iter().map(ToolChunk::encode_to_vec).collect(),
                 });
                 let request_id = batch_id(&call.call_id, batch);
-                let logged = self
-                    .replica
-                    .propose_for(&call.principal, &request_id, body)
-                    .await;
-                logged.map_err(|failure| self.journal.not_logged(call, failure))?;
+                let logged = self.replica.propose_for(&call.principal, &request_id, body);
+                logged
+                    .await
+                    .map_err(|failure| self.journal.not_logged(call, failure))?;
                 batch += 1;
             }
             for chunk in new_chunks {
-                if repetition.is_new(&chunk)? && client.send(Ok(chunk)).await.is_err() {
+                if replay.is_new(&chunk)? && client.send(Ok(chunk)).await.is_err() {
                     return Err(cancelled());
                 }
             }

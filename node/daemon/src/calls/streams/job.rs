@@ -1,11 +1,17 @@
-//! Follows a job. Its row says which attempt counts, and the node of that attempt has the items.
+//! Streams the items of a job to a client, such as the tokens of a chat turn.
+//!
+//! The job's row says which attempt is current, and that attempt's node has the items in `runner::items`. A reader task
+//! turns them into `JobUpdate`s, which `web/api/routes/streams.rs` sends to HTTP clients as server-sent events. Nothing
+//! is skipped or repeated silently: the client gets `gap` if items were lost, and `restart` if it must discard what it
+//! has.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use snakepit_machine::{JobState, check_job_name};
-use snakepit_pool::Provider;
+use snakepit_machine::{ID_BYTES_MAX, JobState, check_job_name};
+use snakepit_pool::{Provider, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
 use snakepit_proto::session::{Job, JobUpdate, StreamJobRequest};
@@ -15,37 +21,25 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::offset::{Offset, attempt_key};
-use crate::calls::durable::SubmittedCall;
-use crate::dispatch::Dispatcher;
-use crate::failure::Failure;
-use crate::jobs::{FollowedJob, Jobs, response_of};
+use crate::calls::Router;
+use crate::calls::accept::IDEMPOTENCY_KEY;
+use crate::dispatch::journal::LoggedOutcome;
+use crate::failure::{Failure, check_length};
+use crate::jobs::{FollowedJob, response_of};
 use crate::messages::convert::ResponseStream;
-use crate::peers::Peers;
-use crate::replica::{Replica, RequestContext};
-use crate::runner::ItemBuffers;
-use crate::runner::items::yielded;
+use crate::replica::RequestContext;
+use crate::runner::yielded;
 use crate::shares::Share;
-use crate::tools::Catalog;
 
-/// How long to wait for the node of an attempt that is over. Then its items count as lost.
+/// How long to wait for the remaining items of a finished attempt before they count as lost.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Batches = BoxStream<'static, ReadItemsResponse>;
 
-/// Streams the items of jobs.
-pub(crate) struct JobStreams {
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) jobs: Arc<Jobs>,
-    pub(crate) peers: Peers,
-    pub(crate) catalog: Arc<Catalog>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) items: Arc<ItemBuffers>,
-}
-
-/// One stream. It fetches the next batch only when its client has room, so a slow client costs no memory.
+/// The task behind one stream. It only fetches the next batch when the client is ready for it, so a slow client uses no
+/// extra memory.
 struct Reader {
-    streams: Arc<JobStreams>,
+    router: Arc<Router>,
     job: FollowedJob,
     arrays: Arrays,
     offset: Offset,
@@ -53,9 +47,9 @@ struct Reader {
     updates: mpsc::Sender<Result<JobUpdate, Status>>,
 }
 
-impl JobStreams {
-    /// The stream of a job in a session that the caller may use.
-    pub(crate) async fn follow(
+impl Router {
+    /// Streams an existing job. The caller must already have checked access to its session.
+    pub(crate) async fn stream_job(
         self: &Arc<Self>,
         context: RequestContext,
         request: StreamJobRequest,
@@ -66,26 +60,35 @@ impl JobStreams {
         let (permit, arrays) = (self.replica.watch_permit(&context)?, context.arrays);
         let key = (request.session_id, request.name);
         let mut job = FollowedJob::new(self.jobs.clone(), context, key);
-        // So that a rejection comes before the stream begins.
+        // Read once up front, so that a rejection is returned before the stream starts.
         let position = job.read().await?.position;
-        Ok(self.start(job, Some(position), permit, arrays, offset, None))
+        Ok(self.spawn_reader(job, Some(position), permit, arrays, offset, None))
     }
 
-    /// The stream of a job that this request has submitted. Its id comes before any error.
-    pub(super) fn follow_submitted(
+    /// Submits a call as a job, and streams it. The first update carries the job's id, before any error can occur.
+    /// `job_key` is an idempotency key that only applies because the call became a job.
+    pub(super) async fn stream_as_job(
         self: &Arc<Self>,
-        context: RequestContext,
-        permit: Share,
-        submitted: SubmittedCall,
-        deadline: Option<std::time::Instant>,
-    ) -> ResponseStream<JobUpdate> {
-        let (arrays, deadline) = (context.arrays, deadline.map(Instant::from_std));
+        mut call: ToolCall,
+        job_key: String,
+        mut context: RequestContext,
+    ) -> Result<ResponseStream<JobUpdate>, Failure> {
+        if call.idempotency_key.is_empty() && !job_key.is_empty() {
+            check_length(IDEMPOTENCY_KEY, &job_key, ID_BYTES_MAX)?;
+            call.idempotency_key = job_key;
+            let argument = call.request.parameters.remove_entry(IDEMPOTENCY_KEY);
+            call.request.parameters_if_declared.extend(argument);
+        }
+        context.check_may_wait()?;
+        let permit = self.replica.watch_permit(&context)?;
+        let submitted = self.submit_call(&mut call, &mut context).await?;
+        let (arrays, deadline) = (context.arrays, call.deadline.map(Instant::from_std));
         let key = (submitted.session_id, submitted.name);
         let job = FollowedJob::new(self.jobs.clone(), context, key).submitted_at(submitted.index);
-        self.start(job, None, permit, arrays, Offset::default(), deadline)
+        Ok(self.spawn_reader(job, None, permit, arrays, Offset::default(), deadline))
     }
 
-    fn start(
+    fn spawn_reader(
         self: &Arc<Self>,
         job: FollowedJob,
         position: Option<u64>,
@@ -96,7 +99,7 @@ impl JobStreams {
     ) -> ResponseStream<JobUpdate> {
         let (updates, mut receiver) = mpsc::channel(1);
         let mut reader = Reader {
-            streams: self.clone(),
+            router: self.clone(),
             job,
             arrays,
             offset,
@@ -106,7 +109,7 @@ impl JobStreams {
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let _permit = permit;
             if let Err(failure) = reader.run(position).await {
-                let status = reader.streams.replica.status(failure);
+                let status = reader.router.replica.status(failure);
                 let status = Failure::Remote(status).of_job(&reader.job.id());
                 let _ = reader.updates.send(Err(status.into_status())).await;
             }
@@ -126,16 +129,16 @@ impl JobStreams {
 }
 
 impl Reader {
-    /// `position` is that of the job's submit, if the job has been read already.
+    /// Follows the job until it ends. `position` is that of its submit event, if the job has already been read.
     async fn run(&mut self, mut position: Option<u64>) -> Result<(), Failure> {
         let job_id = self.job.id();
         self.send(|update| update.job_id = job_id).await;
-        // The ids of the attempt that `batches` reads, and of the last one that was read to its end.
+        // The attempt that `batches` is reading, and the last attempt that was read to its end.
         let (mut running, mut finished) = (String::new(), String::new());
         let mut batches = stream::empty().boxed();
         loop {
             let mut job = self.job.read().await?;
-            // Another job has taken the name. This concerns even a client without items.
+            // A different job now has this name. Tell the client even if it has no items yet.
             let earlier = position.replace(job.position);
             if earlier.is_some_and(|earlier| earlier != job.position) {
                 self.offset = Offset::default();
@@ -145,22 +148,23 @@ impl Reader {
             let is_open = state.is_some_and(JobState::is_open);
             if state != Some(JobState::Running) {
                 batches = stream::empty().boxed();
-                // Before a retry, the rest of the failed attempt is of no use.
+                // If a retry is pending, the failed attempt's remaining items are useless.
                 let is_over = !is_open || (!job.cron.is_empty() && job.attempt == 0);
                 if !is_over || (job.call_id.is_empty() && job.cron.is_empty()) {
-                    // The items so far are void, and the next attempt may be hours away or never come.
-                    self.enter(0, 0).await;
+                    // Tell the client now that its items are invalid, because the next attempt may be hours away or
+                    // never come.
+                    self.switch_to(0, 0).await;
                 } else if !job.call_id.is_empty() && job.call_id != finished {
-                    self.finish(&job).await?;
+                    self.drain_attempt(&job).await?;
                     finished.clone_from(&job.call_id);
                 }
             } else if job.call_id != running {
-                batches = self.open(&job).await;
+                batches = self.open_attempt(&job).await;
                 running.clone_from(&job.call_id);
             }
             if !is_open {
                 if let Some(result) = job.result.take() {
-                    let converted = self.streams.dispatcher.convert_arrays(result, self.arrays);
+                    let converted = self.router.dispatcher.convert_arrays(result, self.arrays);
                     job.result = Some(converted.await);
                 }
                 self.job.check_not_erased().await?;
@@ -171,7 +175,7 @@ impl Reader {
                 return response_of(job).map(drop);
             }
             loop {
-                // A node that is frozen sends nothing, but the leader then gives up its attempt.
+                // A frozen node sends nothing, but the leader eventually abandons its attempt, which changes the job.
                 tokio::select! {
                     changed = self.job.changed(self.deadline) => break changed?,
                     Some(batch) = batches.next() => self.deliver(batch).await?,
@@ -180,25 +184,26 @@ impl Reader {
         }
     }
 
-    /// Turns to the latest attempt of a job, and reads it from the offset.
-    async fn open(&mut self, job: &Job) -> Batches {
+    /// Switches to the job's latest attempt, and reads its items from the current offset.
+    async fn open_attempt(&mut self, job: &Job) -> Batches {
         let attempt = attempt_key(&job.call_id);
         if attempt != self.offset.attempt {
-            self.enter(attempt, 0).await;
+            self.switch_to(attempt, 0).await;
         }
         let request = ReadItemsRequest {
             call_id: job.call_id.clone(),
             run: self.offset.run,
             from: self.offset.next,
         };
-        match job.node == self.streams.replica.id() {
-            true => self.streams.items.read(request).boxed(),
-            false => self.streams.peers.read_items(job.node, request).boxed(),
+        let peers = &self.router.catalog.peers;
+        match job.node == self.router.replica.id() {
+            true => self.router.items.read(request).boxed(),
+            false => peers.read_items(job.node, request).boxed(),
         }
     }
 
-    /// Turns to a run of the function. A client that has items of another one must discard them.
-    async fn enter(&mut self, attempt: u64, run: u32) {
+    /// Switches to a run of the tool. If the client has items from a different run, tells it to discard them.
+    async fn switch_to(&mut self, attempt: u64, run: u32) {
         if (attempt, run) == (self.offset.attempt, self.offset.run) {
             return;
         }
@@ -214,7 +219,7 @@ impl Reader {
     }
 
     async fn deliver(&mut self, mut batch: ReadItemsResponse) -> Result<(), Failure> {
-        self.enter(self.offset.attempt, batch.run).await;
+        self.switch_to(self.offset.attempt, batch.run).await;
         self.skip_to(batch.first).await;
         if batch.items.is_empty() {
             return Ok(());
@@ -244,12 +249,12 @@ impl Reader {
         }
     }
 
-    /// Delivers the rest of an attempt that is over. Its result says how many items it had, so a client that has all of
-    /// them does not need its node.
-    async fn finish(&mut self, job: &Job) -> Result<(), Failure> {
+    /// Delivers the remaining items of a finished attempt. Its result includes the item count, so the attempt's node
+    /// isn't contacted if the client already has them all.
+    async fn drain_attempt(&mut self, job: &Job) -> Result<(), Failure> {
         let attempt = attempt_key(&job.call_id);
         if let Some((run, count)) = job.result.as_ref().and_then(yielded) {
-            self.enter(attempt, run).await;
+            self.switch_to(attempt, run).await;
             if self.offset.next < count {
                 self.fetch_rest(job).await?;
                 self.skip_to(count).await;
@@ -257,20 +262,21 @@ impl Reader {
             return Ok(());
         }
         if attempt != self.offset.attempt {
-            self.enter(attempt, 0).await;
+            self.switch_to(attempt, 0).await;
         }
-        // A response without a count comes from a tool that does not yield, or from an older worker or node.
-        let has_responded = matches!(job.outcome.as_str(), "ok" | "raised");
+        // A response has no count if the tool doesn't yield, or if the worker or node is from an older release.
+        let outcome = LoggedOutcome::from_name(&job.outcome);
+        let has_responded = matches!(outcome, Some(LoggedOutcome::Ok | LoggedOutcome::Raised));
         let is_complete = !has_responded && self.fetch_rest(job).await?;
-        if !is_complete && (self.offset.next > 0 || self.streams.may_yield(job)) {
+        if !is_complete && (self.offset.next > 0 || self.router.may_yield(job)) {
             self.send(|update| update.gap = true).await;
         }
         Ok(())
     }
 
-    /// Delivers what the node of an attempt has. Returns whether that node knows the attempt's items.
+    /// Delivers whatever the attempt's node still has. Returns whether that node tracked the attempt's items.
     async fn fetch_rest(&mut self, job: &Job) -> Result<bool, Failure> {
-        let mut batches = self.open(job).await;
+        let mut batches = self.open_attempt(job).await;
         while let Ok(Some(batch)) = timeout(FETCH_TIMEOUT, batches.next()).await {
             let (more, is_tracked) = (batch.more, batch.is_tracked);
             self.deliver(batch).await?;
@@ -281,15 +287,63 @@ impl Reader {
         Ok(false)
     }
 
-    /// If the client has left, this task is about to be aborted.
+    /// Sends an update. Failure is ignored: if the client has disconnected, this task is about to be aborted.
     async fn send(&self, fill: impl FnOnce(&mut JobUpdate)) {
-        if let Ok(room) = self.updates.reserve().await {
+        if let Ok(slot) = self.updates.reserve().await {
             let mut update = JobUpdate {
                 offset: self.offset.to_string(),
                 ..JobUpdate::default()
             };
             fill(&mut update);
-            room.send(Ok(update));
+            slot.send(Ok(update));
+        }
+    }
+}
+
+/// A client's position in a job's items. It is untrusted input, so it is only ever compared: the job's row alone
+/// determines which attempt is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Offset {
+    /// See [`attempt_key`].
+    attempt: u64,
+    /// The run of the tool within its attempt.
+    run: u32,
+    /// The number of the next item.
+    next: u64,
+}
+
+/// A short hash of an attempt's id. It differs between retries, cron runs, and jobs that reuse a name.
+fn attempt_key(call_id: &str) -> u64 {
+    let hash = blake3::hash(call_id.as_bytes());
+    u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+}
+
+impl Offset {
+    fn parse(text: &str) -> Result<Self, Failure> {
+        if matches!(text, "" | "0") {
+            return Ok(Self::default());
+        }
+        let parse = || {
+            let mut parts = text.splitn(3, '-');
+            Some(Self {
+                attempt: u64::from_str_radix(parts.next()?, 16).ok()?,
+                run: parts.next()?.parse().ok()?,
+                next: parts.next()?.parse().ok()?,
+            })
+        };
+        parse().ok_or_else(|| {
+            Failure::Invalid(format!(
+                "\"{text:.80}\" is not an offset in the stream of a job; hint: send the stream's last offset unchanged"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for Offset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.next {
+            0 => f.write_str("0"),
+            next => write!(f, "{:x}-{}-{next}", self.attempt, self.run),
         }
     }
 }

@@ -1,220 +1,113 @@
-//! Calls that return a stream. A stream that has started is not started again.
+//! Streaming calls. A client never receives the output of two different runs as if it were one.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `job` | Streams the items of a job, such as the tokens of a chat turn |
+//! | `chunk_log` | Logs the chunks of a direct stream, for `journal = "full"` |
+//! | `resume` | Resumes such a stream from the log |
+//! | `replay` | Checks that a rerun yields the same chunks as the lost run |
 
 mod chunk_log;
 mod job;
-mod offset;
-mod repetition;
+mod replay;
 mod resume;
 
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use prost::Message as _;
-use snakepit_machine::ID_BYTES_MAX;
-use snakepit_pool::{CallError, Journal, Pools, ToolCall};
-use snakepit_proto::bridge::ToolChunk;
-use tonic::{Code, Status};
+use futures_util::{StreamExt as _, stream};
+use snakepit_pool::{Journal, ToolCall};
+use snakepit_proto::bridge::{ExecuteToolRequest, ToolChunk};
+use snakepit_proto::session::JobUpdate;
+use snakepit_proto::values::Arrays;
 
-pub(crate) use self::job::JobStreams;
-use self::repetition::Repetition;
-use super::accept::{IDEMPOTENCY_KEY, start_span, to_peer};
-use crate::calls::durable::DurableCalls;
-use crate::calls::idempotency::Idempotency;
-use crate::calls::intake::Intake;
-use crate::dispatch::journal::{
-    note_reads, note_worker, outcome_of_failure, outcome_of_status, take_stream_reads,
-};
-use crate::dispatch::{CallJournal, CallRecorder, Dispatcher, LoggedOutcome};
-use crate::failure::{Failure, check_length};
+use self::replay::ReplayCheck;
+use super::Router;
+use super::plan::{CallMode, CallPlan, is_resumed};
+use crate::dispatch::journal::{CallRecorder, LoggedOutcome};
+use crate::dispatch::{on_stream_end, without_result};
+use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
-use crate::peers::Peers;
-use crate::replica::{Replica, RequestContext};
-use crate::tools::Catalog;
+use crate::replica::RequestContext;
 
-/// Name of the span of a stream on this node's workers.
-const SPAN: &str = "ToolStream";
-/// Maximum number of chunks that wait for the client.
+/// The maximum number of chunks buffered for a client.
 const BUFFERED_CHUNKS_MAX: usize = 64;
 
-/// Runs streaming calls.
-pub(crate) struct Streams {
-    pub(super) replica: Arc<Replica>,
-    pub(super) pools: Pools,
-    pub(super) peers: Peers,
-    pub(super) journal: Arc<CallJournal>,
-    pub(super) catalog: Arc<Catalog>,
-    pub(super) intake: Arc<Intake>,
-    pub(super) dispatcher: Arc<Dispatcher>,
-    pub(super) idempotency: Arc<Idempotency>,
-    pub(super) durable: Arc<DurableCalls>,
-    pub(super) job_streams: Arc<JobStreams>,
+/// The response to a streaming call. Each protocol encodes it in its own way.
+pub(crate) enum CallStream {
+    Chunks(ResponseStream<ToolChunk>),
+    /// The call became a job. This only happens if the request has `with_job`.
+    Job(ResponseStream<JobUpdate>),
 }
 
-impl Streams {
-    /// Whether the stream of a caller that can follow jobs is one. Only these can have an idempotency key.
-    pub(crate) async fn is_job(&self, call: &ToolCall) -> Result<bool, Failure> {
-        let has_key = !call.idempotency_key.is_empty();
-        let mut is_serial = Some(false);
-        if call.request.resume_call_id.is_empty() {
-            self.intake.wait_for_pool_of(call).await?;
-            // That does not wait with a key. But only a job that exists can do without its tool.
-            if has_key && !self.durable.is_job(call, false).await? {
-                let (tool, pool) = (call.tool(), &call.pool);
-                Box::pin(self.catalog.wait_for_tool(tool, pool, call.deadline)).await?;
-            }
-            is_serial = self.durable.is_serial(call);
-        }
-        match is_serial {
-            Some(false) if has_key => Err(Failure::Invalid(format!(
-                "tool {} is not serial, so its stream cannot have an idempotency key; hint: omit the key, or submit a job and stream that",
-                call.tool()
-            ))),
-            known => Ok(known.unwrap_or(has_key)),
-        }
-    }
-
-    /// Submits the call of a serial tool as a job, and follows it. For `job_key`, see [`ExecuteToolRequest`].
-    ///
-    /// [`ExecuteToolRequest`]: snakepit_proto::bridge::ExecuteToolRequest
-    pub(crate) async fn stream_as_job(
-        &self,
-        mut call: ToolCall,
-        job_key: String,
-        mut context: RequestContext,
-    ) -> Result<ResponseStream<ToolChunk>, Failure> {
-        if call.idempotency_key.is_empty() && !job_key.is_empty() {
-            check_length(IDEMPOTENCY_KEY, &job_key, ID_BYTES_MAX)?;
-            call.idempotency_key = job_key;
-            let argument = call.request.parameters.remove_entry(IDEMPOTENCY_KEY);
-            call.request.parameters_if_declared.extend(argument);
-        }
-        context.check_may_wait()?;
-        let permit = self.replica.watch_permit(&context)?;
-        let job = self.durable.submit_call(&mut call, &mut context).await?;
-        let updates = self
-            .job_streams
-            .follow_submitted(context, permit, job, call.deadline);
-        Ok(Box::pin(updates.map_ok(|update| ToolChunk {
-            job_update: update.encode_to_vec().into(),
-            ..ToolChunk::default()
-        })))
-    }
-
-    /// Runs a streaming call and records it as its pool's journal requires, or continues a recorded stream.
+impl Router {
+    /// Runs a streaming call, or resumes a journaled one.
     pub(crate) async fn stream(
         self: &Arc<Self>,
-        mut call: ToolCall,
-    ) -> Result<ResponseStream<ToolChunk>, Failure> {
-        call.assignment = Some(Arc::default());
-        if !call.request.resume_call_id.is_empty() {
-            return self.resume(call).await;
-        }
-        self.intake.wait_for_pool_of(&call).await?;
-        let (journal, is_durable) = self.catalog.treatment_of(&call);
-        if is_durable == Some(true) {
-            self.durable.check_may_stream(&call)?;
-        }
-        note_reads(&mut call, journal);
-        match journal {
-            Journal::Off => self.start_stream(&call).await,
-            Journal::Outcome => {
-                let recorder = self.intake.recorder(&call);
-                match self.start_stream(&call).await {
-                    Ok(chunks) => Ok(record_end(chunks, recorder)),
-                    Err(failure) => {
-                        recorder.record_outcome(outcome_of_failure(&failure));
-                        Err(failure)
-                    }
-                }
-            }
-            Journal::Full => self.stream_with_log(call, Repetition::default()).await,
-        }
-    }
-
-    /// Starts a stream on a suitable worker.
-    pub(super) async fn start_stream(
-        self: &Arc<Self>,
-        call: &ToolCall,
-    ) -> Result<ResponseStream<ToolChunk>, Failure> {
-        let run = |node, call| self.clone().stream_at(node, call);
-        Ok(self.dispatcher.run_with_retries(call, None, run).await?.0)
-    }
-
-    async fn stream_at(
-        self: Arc<Self>,
-        node: Option<u64>,
-        mut call: ToolCall,
-    ) -> Result<ResponseStream<ToolChunk>, Failure> {
-        let Some(node) = node else {
-            return self.stream_here(call).await;
+        mut context: RequestContext,
+        mut request: ExecuteToolRequest,
+    ) -> Result<CallStream, Failure> {
+        let with_result = std::mem::take(&mut request.with_result);
+        let job_key = std::mem::take(&mut request.job_key);
+        let mode = match std::mem::take(&mut request.with_job) {
+            true => CallMode::StreamOrJob,
+            false => CallMode::Stream,
         };
-        let (reads, assignment) = (call.reads.clone(), call.assignment.clone());
-        call.request.with_result = true;
-        let chunks = self.peers.execute_stream(node, to_peer(call)).await;
-        let chunks = note_worker(assignment, node, chunks.map_err(Failure::Remote)?);
-        Ok(take_stream_reads(reads, chunks))
-    }
-
-    /// Runs a streaming call on the workers of this node.
-    pub(crate) async fn stream_here(
-        &self,
-        mut call: ToolCall,
-    ) -> Result<ResponseStream<ToolChunk>, Failure> {
-        let tool = call.tool();
-        if self.pools.refuses_stream(&call) {
-            return Err(Failure::Remote(Status::unimplemented(format!(
-                "Streaming execution is not enabled for tool {tool}; hint: call it without a stream (ExecuteTool). In Python, generators and tools with @tool(supports_streaming=True) can stream"
-            ))));
-        }
-        let span = start_span(&mut call, SPAN);
-        let chunks = self.pools.stream(call).await?;
-        let replica = self.replica.clone();
-        let chunks =
-            chunks.map(move |chunk| chunk.map_err(|error: CallError| replica.status(error.into())));
-        // The span succeeds only if the stream is read to its end.
-        let mut span = Some(span);
-        Ok(inspect(chunks, move |chunk| {
-            let code = match chunk {
-                Some(Ok(_)) => return,
-                Some(Err(status)) => status.code(),
-                None => Code::Ok,
-            };
-            if let Some(span) = span.take() {
-                span.end(code);
+        let mut call = self.accept(&mut context, request, mode).await?;
+        let chunks = match self.plan(&mut call, mode, &context).await? {
+            CallPlan::Job => {
+                let updates = Box::pin(self.stream_as_job(call, job_key, context));
+                return updates.await.map(CallStream::Job);
             }
+            CallPlan::Direct { .. } if is_resumed(&call) => self.resume(call).await?,
+            CallPlan::Direct { journal, .. } => match journal {
+                Journal::Off => self.dispatcher.start_stream(&call).await?,
+                Journal::Outcome => self.stream_with_record(&call).await?,
+                Journal::Full => self.stream_with_log(call, ReplayCheck::default()).await?,
+            },
+        };
+        Ok(CallStream::Chunks(match with_result {
+            true => self.with_final_result(chunks, context.arrays),
+            false => without_result(chunks),
         }))
     }
-}
 
-/// Records the end of a stream. A stream that is dropped early is recorded as cancelled.
-fn record_end(
-    chunks: ResponseStream<ToolChunk>,
-    recorder: CallRecorder,
-) -> ResponseStream<ToolChunk> {
-    let mut recorder = Some(recorder);
-    inspect(chunks, move |chunk| {
-        let outcome = match chunk {
-            None => LoggedOutcome::Ok,
-            Some(Err(status)) => outcome_of_status(status),
-            Some(Ok(_)) => return,
-        };
-        if let Some(recorder) = recorder.take() {
-            recorder.record_outcome(outcome);
+    /// Starts a stream, and records how it ends. A stream that is dropped early is recorded as cancelled.
+    async fn stream_with_record(
+        &self,
+        call: &ToolCall,
+    ) -> Result<ResponseStream<ToolChunk>, Failure> {
+        let recorder = CallRecorder::start(&self.journal, call);
+        match self.dispatcher.start_stream(call).await {
+            Ok(chunks) => Ok(on_stream_end(chunks, |error| {
+                recorder.record_outcome(error.map_or(LoggedOutcome::Ok, LoggedOutcome::of_status));
+            })),
+            Err(failure) => {
+                recorder.record_outcome(LoggedOutcome::of_failure(&failure));
+                Err(failure)
+            }
         }
-    })
-}
+    }
 
-/// Calls `inspect` with each item of a stream, and with `None` at its end.
-fn inspect<S>(
-    chunks: S,
-    mut inspect: impl FnMut(Option<&S::Item>) + Send + 'static,
-) -> ResponseStream<ToolChunk>
-where
-    S: Stream<Item = Result<ToolChunk, Status>> + Send + 'static,
-{
-    let with_end = chunks.map(Some).chain(stream::iter([None]));
-    Box::pin(with_end.filter_map(move |item| {
-        inspect(item.as_ref());
-        std::future::ready(item)
-    }))
+    /// Holds back the generator's return value until the stream has ended, and converts its arrays. A client may stop
+    /// reading at that chunk, and an unfinished stream would then count as cancelled.
+    fn with_final_result(
+        &self,
+        chunks: ResponseStream<ToolChunk>,
+        arrays: Arrays,
+    ) -> ResponseStream<ToolChunk> {
+        let state = (chunks.fuse(), self.dispatcher.clone());
+        let chunks = stream::unfold(state, move |(mut chunks, dispatcher)| async move {
+            let mut item = chunks.next().await?;
+            if let Some(result) = item.as_mut().ok().and_then(|chunk| chunk.result.take()) {
+                item = match chunks.next().await {
+                    Some(error) => error,
+                    None => Ok(ToolChunk::of_result(
+                        Box::pin(dispatcher.convert_arrays(*result, arrays)).await,
+                    )),
+                };
+            }
+            Some((item, (chunks, dispatcher)))
+        });
+        Box::pin(chunks)
+    }
 }

@@ -1,32 +1,34 @@
-//! Continues a stream from a chunk number, on any node, with the chunks in the log. If the original call stopped early,
-//! an idempotent tool runs again for the missing chunks. It must repeat the earlier ones.
+//! Resumes a stream from a chunk number, on any node, using the chunks in the log.
+//!
+//! If the original call stopped early, an idempotent tool runs again to produce the missing chunks. It must first
+//! reproduce the logged ones exactly.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use snakepit_machine::{Answer, Payload, stored};
-use snakepit_pool::{Journal, ToolCall};
+use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolChunk, ToolError};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::BUFFERED_CHUNKS_MAX;
 use super::chunk_log::batch_id;
-use super::repetition::{ChunkDigest, Repetition};
-use super::{BUFFERED_CHUNKS_MAX, Streams};
-use crate::dispatch::journal::{end_id, note_reads, start_id};
-use crate::dispatch::{CallJournal, LoggedOutcome};
+use super::replay::{ChunkDigest, ReplayCheck};
+use crate::calls::Router;
+use crate::dispatch::journal::{CallJournal, LoggedOutcome, end_id, start_id};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
 
-/// Time between two checks for new chunks in the log.
+/// How often to poll the log for new chunks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Streams {
-    /// Continues a stream. The request names the call, and the log has its arguments.
-    pub(crate) async fn resume(
+impl Router {
+    /// Resumes the stream of the call that the request names. Its arguments come from the log.
+    pub(super) async fn resume(
         self: &Arc<Self>,
         mut call: ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
@@ -37,44 +39,39 @@ impl Streams {
                 "no stream of call {call_id} is in the log of this session; hint: only streams of pools with journal full are resumed, within ten minutes, by the principal that started them"
             ))
         };
-        let Some(Answer::CallStarted { node, position, .. }) = self
-            .journal
-            .logged_answer(&call, &start_id(&call_id))
-            .await?
-        else {
+        let request_id = start_id(&call_id);
+        let answer = self.journal.latest_answer(&call, &request_id).await?;
+        let Some(Answer::CallStarted { node, position, .. }) = answer else {
             return Err(not_found());
         };
         let start = self.journal.event_at(position).await?;
         if start.principal.name != call.principal.name {
             return Err(not_found());
         }
-        let Payload::CallStarted(stored::CallStarted {
-            arguments, pool, ..
-        }) = start.payload
-        else {
+        let Payload::CallStarted(started) = start.payload else {
             return Err(request_id_reused());
         };
-        let arguments = self.journal.open(&call, &call_id, arguments).await?;
-        let request = ExecuteToolRequest::decode(arguments.as_slice())?;
-        // The caller may use the session that it has named, but perhaps not another one.
+        let arguments = self.journal.decrypt(&call, &call_id, started.arguments);
+        let request = ExecuteToolRequest::decode(arguments.await?.as_slice())?;
+        // The caller's access was only checked for the session that it named.
         if request.session_id != call.session_id() {
             return Err(not_found());
         }
-        // The pool in the request can be an argument of the tool.
-        (call.request, call.pool) = (request, pool);
-        note_reads(&mut call, Journal::Full);
+        // Use the logged pool, because `pool` in the request may be an argument of the tool.
+        (call.request, call.pool) = (request, started.pool);
+
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
-        let streams = self.clone();
+        let router = self.clone();
         tokio::spawn(async move {
-            if let Err(failure) = streams.follow(call, &call_id, node, from, &client).await {
-                let _ = client.send(Err(streams.replica.status(failure))).await;
+            if let Err(failure) = router.follow_log(call, &call_id, node, from, &client).await {
+                let _ = client.send(Err(router.replica.status(failure))).await;
             }
         });
         Ok(Box::pin(ReceiverStream::new(response)))
     }
 
-    /// Sends the chunks of the original call, `call_id`, as they appear in the log, from number `from` on.
-    async fn follow(
+    /// Sends the chunks of the original call as they appear in the log, starting at number `from`.
+    async fn follow_log(
         self: &Arc<Self>,
         call: ToolCall,
         call_id: &str,
@@ -84,14 +81,14 @@ impl Streams {
     ) -> Result<(), Failure> {
         let mut next = from;
         let (mut batch, mut logged) = (0, ChunkDigest::default());
-        let mut original = self.idempotency.other_call(node, call_id, &call);
+        let mut original = self.probe(node, call_id, &call);
         loop {
-            // Check these first: what the call logs before it ends is then found below.
-            let may_run = self.idempotency.may_run(&mut original).await;
+            // Check these first, so that every chunk logged before the end is found below.
+            let may_be_running = self.may_be_running(&mut original).await;
             let end = self.journal.logged_end(&call, &end_id(call_id)).await?;
             while let Some(Answer::CallChunksPut { position, .. }) = self
                 .journal
-                .logged_answer(&call, &batch_id(call_id, batch))
+                .latest_answer(&call, &batch_id(call_id, batch))
                 .await?
             {
                 batch += 1;
@@ -100,7 +97,7 @@ impl Streams {
                     return Err(request_id_reused());
                 };
                 for bytes in chunks {
-                    let bytes = self.journal.open(&call, call_id, bytes).await?;
+                    let bytes = self.journal.decrypt(&call, call_id, bytes).await?;
                     let chunk = ToolChunk::decode(bytes.as_slice())?;
                     logged.add(&chunk);
                     if chunk.number < next {
@@ -112,24 +109,20 @@ impl Streams {
                     }
                 }
             }
-            match end {
-                Some((outcome, _)) if outcome == LoggedOutcome::Ok.as_str() => {
-                    if let Some(result) = returned(&self.journal, &call, call_id).await? {
+            match end.map(|(outcome, result)| (LoggedOutcome::from_name(&outcome), result)) {
+                Some((Some(LoggedOutcome::Ok), _)) => {
+                    if let Some(result) = return_value(&self.journal, &call, call_id).await? {
                         let _ = client.send(Ok(ToolChunk::of_result(result))).await;
                     }
                     return Ok(());
                 }
-                Some((outcome, result)) if outcome == LoggedOutcome::Raised.as_str() => {
-                    let message = self.journal.open(&call, call_id, result).await?;
+                Some((Some(LoggedOutcome::Raised), result)) => {
+                    let message = self.journal.decrypt(&call, call_id, result).await?;
                     let message = String::from_utf8_lossy(&message);
                     return Err(Failure::uncertain(ErrorKind::Tool, message));
                 }
-                None if may_run => {}
-                _ => {
-                    return self
-                        .run_again_from(call, call_id, logged, next, client)
-                        .await;
-                }
+                None if may_be_running => {}
+                _ => return self.rerun(call, call_id, logged, next, client).await,
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -139,7 +132,7 @@ impl Streams {
     }
 
     /// Runs the tool again, and sends the chunks that the client does not have yet.
-    async fn run_again_from(
+    async fn rerun(
         self: &Arc<Self>,
         call: ToolCall,
         call_id: &str,
@@ -147,7 +140,7 @@ impl Streams {
         next: u64,
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
     ) -> Result<(), Failure> {
-        if !self.idempotency.may_run_again(&call).await? {
+        if !self.may_run_again(&call).await? {
             let message = format!(
                 "the stream of call {call_id} was lost before chunk {next}; the call may have run; hint: start a new stream if that is safe; to resume automatically, mark the tool as idempotent, but only if it yields the same chunks on every run"
             );
@@ -158,9 +151,9 @@ impl Streams {
             next,
             "rerunning a lost stream to get the missing chunks"
         );
-        let repetition = Repetition::new(call_id, logged, next);
-        let mut chunks = self.stream_with_log(call, repetition).await?;
-        // While the tool repeats its chunks, nothing is sent.
+        let replay = ReplayCheck::new(call_id, logged, next);
+        let mut chunks = self.stream_with_log(call, replay).await?;
+        // Watch for a disconnect too, since nothing is sent while the tool replays its earlier chunks.
         while let Some(chunk) = tokio::select! {
             chunk = chunks.next() => chunk,
             () = client.closed() => None,
@@ -173,26 +166,25 @@ impl Streams {
     }
 }
 
-/// What the generator of a stream that has ended well has returned.
-async fn returned(
+/// The return value of a generator whose stream succeeded.
+async fn return_value(
     journal: &CallJournal,
     call: &ToolCall,
     call_id: &str,
 ) -> Result<Option<ExecuteToolResponse>, Failure> {
     let Some(Answer::CallEnded {
         result, position, ..
-    }) = journal.stored_answer(call, &end_id(call_id)).await?
+    }) = journal.local_answer(call, &end_id(call_id)).await?
     else {
         return Err(request_id_reused());
     };
     if !result.is_empty() {
-        return Ok(Some(
-            journal.recorded_response(call, call_id, result).await?,
-        ));
+        let response = journal.recorded_response(call, call_id, result);
+        return response.await.map(Some);
     }
     let ended = journal.event_at(position).await?.payload;
-    let is_left_out = matches!(ended, Payload::CallEnded(end) if !end.result_digest.is_empty());
-    Ok(is_left_out.then(|| ExecuteToolResponse {
+    let is_omitted = matches!(ended, Payload::CallEnded(end) if !end.result_digest.is_empty());
+    Ok(is_omitted.then(|| ExecuteToolResponse {
         error: Some(ToolError {
             r#type: "Lost".into(),
             message: "the stream was resumed, and its return value is too large for the log".into(),

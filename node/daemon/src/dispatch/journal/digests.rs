@@ -1,4 +1,5 @@
-//! The digests of the arguments and of the result of a call.
+//! Digests of a call's arguments and result. They are stored in the log and compared across releases, so their inputs
+//! must never change.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,10 +10,10 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 
 use crate::replica::is_sealed;
 
-/// The options that can change what a tool does. A repeated call may have other time limits and ids.
+/// The options that can affect what a tool does. Others, such as timeouts and ids, may differ between retries.
 const DATA_OPTIONS: [&str; 2] = ["metadata", "pool"];
 
-/// BLAKE3 of several parts, each with its length before it.
+/// BLAKE3 of length-prefixed parts.
 fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
@@ -22,8 +23,7 @@ fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     hasher.finalize().as_bytes().to_vec()
 }
 
-/// BLAKE3 of the tool's name and of the arguments, in the order of their names. `by_value` ignores how their JSON is
-/// spelled.
+/// BLAKE3 of the tool's name and its arguments, sorted by name. With `by_value`, JSON is canonicalized first.
 pub(super) fn arguments_digest(call: &ToolCall, by_value: bool) -> Vec<u8> {
     let is_declared = |name: &&str| call.request.parameters.contains_key(*name);
     digest_with(
@@ -36,9 +36,9 @@ pub(super) fn arguments_digest(call: &ToolCall, by_value: bool) -> Vec<u8> {
     )
 }
 
-/// The digests that the first attempt of a call with a key can have. Earlier releases give no options to tools, and the
-/// tool that decides this may be gone. They also know only digests of the text.
-pub(crate) fn digests_of_same_call(call: &ToolCall) -> Vec<Vec<u8>> {
+/// Every digest that the original of a retried call could have logged. Earlier releases hash only the literal JSON and
+/// pass no options to tools, and the tool version that declared the options may be gone.
+pub(crate) fn equivalent_digests(call: &ToolCall) -> Vec<Vec<u8>> {
     let is_sent = |name: &&str| call.optional_arguments.contains_key(*name);
     let sent: Vec<_> = DATA_OPTIONS.into_iter().filter(is_sent).collect();
     let mut choices = vec![&[][..]];
@@ -49,7 +49,7 @@ pub(crate) fn digests_of_same_call(call: &ToolCall) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// The digest of a call's arguments, with these of its optional ones.
+/// The digest of a call's arguments, including only the optional ones named in `options`.
 fn digest_with(call: &ToolCall, options: &[&str], by_value: bool) -> Vec<u8> {
     let mut arguments: BTreeMap<_, _> = call.request.parameters.iter().collect();
     for (name, value) in &call.optional_arguments {
@@ -82,7 +82,7 @@ pub(super) fn result_digest(response: &ExecuteToolResponse) -> Vec<u8> {
     digest(parts)
 }
 
-/// The digest, or nothing for a sealed session: a digest would allow others to test guesses about its contents.
+/// Omits the digest for a sealed session, where it would let others test guesses about the contents.
 pub(super) fn unless_sealed(session_id: &str, digest: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     let digest = (!is_sealed(session_id)).then(digest);
     digest.unwrap_or_default()

@@ -1,15 +1,18 @@
-//! What the log contains about a call, as its pool's `journal` setting requires.
+//! Writes calls to the log, as their pool's `journal` setting requires, and looks them up again.
 //!
-//! `outcome`: a record for each call, written after the response (`call_log`). `full`: the arguments before the call
-//! starts, and the result before the response (`open_call`).
+//! - `outcome` writes one record per call, in the background after the response (`records`).
+//! - `full` writes the arguments before the call starts, and the result before the response is sent (`open_call`).
+//!
+//! Each write has a request id derived from the call, so retrying it is safe. `outcome` and `digests` compute what is
+//! stored, `reads` and `stream_worker` carry it back from other nodes, and `lookup` reads it from the log.
 
-mod call_log;
 mod digests;
+mod lookup;
 mod open_call;
 mod outcome;
-mod reads;
-mod recorded;
-mod stream_worker;
+pub(super) mod reads;
+mod records;
+pub(super) mod stream_worker;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -22,41 +25,39 @@ use snakepit_pool::ToolCall;
 use snakepit_raft::ProposeError;
 use tokio_util::task::TaskTracker;
 
-use self::call_log::CallLog;
-pub(crate) use self::call_log::CallRecorder;
 use self::digests::arguments_digest;
-pub(crate) use self::digests::digests_of_same_call;
+pub(crate) use self::digests::equivalent_digests;
+pub(crate) use self::lookup::{call_lost, ended_by_other_attempt};
 pub(crate) use self::open_call::OpenCall;
 pub(crate) use self::outcome::{
-    LoggedOutcome, cancelled, end_command, ending, ending_with_result, failed, label_of,
-    lost_with_node, outcome_of_failure, outcome_of_status,
+    LoggedOutcome, cancelled, end_command, end_of_failure, end_of_lost_node, end_with_result,
+    end_without_result, worker_label,
 };
-pub(crate) use self::reads::{
-    note_reads, send_reads, send_stream_reads, take_reads, take_stream_reads,
-};
-pub(crate) use self::recorded::{lost, other_attempt};
-pub(crate) use self::stream_worker::{StreamRun, note_worker, send_worker};
+pub(crate) use self::reads::track_reads;
+pub(crate) use self::records::CallRecorder;
+use self::records::RecordQueue;
+pub(crate) use self::stream_worker::StreamTimer;
 use crate::failure::{ErrorKind, Failure};
 use crate::locks::Locked as _;
 use crate::replica::{Replica, stores_value_digests};
 
-/// How long a node tries to log the end of a call with an idempotency key, for example while there is no leader. Without
-/// its end, the call counts as lost.
-const LOG_END_TIME: Duration = Duration::from_secs(600);
-/// The pause before a write to the log is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long to keep trying to log the end of a call with an idempotency key, for example while there is no leader.
+/// Without a logged end, the call counts as lost.
+const LOG_END_TIMEOUT: Duration = Duration::from_secs(600);
+/// The delay before retrying a write to the log.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How the log gets the end of a call whose changes are committed.
+/// How to log the end of a call, if an atomic tool's commit ends it.
 pub(crate) enum CallEnd {
-    /// It does not.
+    /// The call isn't journaled.
     Off,
-    /// As a record.
+    /// As a record, for `journal = "outcome"`.
     Record(Box<CallRecorder>),
-    /// As an event with the result.
+    /// As an event that includes the result, for `journal = "full"`.
     Event,
-    /// As an event with the result, for an idempotency key. Other calls with the key use the same request id.
+    /// Like `Event`, under a request id that all calls with the same idempotency key share.
     Shared(String),
-    /// The commit has written it.
+    /// A commit has already logged the end.
     Written,
 }
 
@@ -70,7 +71,7 @@ pub(crate) fn end_id(call_id: &str) -> String {
     format!("call:{call_id}:end")
 }
 
-/// Whether a proposal may succeed if it is repeated.
+/// Whether a proposal may succeed if it is retried.
 fn is_temporary(failure: &Failure) -> bool {
     matches!(
         failure,
@@ -80,10 +81,10 @@ fn is_temporary(failure: &Failure) -> bool {
     )
 }
 
-/// Writes calls to the log, and reads them there.
+/// Writes calls to the log, and looks them up.
 pub(crate) struct CallJournal {
     replica: Arc<Replica>,
-    records: CallLog,
+    records: RecordQueue,
     /// The ids of the running calls whose start may be in the log.
     running: Mutex<HashSet<String>>,
     tasks: TaskTracker,
@@ -105,13 +106,13 @@ impl CallJournal {
     pub(crate) fn new(replica: Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica,
-            records: CallLog::default(),
+            records: RecordQueue::default(),
             running: Mutex::default(),
             tasks: TaskTracker::new(),
         })
     }
 
-    /// Runs work that leads to the end of a call in the log. It continues if the caller goes away, and a node that stops
+    /// Spawns work that must finish for a call's end to be logged. It continues if the caller disconnects, and shutdown
     /// waits for it.
     pub(crate) fn spawn<F>(
         &self,
@@ -123,7 +124,7 @@ impl CallJournal {
         self.tasks.spawn(work).map_err(|_| cancelled())
     }
 
-    /// Do this before the start is logged: other nodes may see it in the log before this one gets the answer.
+    /// Call this before logging the start, because other nodes may see the start before this node gets the response.
     pub(crate) fn mark_running(self: &Arc<Self>, call_id: &str) -> RunningCall {
         self.running.locked().insert(call_id.to_owned());
         RunningCall {
@@ -136,7 +137,7 @@ impl CallJournal {
         self.running.locked().contains(call_id)
     }
 
-    /// Logs that a call starts.
+    /// Logs the start of a call.
     pub(crate) async fn log_start(
         &self,
         call: &ToolCall,
@@ -150,7 +151,7 @@ impl CallJournal {
         });
         let arguments = with_arguments.then(|| call.request.encode_to_vec());
         let mut context = self.replica.internal_context(&call.principal)?;
-        // Only calls with a key are ever compared.
+        // Digests are only ever compared for calls with an idempotency key.
         let by_value =
             !call.idempotency_key.is_empty() && stores_value_digests(&self.replica, &context).await;
         let start = StartCall {
@@ -168,43 +169,40 @@ impl CallJournal {
         };
         let origin = Arc::make_mut(&mut context.origin);
         request_id.clone_into(&mut origin.request_id);
-        // This tells `lost_calls` that the start is not of an earlier release.
+        // This tells `lost_calls` that the start wasn't written by an earlier release.
         call.call_id.clone_into(&mut origin.call_id);
-        Ok(self
-            .replica
-            .propose(&context, Body::StartCall(start))
-            .await?
-            .1)
+        let proposed = self.replica.propose(&context, Body::StartCall(start));
+        Ok(proposed.await?.1)
     }
 
-    /// Logs that a call has ended, with its result.
+    /// Logs the end of a call. With an idempotency key, temporary failures are retried.
     pub(crate) async fn log_end(
         &self,
         call: &ToolCall,
         request_id: &str,
-        ending: EndCall,
+        end: EndCall,
     ) -> Result<Answer, Failure> {
-        let mut end = end_command(call, ending);
+        let mut end = end_command(call, end);
         let began = Instant::now();
         let logged = loop {
             let logged = self.propose_end(call, request_id, &mut end).await;
-            let may_succeed = logged.as_ref().is_err_and(is_temporary);
-            if !may_succeed || call.idempotency_key.is_empty() || began.elapsed() > LOG_END_TIME {
+            let can_retry = logged.as_ref().is_err_and(is_temporary);
+            if !can_retry || call.idempotency_key.is_empty() || began.elapsed() > LOG_END_TIMEOUT {
                 break logged;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         };
         logged.map_err(|failure| self.not_logged(call, failure))
     }
 
-    /// Like [`Self::log_end`], if the caller of the tool may not see the failure.
+    /// Like [`Self::log_end`], but also warns about a failure, for cases where no client would see it.
     pub(crate) async fn log_end_or_warn(
         &self,
         call: &ToolCall,
         request_id: &str,
-        ending: EndCall,
+        end: EndCall,
     ) -> Result<(), Failure> {
-        let logged = self.log_end(call, request_id, ending).await;
+        let logged = self.log_end(call, request_id, end).await;
         if let Err(failure) = &logged {
             let call_id = &call.call_id;
             tracing::warn!(?failure, call_id, "a call's outcome is not in the log");
@@ -212,40 +210,34 @@ impl CallJournal {
         logged.map(drop)
     }
 
-    /// Proposes the end of a call, without the parts that the state machine refuses.
+    /// Proposes the end of a call. If the state machine rejects a part of it, retries once without that part.
     async fn propose_end(
         &self,
         call: &ToolCall,
         request_id: &str,
         end: &mut EndCall,
     ) -> Result<Answer, Failure> {
-        let body = Body::EndCall(end.clone());
-        let logged = self
-            .replica
-            .propose_for(&call.principal, request_id, body)
-            .await;
-        if let Err(Failure::Rejected(rejection)) = &logged {
-            let is_changed = match rejection.kind {
-                // The session has ended. The end of the call is logged without it.
-                RejectionKind::NotFound | RejectionKind::Lost => {
-                    !std::mem::take(&mut end.session_id).is_empty()
-                }
-                // The result is too large for the log. Its digest is enough.
-                RejectionKind::Invalid => !std::mem::take(&mut end.result).is_empty(),
-                _ => false,
-            };
-            if is_changed {
-                let body = Body::EndCall(end.clone());
-                return self
-                    .replica
-                    .propose_for(&call.principal, request_id, body)
-                    .await;
+        let propose = |end: &EndCall| {
+            let body = Body::EndCall(end.clone());
+            self.replica.propose_for(&call.principal, request_id, body)
+        };
+        let logged = propose(end).await;
+        let Err(Failure::Rejected(rejection)) = &logged else {
+            return logged;
+        };
+        match rejection.kind {
+            // The session is gone, so log the end outside it.
+            RejectionKind::NotFound | RejectionKind::Lost if !end.session_id.is_empty() => {
+                end.session_id.clear()
             }
+            // The result is too large for the log. Its digest is enough.
+            RejectionKind::Invalid if !end.result.is_empty() => end.result = Vec::new(),
+            _ => return logged,
         }
-        logged
+        propose(end).await
     }
 
-    /// The failure of a call that has run, but whose result is not in the log.
+    /// The error for a call that ran, but whose result couldn't be logged.
     pub(crate) fn not_logged(&self, call: &ToolCall, failure: Failure) -> Failure {
         let message = format!(
             "the result of call {} is not in the log: {}; it may be done; hint: check whether it took effect",

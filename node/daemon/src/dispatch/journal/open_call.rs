@@ -1,23 +1,24 @@
-//! A call of a pool with `journal = "full"`, from its start in the log to its end.
+//! The journal for `journal = "full"`: once the start of a call is logged, its end is logged too, even if the caller
+//! disconnects.
 
 use std::sync::Arc;
 
 use snakepit_machine::EndCall;
 use snakepit_pool::ToolCall;
 
-use super::{CallJournal, RunningCall, cancelled, end_id, failed, start_id};
+use super::{CallJournal, RunningCall, cancelled, end_id, end_of_failure, start_id};
 use crate::failure::Failure;
 
-/// A call whose start is in the log. If it is dropped, the log gets its end as cancelled.
+/// A call whose start has been logged. Dropping it logs the call as cancelled.
 pub(crate) struct OpenCall {
     journal: Arc<CallJournal>,
     call: Arc<ToolCall>,
-    /// `None` after its end.
+    /// `None` once the call has ended.
     running: Option<RunningCall>,
 }
 
 impl OpenCall {
-    /// Logs the start of a call. If the caller goes away meanwhile, the end follows.
+    /// Logs the start of a call. If the caller disconnects meanwhile, the call is logged as cancelled.
     pub(crate) async fn start(
         journal: &Arc<CallJournal>,
         call: &Arc<ToolCall>,
@@ -41,26 +42,26 @@ impl OpenCall {
         journal.spawn(start).await?
     }
 
-    /// Logs the end of the call. This continues if the caller goes away.
-    pub(crate) async fn end(mut self, ending: EndCall) -> Result<(), Failure> {
-        self.spawn_end(ending).await?
+    /// Logs the end of the call. The write continues if the caller disconnects.
+    pub(crate) async fn end(mut self, end: EndCall) -> Result<(), Failure> {
+        self.spawn_end(end).await?
     }
 
-    /// Logs nothing, because a commit has written the end.
+    /// Logs nothing, because a commit has already logged the end.
     pub(crate) fn discard(mut self) {
         self.running = None;
     }
 
     fn spawn_end(
         &mut self,
-        ending: EndCall,
+        end: EndCall,
     ) -> impl Future<Output = Result<Result<(), Failure>, Failure>> + use<> {
         let (journal, call, running) =
             (self.journal.clone(), self.call.clone(), self.running.take());
         self.journal.spawn(async move {
             let _running = running;
             let request_id = end_id(&call.call_id);
-            journal.log_end_or_warn(&call, &request_id, ending).await
+            journal.log_end_or_warn(&call, &request_id, end).await
         })
     }
 }
@@ -69,7 +70,7 @@ impl Drop for OpenCall {
     fn drop(&mut self) {
         // Without a runtime, the process is exiting.
         if self.running.is_some() && tokio::runtime::Handle::try_current().is_ok() {
-            drop(self.spawn_end(failed(&cancelled())));
+            drop(self.spawn_end(end_of_failure(&cancelled())));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How calls end.
+//! Classifies how a call ended, and builds the `EndCall` command that records it.
 
 use std::sync::Arc;
 
@@ -12,43 +12,88 @@ use super::reads::snapshot;
 use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
 
 snakepit_machine::text_enum! {
-    /// How a call ended. The log contains the text, see [`snakepit_machine::CALL_OUTCOMES`].
+    /// How a call ended. The log stores these names: see [`snakepit_machine::CALL_OUTCOMES`].
     pub(crate) enum LoggedOutcome as as_str {
         Ok = "ok",
         /// The tool raised an exception.
         Raised = "raised",
-        /// It may have run, and its result is lost.
+        /// The call may have run, but its result is lost.
         Lost = "lost",
         Cancelled = "cancelled",
-        /// Its deadline has passed.
+        /// The call timed out.
         Deadline = "deadline",
-        /// It did not run.
+        /// The call didn't run.
         Refused = "refused",
+    }
+}
+
+impl LoggedOutcome {
+    pub(crate) fn of_result(result: &Result<ExecuteToolResponse, Failure>) -> Self {
+        match result {
+            Ok(response) if response.success => Self::Ok,
+            Ok(_) => Self::Raised,
+            Err(failure) => Self::of_failure(failure),
+        }
+    }
+
+    pub(crate) fn of_failure(failure: &Failure) -> Self {
+        match failure {
+            Failure::Call(error) => match error.kind() {
+                CallErrorKind::Unknown => Self::Lost,
+                CallErrorKind::Deadline => Self::Deadline,
+                CallErrorKind::Cancelled => Self::Cancelled,
+                CallErrorKind::Tool => Self::Raised,
+                _ => Self::Refused,
+            },
+            Failure::Remote(status) => Self::of_status(status),
+            _ if failure.maybe_done() => Self::Lost,
+            _ => Self::Refused,
+        }
+    }
+
+    /// Classifies an error from another node or from a stream.
+    pub(crate) fn of_status(status: &Status) -> Self {
+        match status.code() {
+            _ if error_kind(status) == Some(ErrorKind::Tool) => Self::Raised,
+            Code::DeadlineExceeded => Self::Deadline,
+            Code::Cancelled => Self::Cancelled,
+            _ if maybe_done(status) == Some(true) => Self::Lost,
+            _ => Self::Refused,
+        }
+    }
+
+    /// An end with only this outcome and an error type, which may be empty.
+    pub(crate) fn into_end(self, error_type: &str) -> EndCall {
+        EndCall {
+            outcome: self.as_str().to_owned(),
+            error_type: clip(error_type),
+            ..EndCall::default()
+        }
     }
 }
 
 /// Maximum length of an error's type in the log, in bytes.
 const LABEL_BYTES_MAX: usize = 256;
 
-/// How a call ended, without its result and the fields that [`end_command`] adds.
-pub(crate) fn ending(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+/// Describes how a call ended, without the result itself. [`end_command`] adds the remaining fields.
+pub(crate) fn end_without_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
     match result {
         Ok(response) => EndCall {
-            outcome: outcome_of_response(response).as_str().to_owned(),
+            outcome: LoggedOutcome::of_result(result).as_str().to_owned(),
             error_type: clip(response.error.as_ref().map_or("", |error| &error.r#type)),
-            worker: label_of(response),
+            worker: worker_label(response),
             node: response.node_id,
             duration_us: response.execution_time_us,
             queued_us: response.queued_us,
             attempts: response.attempts,
             ..EndCall::default()
         },
-        Err(failure) => failed(failure),
+        Err(failure) => end_of_failure(failure),
     }
 }
 
-/// The worker of a response and its code, for commands.
-pub(crate) fn label_of(response: &ExecuteToolResponse) -> String {
+/// Identifies the worker and the code that produced a response, in the form that commands store.
+pub(crate) fn worker_label(response: &ExecuteToolResponse) -> String {
     let label = WorkerLabel {
         worker: &response.worker_id,
         code: &response.code,
@@ -57,7 +102,7 @@ pub(crate) fn label_of(response: &ExecuteToolResponse) -> String {
     label.encode()
 }
 
-/// Adds the worker to the end of a call that got one, but has no response. `own_node` is this node.
+/// Fills in the worker for a call that reached one but got no response. `own_node` is this node.
 pub(super) fn add_worker(end: &mut EndCall, reads: Option<&Arc<Reads>>, own_node: u64) {
     let is_missing = end.worker.is_empty() && end.outcome != LoggedOutcome::Refused.as_str();
     if let Some((node, label)) = reads.filter(|_| is_missing).map(|reads| reads.worker())
@@ -67,80 +112,39 @@ pub(super) fn add_worker(end: &mut EndCall, reads: Option<&Arc<Reads>>, own_node
     }
 }
 
-/// How a call ended, with its response.
-pub(crate) fn ending_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+/// Describes how a call ended, including its encoded response.
+pub(crate) fn end_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
     let response = result.as_ref().ok();
     EndCall {
         result: response.map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
-        ..ending(result)
+        ..end_without_result(result)
     }
 }
 
-/// Like [`ending`], for a call without a response.
-pub(crate) fn failed(failure: &Failure) -> EndCall {
+/// Describes the end of a call that has no response.
+pub(crate) fn end_of_failure(failure: &Failure) -> EndCall {
     let error_type = match failure {
         Failure::Call(error) => format!("{:?}", error.kind()),
         Failure::Remote(status) => format!("{:?}", status.code()),
         _ => String::new(),
     };
-    EndCall {
-        outcome: outcome_of_failure(failure).as_str().to_owned(),
-        error_type,
-        ..EndCall::default()
-    }
+    LoggedOutcome::of_failure(failure).into_end(&error_type)
 }
 
-/// The end of a call whose node has forgotten it, or does not answer.
-pub(crate) fn lost_with_node() -> EndCall {
-    EndCall {
-        outcome: LoggedOutcome::Lost.as_str().to_owned(),
-        error_type: "NodeLost".into(),
-        ..EndCall::default()
-    }
+/// Describes the end of a call whose node has forgotten it or is unreachable.
+pub(crate) fn end_of_lost_node() -> EndCall {
+    LoggedOutcome::Lost.into_end("NodeLost")
 }
 
-/// The failure of a call whose caller has gone away.
+/// The error for a call whose caller has disconnected.
 pub(crate) fn cancelled() -> Failure {
     CallError::Cancelled { maybe: true }.into()
 }
 
-fn outcome_of_response(response: &ExecuteToolResponse) -> LoggedOutcome {
-    match response.success {
-        true => LoggedOutcome::Ok,
-        false => LoggedOutcome::Raised,
-    }
-}
-
-pub(crate) fn outcome_of_failure(failure: &Failure) -> LoggedOutcome {
-    match failure {
-        Failure::Call(error) => match error.kind() {
-            CallErrorKind::Unknown => LoggedOutcome::Lost,
-            CallErrorKind::Deadline => LoggedOutcome::Deadline,
-            CallErrorKind::Cancelled => LoggedOutcome::Cancelled,
-            CallErrorKind::Tool => LoggedOutcome::Raised,
-            _ => LoggedOutcome::Refused,
-        },
-        Failure::Remote(status) => outcome_of_status(status),
-        _ if failure.maybe_done() => LoggedOutcome::Lost,
-        _ => LoggedOutcome::Refused,
-    }
-}
-
-/// The outcome for the status of another node or of a stream.
-pub(crate) fn outcome_of_status(status: &Status) -> LoggedOutcome {
-    match status.code() {
-        _ if error_kind(status) == Some(ErrorKind::Tool) => LoggedOutcome::Raised,
-        Code::DeadlineExceeded => LoggedOutcome::Deadline,
-        Code::Cancelled => LoggedOutcome::Cancelled,
-        _ if maybe_done(status) == Some(true) => LoggedOutcome::Lost,
-        _ => LoggedOutcome::Refused,
-    }
-}
-
-/// The command that logs the end of a call.
-pub(crate) fn end_command(call: &ToolCall, mut ending: EndCall) -> EndCall {
-    add_worker(&mut ending, call.reads.as_ref(), call.origin);
-    let result_digest = match &*ending.result {
+/// Completes `end` with the details of the call, ready to be proposed.
+pub(crate) fn end_command(call: &ToolCall, mut end: EndCall) -> EndCall {
+    add_worker(&mut end, call.reads.as_ref(), call.origin);
+    let result_digest = match &*end.result {
         [] => Vec::new(),
         result => blake3::hash(result).as_bytes().to_vec(),
     };
@@ -153,7 +157,7 @@ pub(crate) fn end_command(call: &ToolCall, mut ending: EndCall) -> EndCall {
         result_digest,
         idempotency_key: call.idempotency_key.clone(),
         reads: snapshot(call.reads.as_ref()),
-        ..ending
+        ..end
     }
 }
 

@@ -1,4 +1,5 @@
-//! The variables that a call has read, on their way from the node that runs the call to the node that records it.
+//! Carries the list of variables that a call read from the node that ran it to the node that records it. The list
+//! travels inside the response, the error or the stream, and is removed before the client sees it.
 
 use std::sync::Arc;
 
@@ -13,16 +14,16 @@ use tonic::metadata::MetadataValue;
 
 use crate::messages::convert::ResponseStream;
 
-/// Maximum size of the reads in an error, in bytes, because HTTP/2 limits the size of metadata.
+/// The size limit for reads attached to an error, because HTTP/2 limits the size of metadata.
 const ERROR_BYTES_MAX: usize = 4_096;
 
-/// Records the variables that a call reads from now on, if its pool's journal needs them.
-pub(crate) fn note_reads(call: &mut ToolCall, journal: Journal) {
+/// Starts tracking the variables that a call reads, unless its journal is off.
+pub(crate) fn track_reads(call: &mut ToolCall, journal: Journal) {
     call.reads = (journal != Journal::Off).then(Arc::default);
 }
 
 /// The variables that a call has read so far.
-pub(crate) fn snapshot(reads: Option<&Arc<Reads>>) -> CallReads {
+pub(super) fn snapshot(reads: Option<&Arc<Reads>>) -> CallReads {
     reads.map_or_else(CallReads::default, |reads| reads.snapshot())
 }
 
@@ -57,7 +58,7 @@ where
     }))
 }
 
-/// Adds the reads to a response for another node.
+/// Attaches the reads to a response or an error for the forwarding node.
 pub(crate) fn send_reads(
     reads: Option<&Arc<Reads>>,
     result: &mut Result<ExecuteToolResponse, Status>,
@@ -72,7 +73,7 @@ pub(crate) fn send_reads(
     }
 }
 
-/// Adds the reads to a stream for another node: after its chunks, or before its error.
+/// Attaches the reads to a stream for the forwarding node, after its last chunk or before its error.
 pub(crate) fn send_stream_reads(
     reads: Option<Arc<Reads>>,
     chunks: ResponseStream<ToolChunk>,
@@ -137,7 +138,7 @@ fn encode(reads: &CallReads, sent: &[CallRead], worker: &str) -> Vec<u8> {
     message.encode_to_vec()
 }
 
-/// Encodes as many of the first reads as fit into an error.
+/// Encodes the reads for an error, dropping the later ones until they fit.
 fn encode_for_error(reads: &Reads) -> Vec<u8> {
     let (noted, sent) = reads.parts();
     let (_, worker) = reads.worker();

@@ -1,4 +1,5 @@
-//! Where and how long a stream ran, on the way from the node that runs it to the log.
+//! Tracks which worker ran a stream and for how long, for the journal. A stream has no response to carry this, so a
+//! remote node sends it in an extra first chunk.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,24 +13,25 @@ use tonic::Status;
 use super::LoggedOutcome;
 use crate::messages::convert::ResponseStream;
 
-/// An encoded `CallReads` with `left_out = 0`. Nodes of all releases keep a chunk with reads from their caller.
+/// Marks the extra chunk: an encoded `CallReads` with `left_out = 0`. Every release strips chunks with reads before
+/// they reach the client.
 const NO_READS: &[u8] = &[0x10, 0];
-/// Keys in the metadata of this chunk.
+/// Metadata keys of the extra chunk.
 const POOL: &str = "pool";
 const WORKER: &str = "worker";
 const CODE: &str = "code";
 const TOOL_VERSION: &str = "tool_version";
 const QUEUED_US: &str = "queued_us";
 
-/// Measures a stream on the node that records it.
-pub(crate) struct StreamRun {
+/// Times a stream on the node that records it.
+pub(crate) struct StreamTimer {
     node: u64,
     began: Instant,
     assignment: Arc<Assignment>,
 }
 
-impl StreamRun {
-    /// Begins to measure, if the call notes its worker. `node` is this node.
+impl StreamTimer {
+    /// Starts timing, if the call tracks its worker. `node` is this node.
     pub(crate) fn begin(call: &ToolCall, node: u64) -> Option<Self> {
         call.assignment.clone().map(|assignment| Self {
             node,
@@ -38,7 +40,7 @@ impl StreamRun {
         })
     }
 
-    /// Adds the worker and the times to the end of the stream.
+    /// Adds the worker, the queue time and the duration to the stream's end.
     pub(crate) fn add_to_end(&self, end: &mut EndCall) {
         if end.outcome == LoggedOutcome::Refused.as_str() {
             return;
@@ -53,7 +55,7 @@ impl StreamRun {
     }
 }
 
-/// Adds the worker to a stream for another node, before its first item. A node that dies later cannot send it any more.
+/// Prepends the chunk that names the worker. It goes first because this node may die before the stream ends.
 pub(crate) fn send_worker(
     mut assignment: Option<Arc<Assignment>>,
     chunks: ResponseStream<ToolChunk>,
@@ -67,7 +69,7 @@ pub(crate) fn send_worker(
 }
 
 fn chunk_of(assigned: Assigned) -> ToolChunk {
-    // Earlier releases would log a label as the id.
+    // Send the parts separately, because earlier releases would log the whole label as the worker's id.
     let label = WorkerLabel::parse(&assigned.label);
     let metadata = [
         (POOL, assigned.pool),
@@ -83,8 +85,8 @@ fn chunk_of(assigned: Assigned) -> ToolChunk {
     }
 }
 
-/// Notes the worker in the stream of another node.
-pub(crate) fn note_worker<S>(
+/// Reads the worker from another node's stream into `assignment`.
+pub(crate) fn take_worker<S>(
     assignment: Option<Arc<Assignment>>,
     node: u64,
     chunks: S,

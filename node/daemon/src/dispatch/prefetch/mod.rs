@@ -1,10 +1,12 @@
-//! Sends variables with the call of an atomic tool, so that the tool reads them without a request.
+//! Sends variables along with the call of an atomic tool, which saves the tool a request for each read.
 //!
-//! The rows have at least [`ToolCall::read_index`], so they show a moment after the call began. The commit checks what the
-//! tool has read, as it does after requests. Whatever fails here, the tool can still ask.
+//! `predictor` guesses which variables the tool will read, and `snapshot` loads them. The snapshot is at least as new
+//! as [`ToolCall::read_index`], so it includes every write from before the call. This is only an optimization: the
+//! commit validates prefetched reads like any others, and if anything here fails, the tool requests the variables
+//! itself.
 
-pub(crate) mod predictor;
-pub(crate) mod snapshot;
+mod predictor;
+mod snapshot;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,46 +17,48 @@ use snakepit_proto::bridge::Variable;
 use snakepit_proto::values::Arrays;
 use snakepit_proto::worker::SessionValues;
 
+pub(crate) use self::predictor::ReadSet;
+use self::predictor::ReadSetPredictor;
+use self::snapshot::LoadedVariable;
+pub(crate) use self::snapshot::Snapshot;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::messages::convert::{self, ViewContext};
 use crate::replica::Replica;
-use predictor::Habits;
-use snapshot::{Moment, WholeVariable};
 
-/// How long a call waits until this node has applied its read index.
+/// How long a call waits for this node to apply its read index.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(200);
-/// Size of the fields around the variables, and around each variable or name, in bytes.
+/// The encoding overhead of the whole message, and of each variable or name.
 const FIELDS_BYTES: usize = 64;
 const FIELD_BYTES: usize = 4;
 
-/// The values of one call, or of all links of a chain.
+/// The snapshot of one call, or of all calls in a pipeline.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedMoment(Arc<Mutex<Option<Arc<Moment>>>>);
+pub(crate) struct SharedSnapshot(Arc<Mutex<Option<Arc<Snapshot>>>>);
 
-impl From<Moment> for SharedMoment {
-    fn from(moment: Moment) -> Self {
-        Self(Arc::new(Mutex::new(Some(Arc::new(moment)))))
+impl From<Snapshot> for SharedSnapshot {
+    fn from(snapshot: Snapshot) -> Self {
+        Self(Arc::new(Mutex::new(Some(Arc::new(snapshot)))))
     }
 }
 
 #[derive(Debug)]
-struct SentValues {
+struct PrefetchedValues {
     replica: Arc<Replica>,
     view: ViewContext,
-    moment: SharedMoment,
-    /// Whether the values are read again when the call goes to a worker. It may have waited for long.
-    renews: bool,
+    snapshot: SharedSnapshot,
+    /// Whether to refresh the snapshot when the call reaches a worker, since it may have been queued for a long time.
+    refreshes: bool,
 }
 
-impl ValueSource for SentValues {
+impl ValueSource for PrefetchedValues {
     fn values(&self, bytes_max: usize) -> Option<SessionValues> {
-        let moment = {
-            let mut moment = self.moment.0.locked();
-            if self.renews {
-                *moment = moment.take()?.renewed(&self.replica.state);
+        let snapshot = {
+            let mut snapshot = self.snapshot.0.locked();
+            if self.refreshes {
+                *snapshot = snapshot.take()?.refresh(&self.replica.state);
             }
-            moment.clone()?
+            snapshot.clone()?
         };
         let mut left = bytes_max.checked_sub(FIELDS_BYTES)?;
         let mut fits = |bytes: usize| {
@@ -62,16 +66,16 @@ impl ValueSource for SentValues {
             left = rest.unwrap_or(left);
             rest.is_some()
         };
-        let [variables, tails] = [&moment.variables, &moment.tails].map(|variables| {
+        let [variables, tails] = [&snapshot.variables, &snapshot.tails].map(|variables| {
             let allowed = variables
                 .iter()
-                .filter_map(|variable| self.show(&moment, variable).ok());
+                .filter_map(|variable| self.encode(&snapshot, variable).ok());
             allowed
-                .filter(|shown| fits(shown.encoded_len()))
+                .filter(|message| fits(message.encoded_len()))
                 .collect::<Vec<_>>()
         });
-        let missing = moment.missing.iter().filter(|name| fits(name.len()));
-        let session = &moment.session;
+        let missing = snapshot.missing.iter().filter(|name| fits(name.len()));
+        let session = &snapshot.session;
         Some(SessionValues {
             state: Some(convert::state_of(session)),
             complete: variables.len() as u64 == session.variables,
@@ -82,45 +86,46 @@ impl ValueSource for SentValues {
     }
 }
 
-impl SentValues {
-    /// Fails if the caller may not read the variable.
-    fn show(&self, moment: &Moment, variable: &WholeVariable) -> Result<Variable, Failure> {
+impl PrefetchedValues {
+    /// Encodes a variable for the worker. Fails if the caller may not read it.
+    fn encode(&self, snapshot: &Snapshot, variable: &LoadedVariable) -> Result<Variable, Failure> {
         let row = &variable.row;
-        let readable = self.view.readable(&moment.session.id, row)?;
-        let shown = match &variable.items {
+        let readable = self.view.readable(&snapshot.session.id, row)?;
+        let message = match &variable.items {
             Some(items) => convert::variable(readable, row, &readable.list(items.clone())?)?,
             None => convert::variable(readable, row, &row.value)?,
         };
-        // With these, the worker cannot know whether a change will be refused, or who may see it.
+        // Access rules, constraints and locks tell the worker that it can't predict whether a change will be accepted,
+        // or who may see it.
         Ok(Variable {
             access_control_json: row.access_json.clone(),
             constraints_json: row.constraints_json.clone(),
-            optimization_status: shown.optimization_status.clone(),
-            ..convert::bare(shown)
+            optimization_status: message.optimization_status.clone(),
+            ..convert::bare(message)
         })
     }
 }
 
 /// Reads the variables that an atomic tool is predicted to use.
 pub(crate) struct Prefetcher {
-    pub replica: Arc<Replica>,
-    pub habits: Habits,
+    pub(super) replica: Arc<Replica>,
+    pub(crate) predictor: ReadSetPredictor,
 }
 
 impl Prefetcher {
-    /// The values for a call that runs on this node, outside of a chain.
-    pub(crate) async fn values_for(&self, call: &ToolCall) -> Option<Arc<dyn ValueSource>> {
-        let wanted = self.habits.wanted(call.tool());
-        if wanted.names.is_empty() && !wanted.is_unsure {
+    /// Prefetches the variables for a local call that isn't part of a pipeline.
+    pub(super) async fn values_for(&self, call: &ToolCall) -> Option<Arc<dyn ValueSource>> {
+        let read_set = self.predictor.predict(call.tool());
+        if read_set.names.is_empty() && !read_set.is_uncertain {
             return None;
         }
-        self.wait_for_rows(call.read_index).await?;
-        let moment = Moment::take(&self.replica, call.session_id(), wanted).await?;
-        self.value_source(call, moment.into(), true)
+        self.wait_until_applied(call.read_index).await?;
+        let snapshot = Snapshot::take(&self.replica, call.session_id(), read_set).await?;
+        self.value_source(call, snapshot.into(), true)
     }
 
-    /// Waits a short time until this node has applied a log index.
-    pub(crate) async fn wait_for_rows(&self, index: u64) -> Option<()> {
+    /// Waits briefly for this node to apply a log index. `None` if it doesn't in time.
+    pub(crate) async fn wait_until_applied(&self, index: u64) -> Option<()> {
         let mut applied = self.replica.group.applied_index();
         if applied.get() >= index {
             return Some(());
@@ -129,26 +134,26 @@ impl Prefetcher {
         reached.await.ok()?.ok()
     }
 
-    /// Shows the variables as the tool would get them by a request.
+    /// Presents a snapshot with the same permissions and encoding as if the tool had requested its variables.
     pub(crate) fn value_source(
         &self,
         call: &ToolCall,
-        moment: SharedMoment,
-        renews: bool,
+        snapshot: SharedSnapshot,
+        refreshes: bool,
     ) -> Option<Arc<dyn ValueSource>> {
         let mut context = self.replica.internal_context(&call.principal).ok()?;
         call.tool()
             .clone_into(&mut Arc::make_mut(&mut context.origin).tool);
         context.arrays = Arrays::Raw;
-        Some(Arc::new(SentValues {
+        Some(Arc::new(PrefetchedValues {
             replica: self.replica.clone(),
             view: context.view(0),
-            moment,
-            renews,
+            snapshot,
+            refreshes,
         }))
     }
 
-    /// The index of a new linearizable barrier; 0 if there is none.
+    /// Runs a linearizable barrier, and returns its index, or 0 if it fails.
     pub(crate) async fn new_read_index(&self, call: &ToolCall) -> u64 {
         let Ok(mut context) = self.replica.internal_context(&call.principal) else {
             return 0;

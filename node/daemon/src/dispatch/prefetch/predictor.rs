@@ -1,37 +1,38 @@
-//! Which variables atomic tools have read lately. Their next calls will probably read the same.
+//! Predicts which variables an atomic tool will read, from what its recent calls read. Its memory use is bounded, and a
+//! wrong prediction only costs time.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
 use crate::locks::Locked as _;
 
-/// Maximum number of tools. Then all are forgotten.
+/// When this many tools are tracked, the history is cleared.
 const TOOLS_MAX: usize = 1_024;
-/// Maximum number of names of a tool, and their maximum length in bytes.
+/// Limits on the number and the length of the variable names tracked per tool.
 const NAMES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 256;
-/// A name is forgotten after so many calls that did not read it.
+/// A name is forgotten after this many calls that don't read it.
 const UNUSED_CALLS_MAX: u64 = 32;
-/// After a tool has read a new name, so many calls get the whole session, if it is small.
-const CAREFUL_CALLS: u64 = 2;
+/// After a misprediction, this many calls receive the whole session, if it is small.
+const UNCERTAIN_CALLS: u64 = 2;
 
-/// The lists of which only the last items are read, with their number.
+/// For lists of which only the tail is read, the number of items.
 pub(crate) type Tails = Arc<BTreeMap<String, u32>>;
 
-/// The variables to send with a call.
+/// The variables that a call is expected to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct ReadSet {
     pub(crate) names: Arc<[String]>,
     pub(crate) tails: Tails,
-    /// Whether the tool may well read others.
-    pub(crate) is_unsure: bool,
+    /// Whether the tool is likely to read other variables too.
+    pub(crate) is_uncertain: bool,
 }
 
-impl Wanted {
-    /// Adds what another call needs.
+impl ReadSet {
+    /// Merges in the read set of another call.
     pub(crate) fn add(&mut self, other: &Self) {
-        self.is_unsure |= other.is_unsure;
-        // A list is sent as a whole if one of the calls needs that.
+        self.is_uncertain |= other.is_uncertain;
+        // Send the whole list if either call needs all of it.
         let tails = Arc::make_mut(&mut self.tails);
         for name in other.names.iter() {
             match (tails.get_mut(name), other.tails.get(name)) {
@@ -50,17 +51,17 @@ impl Wanted {
 }
 
 #[derive(Debug, Default)]
-struct Habit {
+struct ReadHistory {
     calls: u64,
     names: Arc<[String]>,
     tails: Tails,
     /// For each name, the number of the last call that read it.
     last_calls: Vec<u64>,
-    /// The number of the last call that read a new name.
-    last_surprise: Option<u64>,
+    /// The number of the last call that read an unpredicted name.
+    last_miss: Option<u64>,
 }
 
-impl Habit {
+impl ReadHistory {
     fn learn<'a>(
         &mut self,
         read: impl Iterator<Item = &'a str>,
@@ -90,7 +91,7 @@ impl Habit {
             return;
         }
         if !new.is_empty() {
-            self.last_surprise = Some(calls);
+            self.last_miss = Some(calls);
         }
         let known = self.names.iter().cloned().zip(self.last_calls.drain(..));
         let mut names: Vec<_> = known.filter(|(_, last)| is_recent(last)).collect();
@@ -102,28 +103,29 @@ impl Habit {
         Arc::make_mut(&mut self.tails).retain(|name, _| self.names.contains(name));
     }
 
-    fn wanted(&self) -> Wanted {
-        let is_recent = |surprise| self.calls - surprise < CAREFUL_CALLS;
-        Wanted {
+    fn predict(&self) -> ReadSet {
+        let is_recent = |miss| self.calls - miss < UNCERTAIN_CALLS;
+        ReadSet {
             names: self.names.clone(),
             tails: self.tails.clone(),
-            is_unsure: self.calls == 0 || self.last_surprise.is_some_and(is_recent),
+            is_uncertain: self.calls == 0 || self.last_miss.is_some_and(is_recent),
         }
     }
 }
 
-/// The habits of the tools that have run on this node.
+/// The read history of each tool that has run on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Habits(Mutex<HashMap<String, Habit>>);
+pub(crate) struct ReadSetPredictor(Mutex<HashMap<String, ReadHistory>>);
 
-impl Habits {
-    /// What the next call of a tool should get.
-    pub(crate) fn wanted(&self, tool: &str) -> Wanted {
-        let known = self.0.locked().get(tool).map(Habit::wanted);
-        known.unwrap_or_else(|| Habit::default().wanted())
+impl ReadSetPredictor {
+    /// The expected read set of a tool's next call.
+    pub(crate) fn predict(&self, tool: &str) -> ReadSet {
+        let known = self.0.locked().get(tool).map(ReadHistory::predict);
+        known.unwrap_or_else(|| ReadHistory::default().predict())
     }
 
-    /// A call has read these names. `tail_of` has the number of items if it has read only the end of a list.
+    /// Records the names that a call read. `tail_of` returns the number of items if the call read only the tail of a
+    /// list.
     pub(crate) fn learn<'a>(
         &self,
         tool: String,
@@ -142,58 +144,58 @@ impl Habits {
 mod tests {
     use super::*;
 
-    fn call(habits: &Habits, names: &[&str]) -> Wanted {
-        habits.learn("t".into(), names.iter().copied(), |_| None);
-        habits.wanted("t")
+    fn call(predictor: &ReadSetPredictor, names: &[&str]) -> ReadSet {
+        predictor.learn("t".into(), names.iter().copied(), |_| None);
+        predictor.predict("t")
     }
 
     #[test]
-    fn a_tool_gets_what_it_has_read_lately() {
-        let habits = Habits::default();
-        assert!(habits.wanted("t").is_unsure);
-        assert!(call(&habits, &["a", "b", "a"]).is_unsure);
-        call(&habits, &["a"]);
-        let wanted = call(&habits, &["a"]);
-        assert!(!wanted.is_unsure && *wanted.names == ["a", "b"]);
+    fn predicts_the_recently_read_variables() {
+        let predictor = ReadSetPredictor::default();
+        assert!(predictor.predict("t").is_uncertain);
+        assert!(call(&predictor, &["a", "b", "a"]).is_uncertain);
+        call(&predictor, &["a"]);
+        let read_set = call(&predictor, &["a"]);
+        assert!(!read_set.is_uncertain && *read_set.names == ["a", "b"]);
         for _ in 0..UNUSED_CALLS_MAX {
-            call(&habits, &["a"]);
+            call(&predictor, &["a"]);
         }
-        assert_eq!(*habits.wanted("t").names, ["a"]);
-        assert!(call(&habits, &["c"]).is_unsure);
+        assert_eq!(*predictor.predict("t").names, ["a"]);
+        assert!(call(&predictor, &["c"]).is_uncertain);
     }
 
     #[test]
     fn a_list_is_sent_in_part_until_a_call_reads_all_of_it() {
-        let habits = Habits::default();
+        let predictor = ReadSetPredictor::default();
         let read = |count| {
-            habits.learn("t".into(), ["chat"].into_iter(), |_| count);
-            habits.wanted("t")
+            predictor.learn("t".into(), ["chat"].into_iter(), |_| count);
+            predictor.predict("t")
         };
-        let wanted = [Some(20), Some(5), Some(30), None].map(read);
-        let count = |wanted: &Wanted| wanted.tails.get("chat").copied();
+        let read_set = [Some(20), Some(5), Some(30), None].map(read);
+        let count = |read_set: &ReadSet| read_set.tails.get("chat").copied();
         assert_eq!(
-            wanted.each_ref().map(count),
+            read_set.each_ref().map(count),
             [Some(20), Some(20), Some(30), None]
         );
-        let mut chain = Wanted::default();
+        let mut merged = ReadSet::default();
         let counts = [0, 2, 1, 3, 0].map(|call| {
-            chain.add(&wanted[call]);
-            count(&chain)
+            merged.add(&read_set[call]);
+            count(&merged)
         });
         assert_eq!(counts, [Some(20), Some(30), Some(30), None, None]);
     }
 
     #[test]
     fn the_names_are_limited() {
-        let habits = Habits::default();
+        let predictor = ReadSetPredictor::default();
         for round in 0..3 {
             let names: Vec<_> = (0..40).map(|name| format!("{round}-{name}")).collect();
             let names: Vec<_> = names.iter().map(String::as_str).collect();
-            call(&habits, &[&["always"], &names[..]].concat());
+            call(&predictor, &[&["always"], &names[..]].concat());
         }
-        let wanted = call(&habits, &[&"x".repeat(NAME_BYTES_MAX + 1)]);
-        assert_eq!(wanted.names.len(), NAMES_MAX);
-        assert_eq!(wanted.names[..2], ["always", "2-0"]);
-        assert!(wanted.names.iter().all(|name| !name.starts_with("0-")));
+        let read_set = call(&predictor, &[&"x".repeat(NAME_BYTES_MAX + 1)]);
+        assert_eq!(read_set.names.len(), NAMES_MAX);
+        assert_eq!(read_set.names[..2], ["always", "2-0"]);
+        assert!(read_set.names.iter().all(|name| !name.starts_with("0-")));
     }
 }

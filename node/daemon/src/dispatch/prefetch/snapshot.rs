@@ -1,4 +1,5 @@
-//! Some variables of a session, all as they were at one moment. They are not checked against any access rule yet.
+//! A consistent snapshot of some of a session's variables, limited in size. Access rules have not been applied to it
+//! yet.
 
 use std::sync::Arc;
 
@@ -7,76 +8,83 @@ use snakepit_machine::{
 };
 use snakepit_storage::{StateStore, StateView};
 
-use super::predictor::{Tails, Wanted};
+use super::predictor::{ReadSet, Tails};
 use crate::failure::Failure;
 use crate::replica::Replica;
 
-/// Maximum size of the values that are sent with one call, in bytes.
+/// The size limit for the values sent with one call.
 const BYTES_MAX: u64 = 64 << 10;
-/// Maximum number of variables of a session that is sent as a whole.
+/// A session with at most this many variables can be sent in full.
 const SMALL_SESSION_MAX: u64 = 32;
-/// Maximum number of items of a list that is sent. Each item is a row, and the tool may need only the last ones.
+/// Longer lists aren't sent, because each item is a separate row and the tool may only need the last few.
 const ITEMS_MAX: u64 = 64;
-/// The same for a tool that is known to read so many of the last items.
+/// The limit on items when the tool is known to read only the tail of a list.
 const TAIL_ITEMS_MAX: u64 = 256;
 
-/// A variable with the items of its list, if these have rows of their own.
+/// A variable, plus its list items if they are stored in separate rows.
 #[derive(Debug)]
-pub(crate) struct WholeVariable {
+pub(crate) struct LoadedVariable {
     pub(crate) row: Arc<VariableRow>,
     pub(crate) items: Option<ListItems>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Moment {
+pub(crate) struct Snapshot {
     pub(crate) session: Arc<SessionRow>,
-    pub(crate) variables: Vec<WholeVariable>,
-    /// Lists with only their last items.
-    pub(crate) tails: Vec<WholeVariable>,
+    pub(crate) variables: Vec<LoadedVariable>,
+    /// Lists of which only the tail was loaded.
+    pub(crate) tails: Vec<LoadedVariable>,
     pub(crate) missing: Vec<String>,
-    wanted_tails: Tails,
+    tail_lengths: Tails,
     bytes: u64,
 }
 
-impl Moment {
-    /// Reads the rows of this node. `None` if the session cannot be read: then the tool asks, and gets the error.
-    pub(crate) async fn take(replica: &Replica, session_id: &str, wanted: Wanted) -> Option<Self> {
-        let names = || wanted.names.iter().map(String::as_str);
-        if let Some(moment) = Self::in_memory(&replica.state, session_id, names(), &wanted.tails)
-            && !(wanted.is_unsure && moment.could_be_complete())
+impl Snapshot {
+    /// Reads from this node's rows. `None` if the session can't be read: the tool then makes a request, and gets the
+    /// error from that.
+    pub(crate) async fn take(
+        replica: &Replica,
+        session_id: &str,
+        read_set: ReadSet,
+    ) -> Option<Self> {
+        let names = || read_set.names.iter().map(String::as_str);
+        if let Some(snapshot) =
+            Self::in_memory(&replica.state, session_id, names(), &read_set.tails)
+            && !(read_set.is_uncertain && snapshot.could_be_complete())
         {
-            return Some(moment);
+            return Some(snapshot);
         }
         let id = session_id.to_owned();
-        let read =
-            move |state: &StateStore| Ok(state.with_view(|view| Self::in_view(view, &id, &wanted)));
+        let read = move |state: &StateStore| {
+            Ok(state.with_view(|view| Self::in_view(view, &id, &read_set)))
+        };
         Box::pin(replica.read_blocking(read)).await.ok()?.ok()?
     }
 
-    /// Whether the session has other variables, and is small enough to send them too.
+    /// Whether the session has more variables, and is small enough to send in full.
     fn could_be_complete(&self) -> bool {
         let known = (self.variables.len() + self.tails.len()) as u64;
         (known + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
     }
 
-    /// The same variables as they are now, without waiting for the disk. `None` if that is not possible.
-    pub(crate) fn renewed(self: Arc<Self>, state: &StateStore) -> Option<Arc<Self>> {
+    /// The current values of the same variables. `None` if reading them would need the disk.
+    pub(crate) fn refresh(self: Arc<Self>, state: &StateStore) -> Option<Arc<Self>> {
         if self.is_current(&state.cached_rows()) {
             return Some(self);
         }
         let existing = self.variables.iter().chain(&self.tails);
         let existing = existing.map(|variable| &variable.row.name);
         let names = existing.chain(&self.missing).map(String::as_str);
-        Self::in_memory(state, &self.session.id, names, &self.wanted_tails).map(Arc::new)
+        Self::in_memory(state, &self.session.id, names, &self.tail_lengths).map(Arc::new)
     }
 
-    /// Each change of a session raises its revision, in the same write.
+    /// Every change to a session increments its revision in the same write, so comparing revisions is enough.
     fn is_current(&self, rows: &impl Rows) -> bool {
-        let mark = |session: &SessionRow| (session.created_ms, session.revision);
-        matches!(rows.session(&self.session.id), Ok(Some(now)) if mark(&now) == mark(&self.session))
+        let revision_of = |session: &SessionRow| (session.created_ms, session.revision);
+        matches!(rows.session(&self.session.id), Ok(Some(now)) if revision_of(&now) == revision_of(&self.session))
     }
 
-    /// Fails if a row is not in memory, or if the session changes again and again during the reads.
+    /// Reads from the cache only. `None` if a row isn't cached, or if the session keeps changing during the read.
     fn in_memory<'a>(
         state: &StateStore,
         session_id: &str,
@@ -85,9 +93,9 @@ impl Moment {
     ) -> Option<Self> {
         let rows = state.cached_rows();
         for _ in 0..3 {
-            let moment = Self::read(&rows, session_id, names.clone(), tails).ok()??;
-            if moment.is_current(&rows) {
-                return Some(moment);
+            let snapshot = Self::read(&rows, session_id, names.clone(), tails).ok()??;
+            if snapshot.is_current(&rows) {
+                return Some(snapshot);
             }
         }
         None
@@ -96,21 +104,21 @@ impl Moment {
     fn in_view(
         view: &StateView<'_>,
         session_id: &str,
-        wanted: &Wanted,
+        read_set: &ReadSet,
     ) -> Result<Option<Self>, Failure> {
-        let names = wanted.names.iter().map(String::as_str);
-        let Some(mut moment) = Self::read(view, session_id, names, &wanted.tails)? else {
+        let names = read_set.names.iter().map(String::as_str);
+        let Some(mut snapshot) = Self::read(view, session_id, names, &read_set.tails)? else {
             return Ok(None);
         };
-        if wanted.is_unsure && moment.could_be_complete() {
+        if read_set.is_uncertain && snapshot.could_be_complete() {
             for row in view.find_variables(session_id, "*", "")? {
                 let row = Arc::new(row?);
-                if !wanted.names.contains(&row.name) {
-                    moment.add(view, row)?;
+                if !read_set.names.contains(&row.name) {
+                    snapshot.add(view, row)?;
                 }
             }
         }
-        Ok(Some(moment))
+        Ok(Some(snapshot))
     }
 
     fn read<'a>(
@@ -123,23 +131,23 @@ impl Moment {
         let Some(session) = rows.session(session_id)?.filter(is_usable) else {
             return Ok(None);
         };
-        let mut moment = Self {
+        let mut snapshot = Self {
             session,
             variables: Vec::new(),
             tails: Vec::new(),
             missing: Vec::new(),
-            wanted_tails: tails.clone(),
+            tail_lengths: tails.clone(),
             bytes: 0,
         };
         for name in names {
             match rows.variable(session_id, name)? {
-                Some(row) if row.name == name => moment.add(rows, row)?,
-                // The tool has used the id of the variable.
+                Some(row) if row.name == name => snapshot.add(rows, row)?,
+                // The tool referred to the variable by its id.
                 Some(_) => {}
-                None => moment.missing.push(name.to_owned()),
+                None => snapshot.missing.push(name.to_owned()),
             }
         }
-        Ok(Some(moment))
+        Ok(Some(snapshot))
     }
 
     /// Adds a variable, if it fits.
@@ -149,7 +157,7 @@ impl Moment {
             session_id: &self.session.id,
             name: &row.name,
         };
-        let tail = self.wanted_tails.get(&row.name).copied().map(u64::from);
+        let tail = self.tail_lengths.get(&row.name).copied().map(u64::from);
         let tail = tail.filter(|count| *count <= TAIL_ITEMS_MAX);
         let mut is_whole = true;
         let items = match (row.value.list_span(), tail) {
@@ -174,7 +182,7 @@ impl Moment {
             } else {
                 &mut self.tails
             };
-            sent.push(WholeVariable { row, items });
+            sent.push(LoadedVariable { row, items });
         }
         Ok(())
     }

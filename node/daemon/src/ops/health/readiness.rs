@@ -123,11 +123,10 @@ impl ReadyChecks for Readiness {
     }
 
     fn unready_pools(&self, names: &[&str]) -> String {
-        let router = &self.0.router;
-        if router.cluster_pools.is_pending() {
+        if self.0.cluster_pools.is_pending() {
             return "the node has not applied the latest change of pools yet".into();
         }
-        let pools = router.pools.stats();
+        let pools = self.0.pools.stats();
         let is_missing = |name: &&&str| pools.iter().all(|pool| pool.name != **name);
         let missing = names.iter().filter(is_missing);
         let missing = missing.map(|name| format!("pool {name:?} does not run on this node"));
@@ -143,7 +142,7 @@ impl ReadyChecks for Readiness {
 impl Readiness {
     /// The pools that have no worker; empty if there are none.
     fn pool_problems(&self) -> String {
-        let pools = self.0.router.pools.readiness().into_iter();
+        let pools = self.0.pools.readiness().into_iter();
         let without_worker = pools.filter(|pool| pool.ready == 0 && pool.size > 0);
         let problems = without_worker.map(|pool| match pool.problem {
             Some(problem) => format!("pool {} has no worker: {problem}", pool.pool),

@@ -1,4 +1,8 @@
-//! Buffers the items that the attempts on this node yield. Workers never wait for readers: old items make room for new ones.
+//! Buffers the items that job attempts on this node yield, such as the tokens of a chat turn.
+//!
+//! The pool pushes items in, and `calls::streams::job` reads them, on this node or through a peer request. Items live
+//! only in memory, and the buffers are bounded. A worker never waits for a reader: the oldest items are evicted
+//! instead, and the reader sees a gap.
 
 mod run;
 #[cfg(test)]
@@ -19,17 +23,17 @@ use tokio::time::Instant;
 use self::run::Run;
 use crate::locks::Locked as _;
 
-/// Keys in the metadata of a generator's result: the number of its items, and the run that has yielded them.
+/// Metadata keys in a generator's result: the number of items, and the run that yielded them.
 pub(super) const COUNT: &str = "items";
 pub(super) const RUN: &str = "run";
 
 const RUN_BYTES_MAX: usize = 4 << 20;
 const NODE_BYTES_MAX: usize = 32 << 20;
-/// How long items stay after their run, and for how many runs.
-const KEEP: Duration = Duration::from_secs(300);
+/// How long, and for how many runs, items are kept after their run has finished.
+const RETENTION: Duration = Duration::from_secs(300);
 const FINISHED_MAX: usize = 20_000;
 
-/// The run of a result, and how many items it has yielded. `None` if the worker has not counted them.
+/// The run that produced a result, and how many items it yielded. `None` if the worker didn't count them.
 pub(crate) fn yielded(response: &ExecuteToolResponse) -> Option<(u32, u64)> {
     let (run, count) = (response.metadata.get(RUN)?, response.metadata.get(COUNT)?);
     Some((run.parse().ok()?, count.parse().ok()?))
@@ -38,17 +42,17 @@ pub(crate) fn yielded(response: &ExecuteToolResponse) -> Option<(u32, u64)> {
 #[derive(Debug, Default)]
 pub(crate) struct ItemBuffers(Mutex<Buffers>);
 
-/// All tables have the ids of attempts.
+/// All collections are keyed by attempt id.
 #[derive(Debug, Default)]
 struct Buffers {
     /// The latest run of each attempt.
     runs: HashMap<Arc<str>, Run>,
-    /// The runs with items, by their size.
+    /// The runs that have items, ordered by size.
     sizes: BTreeSet<(usize, Arc<str>)>,
     bytes: usize,
-    /// Oldest first.
+    /// The finished runs, oldest first.
     finished: VecDeque<(Instant, Arc<str>, u32)>,
-    /// A reader can come before its attempt begins.
+    /// Separate from `runs`, because a reader can arrive before its attempt starts.
     readers: HashMap<String, watch::Sender<()>>,
 }
 
@@ -60,7 +64,7 @@ struct Sink {
 }
 
 /// Dropping this finishes the run.
-pub(super) struct OpenRun {
+pub(super) struct RunGuard {
     sink: Sink,
     yields: bool,
 }
@@ -72,13 +76,13 @@ struct Reader {
 }
 
 impl Buffers {
-    /// Changes the items of a run, unless a later run has replaced it.
-    fn change(&mut self, id: &Arc<str>, number: u32, change: impl FnOnce(&mut Run)) {
+    /// Updates a run and the size accounting, unless a later run has replaced it.
+    fn update(&mut self, id: &Arc<str>, number: u32, update: impl FnOnce(&mut Run)) {
         let Some(run) = self.runs.get_mut(id).filter(|run| run.number == number) else {
             return;
         };
         let before = run.bytes;
-        change(run);
+        update(run);
         if run.bytes != before {
             self.bytes = self.bytes - before + run.bytes;
             self.sizes.remove(&(before, id.clone()));
@@ -102,19 +106,19 @@ impl Buffers {
     }
 
     fn expire(&mut self, now: Instant) {
-        while (self.finished.front()).is_some_and(|(end, ..)| *end + KEEP <= now) {
+        while (self.finished.front()).is_some_and(|(end, ..)| *end + RETENTION <= now) {
             self.remove_oldest();
         }
     }
 
-    /// A full node drops finished runs first, because running ones have readers that are up to date.
-    fn make_room(&mut self) {
+    /// Enforces the size limits. Finished runs are evicted first, because running ones are likely to have live readers.
+    fn evict(&mut self) {
         while let Some((largest, id)) = self.sizes.last()
             && (*largest > RUN_BYTES_MAX || self.bytes > NODE_BYTES_MAX)
         {
             if *largest > RUN_BYTES_MAX || self.finished.is_empty() {
                 let (id, number) = (id.clone(), self.runs[id].number);
-                self.change(&id, number, Run::drop_page);
+                self.update(&id, number, Run::drop_page);
             } else {
                 self.remove_oldest();
             }
@@ -129,8 +133,9 @@ impl Buffers {
 }
 
 impl ItemBuffers {
-    /// Collects the items of a run, in place of those of the attempt's earlier run. `yields`: the tool is a generator.
-    pub(super) fn begin(self: &Arc<Self>, call: &ToolCall, run: u32, yields: bool) -> OpenRun {
+    /// Starts buffering a run's items, replacing those of the attempt's previous run. `yields` means that the tool is a
+    /// generator.
+    pub(super) fn begin(self: &Arc<Self>, call: &ToolCall, run: u32, yields: bool) -> RunGuard {
         let (buffers, id) = (self.clone(), Arc::from(call.call_id.as_str()));
         let sink = Sink { buffers, id, run };
         if let Some(job) = &call.job {
@@ -140,10 +145,11 @@ impl ItemBuffers {
         buffers.remove(&sink.id);
         buffers.runs.insert(sink.id.clone(), Run::new(run));
         buffers.wake(&sink.id);
-        OpenRun { sink, yields }
+        RunGuard { sink, yields }
     }
 
-    /// The batches of an attempt. The first one comes at once, even if it is empty. The stream does not end.
+    /// Streams an attempt's items in batches. The first batch arrives immediately, even if it is empty. The stream
+    /// never ends.
     pub(crate) fn read(
         self: &Arc<Self>,
         request: ReadItemsRequest,
@@ -166,10 +172,10 @@ impl ItemBuffers {
         })
     }
 
-    /// Drops the items of runs that have finished long ago.
-    pub(crate) async fn run_expiry(self: Arc<Self>) {
+    /// Periodically drops the items of runs that finished long ago.
+    pub(super) async fn run_expiry(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(KEEP / 30).await;
+            tokio::time::sleep(RETENTION / 30).await;
             self.0.locked().expire(Instant::now());
         }
     }
@@ -178,26 +184,26 @@ impl ItemBuffers {
 impl ItemSink for Sink {
     fn push(&self, item: &Progress) {
         let mut buffers = self.buffers.0.locked();
-        buffers.change(&self.id, self.run, |run| {
-            // A function that was cancelled can go on for a while.
+        buffers.update(&self.id, self.run, |run| {
+            // A cancelled function may keep yielding for a while.
             if !run.is_finished {
                 run.push(item);
             }
         });
-        buffers.make_room();
+        buffers.evict();
         buffers.wake(&self.id);
     }
 }
 
-impl Drop for OpenRun {
+impl Drop for RunGuard {
     fn drop(&mut self) {
         let Sink { buffers, id, run } = &self.sink;
-        let (mut buffers, mut is_wanted) = (buffers.0.locked(), self.yields);
-        buffers.change(id, *run, |run| {
+        let (mut buffers, mut keep) = (buffers.0.locked(), self.yields);
+        buffers.update(id, *run, |run| {
             run.is_finished = true;
-            is_wanted |= run.next > 0;
+            keep |= run.next > 0;
         });
-        if !is_wanted {
+        if !keep {
             return buffers.remove(id);
         }
         if buffers.finished.len() >= FINISHED_MAX {
@@ -209,7 +215,7 @@ impl Drop for OpenRun {
 }
 
 impl Reader {
-    /// The next batch, and whether it changes the reader's position.
+    /// Returns the next batch, and whether it advanced the reader's position.
     fn next_batch(&mut self) -> (ReadItemsResponse, bool) {
         let (buffers, request) = (self.buffers.0.locked(), &mut self.request);
         self.changes.mark_unchanged();
@@ -231,7 +237,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         let readers = &mut self.buffers.0.locked().readers;
-        // With the lock, so that the last of several readers sees that it is the last.
+        // Unsubscribe while holding the lock, so that the last of several readers knows it is the last.
         self.changes = watch::channel(()).1;
         let id = &self.request.call_id;
         if readers.get(id).is_some_and(watch::Sender::is_closed) {

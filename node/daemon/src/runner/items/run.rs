@@ -1,4 +1,5 @@
-//! The items of one run of a job's function. They are packed, because a token is much smaller than its message.
+//! The items from one run of a job's tool. They are packed into pages, because a token is much smaller than the message
+//! that carries it.
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,7 @@ use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
 use snakepit_proto::session::JobItem;
 use snakepit_proto::worker::Progress;
 
-/// Maximum size of an item. Readers get a gap in place of a larger one.
+/// The size limit for an item. Readers see a gap in place of a larger one.
 const ITEM_BYTES_MAX: usize = 1 << 20;
 const PAGE_BYTES: usize = 4 << 10;
 /// A batch ends with the item that reaches one of these limits.
@@ -18,19 +19,19 @@ const BATCH_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// Its number within its attempt.
+    /// The number of this run within its attempt.
     pub number: u32,
     /// The number of the next item.
     pub next: u64,
-    /// Whether its worker is older, and sends only some items, without numbers.
+    /// Whether the worker is from an older release, which sends only a sample of the items, unnumbered.
     pub is_sampled: bool,
-    /// The memory of its pages.
+    /// The memory used by the pages.
     pub bytes: usize,
     pub is_finished: bool,
     pages: VecDeque<Page>,
 }
 
-/// Consecutive items of one type. Each is its value and its binary value, after their lengths.
+/// Consecutive items of one type. Each is stored as its value and its binary value, both length-prefixed.
 #[derive(Debug)]
 struct Page {
     first: u64,
@@ -45,7 +46,7 @@ impl Page {
     }
 }
 
-fn take_part<'a>(data: &mut &'a [u8]) -> &'a [u8] {
+fn take_field<'a>(data: &mut &'a [u8]) -> &'a [u8] {
     let length = decode_varint(data).unwrap_or_default() as usize;
     data.split_off(..length).unwrap_or_default()
 }
@@ -113,7 +114,7 @@ impl Run {
                 if number > next || items.len() >= BATCH_ITEMS || bytes >= BATCH_BYTES {
                     break 'pages;
                 }
-                let (value, binary) = (take_part(&mut data), take_part(&mut data));
+                let (value, binary) = (take_field(&mut data), take_field(&mut data));
                 if number == next {
                     (next, bytes) = (next + 1, bytes + value.len() + binary.len());
                     items.push(JobItem {

@@ -3,7 +3,7 @@ use prost_types::Any;
 
 use super::*;
 
-fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> OpenRun {
+fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> RunGuard {
     let call = ToolCall {
         call_id: id.into(),
         ..ToolCall::default()
@@ -11,7 +11,7 @@ fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> OpenRun {
     buffers.begin(&call, run, true)
 }
 
-fn push(run: &OpenRun, number: u64, text: &str) {
+fn push(run: &RunGuard, number: u64, text: &str) {
     run.sink.push(&Progress {
         number,
         value: Some(Any {
@@ -97,7 +97,7 @@ fn items_expire_after_their_run() {
     push(&begin(&buffers, "old", 0), 1, "gone");
     let running = begin(&buffers, "running", 0);
     push(&running, 1, "kept");
-    buffers.0.locked().expire(Instant::now() + KEEP);
+    buffers.0.locked().expire(Instant::now() + RETENTION);
     assert_eq!(reader(&buffers, "old")(), [(0, 0, String::new())]);
     assert_eq!(reader(&buffers, "running")(), [(0, 0, "kept".into())]);
 }

@@ -1,9 +1,8 @@
 //! Calls, lists and registers tools.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::TryStreamExt as _;
 use prost::Message as _;
 use snakepit_machine::{Answer, Body, RegisterTools, RejectionKind};
 use snakepit_pool::CallErrorKind;
@@ -13,6 +12,7 @@ use snakepit_proto::bridge::{
     RegisterToolsResponse, ToolChunk, ToolRegistration, ToolSpec,
 };
 
+use crate::calls::CallStream;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::services::room::Room;
@@ -21,68 +21,31 @@ use crate::telemetry::trace;
 
 pub(crate) async fn execute_tool(
     mut scope: Scope,
-    mut request: ExecuteToolRequest,
+    request: ExecuteToolRequest,
 ) -> Reply<ExecuteToolResponse> {
-    // The log records whether a call returns a stream.
-    request.stream = false;
-    let router = &scope.node.router;
-    let call = router.accept(&scope.context, request, false).await?;
-    let response = router.execute(call, &mut scope.context).await?;
-    let response = router
-        .dispatcher
-        .convert_arrays(response, scope.context.arrays)
-        .await;
+    let response = scope.node.router.call(&mut scope.context, request).await?;
     trace::set(trace::keys::CALL_ID, || response.call_id.clone());
     Ok((0, response))
 }
 
-pub(crate) async fn execute_streaming_tool(
-    mut scope: Scope,
-    mut request: ExecuteToolRequest,
-) -> Reply<ResponseStream<ToolChunk>> {
-    // The log records whether a call returns a stream.
-    request.stream = true;
-    let with_result = std::mem::take(&mut request.with_result);
-    let with_job = std::mem::take(&mut request.with_job);
-    let job_key = std::mem::take(&mut request.job_key);
-    let router = &scope.node.router;
-    let is_checked = with_job
-        && router
-            .may_submit_at_once(&mut scope.context, &request)
-            .await;
-    let call = router.accept(&scope.context, request, is_checked).await?;
-    if with_job && router.streams.is_job(&call).await? {
-        let chunks = router.streams.stream_as_job(call, job_key, scope.context);
-        return Ok((0, Box::pin(chunks).await?));
-    }
-    let chunks = router.streams.stream(call).await?;
-    if !with_result {
-        return Ok((0, without_result(chunks)));
-    }
-    let arrays = scope.context.arrays;
-    let state = (chunks.fuse(), router.clone());
-    let chunks = stream::unfold(state, move |(mut chunks, router)| async move {
-        let item = match chunks.next().await? {
-            // A reader may stop at the result, so the stream must have ended by then, or it would count as cancelled.
-            Ok(ToolChunk {
-                result: Some(result),
-                ..
-            }) => match chunks.next().await {
-                Some(error) => error,
-                None => Ok(ToolChunk::of_result(
-                    Box::pin(router.dispatcher.convert_arrays(*result, arrays)).await,
-                )),
-            },
-            item => item,
-        };
-        Some((item, (chunks, router)))
-    });
-    Ok((0, Box::pin(chunks)))
+/// Runs a streaming call, for protocols that encode job updates themselves.
+pub(crate) async fn stream_tool(scope: Scope, request: ExecuteToolRequest) -> Reply<CallStream> {
+    Ok((0, scope.node.router.stream(scope.context, request).await?))
 }
 
-/// A stream for a client or a node that would take the chunk with the return value for a yielded one.
-pub(crate) fn without_result(chunks: ResponseStream<ToolChunk>) -> ResponseStream<ToolChunk> {
-    Box::pin(chunks.try_filter(|chunk| ready(chunk.result.is_none())))
+/// Runs a streaming call. If it becomes a job, each update is wrapped in a chunk.
+pub(crate) async fn execute_streaming_tool(
+    scope: Scope,
+    request: ExecuteToolRequest,
+) -> Reply<ResponseStream<ToolChunk>> {
+    let chunks = match scope.node.router.stream(scope.context, request).await? {
+        CallStream::Chunks(chunks) => chunks,
+        CallStream::Job(updates) => Box::pin(updates.map_ok(|update| ToolChunk {
+            job_update: update.encode_to_vec().into(),
+            ..ToolChunk::default()
+        })),
+    };
+    Ok((0, chunks))
 }
 
 /// Runs a tool of any pool of the cluster. As in Snakepit, the response reports an unknown tool. It is not an error.

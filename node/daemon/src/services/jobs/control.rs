@@ -35,8 +35,7 @@ pub(crate) async fn commit_jobs(
     jobs.check_own_name(context, &session_id, &submits, false)?;
     let marked = scope
         .node
-        .router
-        .job_tools
+        .catalog
         .mark_submits(submits.clone(), has_session);
     let submits = match marked.await {
         Ok(marked) => marked,

@@ -20,20 +20,11 @@ pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Rep
     let (index, mut job) = node.jobs.get_job(context, &request).await?;
     reasons::add(node, std::slice::from_mut(&mut job)).await?;
     if let Some(result) = job.result.take() {
-        job.result = Some(
-            node.router
-                .dispatcher
-                .convert_arrays(result, context.arrays)
-                .await,
-        );
+        job.result = Some(node.dispatcher.convert_arrays(result, context.arrays).await);
     }
     if job.state == JobState::Running.name()
         && job.refusal.is_empty()
-        && let Some(progress) = node
-            .router
-            .job_tools
-            .job_progress(job.node, &job.call_id)
-            .await
+        && let Some(progress) = node.dispatcher.job_progress(job.node, &job.call_id).await
     {
         match progress.value {
             // Progress is small, so this is quick.
@@ -53,7 +44,7 @@ pub(crate) async fn stream_job(
     mut request: StreamJobRequest,
 ) -> Reply<ResponseStream<JobUpdate>> {
     request.session_id = node.jobs.enter_jobs(&context, &request.session_id).await?;
-    Ok((0, node.router.job_streams.follow(context, request).await?))
+    Ok((0, node.router.stream_job(context, request).await?))
 }
 
 pub(super) async fn watch_with_jobs(

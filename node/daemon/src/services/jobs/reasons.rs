@@ -24,8 +24,8 @@ async fn mark_unstarted(node: &Node, jobs: &mut [Job]) {
             Entry::Occupied(ids) => ids.into_mut(),
             Entry::Vacant(entry) => {
                 entry.insert(HashSet::from_iter(match job.node == node.replica.id() {
-                    true => node.router.pools.unstarted_jobs(),
-                    false => node.router.peers.unstarted_jobs(job.node).await,
+                    true => node.pools.unstarted_jobs(),
+                    false => node.peers.unstarted_jobs(job.node).await,
                 }))
             }
         };
@@ -67,11 +67,10 @@ async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> 
         Ok((jobs.running, rows.pauses().map_err(invalid_data)?))
     });
     let (running, pauses) = read.await?;
-    if let Some(reason) = node.router.job_tools.why_no_pool(pool).await? {
+    if let Some(reason) = node.catalog.why_no_pool(pool).await? {
         return Ok(with_pauses(&pauses, reason));
     }
     let durable = node
-        .router
         .catalog
         .tool_spec(tool, pool)
         .and_then(|spec| spec.durable);
@@ -83,7 +82,7 @@ async fn reason(node: &Node, tool: &str, pool: &str) -> Result<String, Failure> 
     }
     Ok(with_pauses(
         &pauses,
-        node.router.job_tools.why_not_started(tool, pool),
+        node.catalog.why_not_started(tool, pool),
     ))
 }
 

@@ -375,12 +375,7 @@ impl Watch {
     /// The access of a tool ends with its call.
     fn check_call(&self) -> Result<(), Failure> {
         if self.call_token.is_empty()
-            || self
-                .node
-                .router
-                .pools
-                .context_of_token(&self.call_token)
-                .is_some()
+            || self.node.pools.context_of_token(&self.call_token).is_some()
         {
             return Ok(());
         }

@@ -178,7 +178,7 @@ impl JobWatch {
             .add_submit_and_result(context, &known.subject, (row, job));
         let mut job = job.await?;
         if let Some(result) = job.result.take() {
-            let dispatcher = &node.router.dispatcher;
+            let dispatcher = &node.dispatcher;
             job.result = Some(dispatcher.convert_arrays(result, context.arrays).await);
         }
         Ok(job)

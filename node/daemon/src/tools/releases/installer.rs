@@ -18,12 +18,13 @@ use crate::failure::invalid_data;
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
+use crate::tools::Catalog;
 
 /// The cache's folder in the data directory.
 const CACHE_FOLDER: &str = "releases";
-/// Pause before a node asks the leader about a rollout again.
+/// The delay before asking the leader about a rollout again.
 const BARRIER_RETRY: Duration = Duration::from_millis(50);
-/// Pause before a node tries to install the current release again.
+/// The delay before retrying the installation of the current release.
 const INSTALL_RETRY: Duration = Duration::from_secs(10);
 
 pub(super) enum Stage {
@@ -31,7 +32,8 @@ pub(super) enum Stage {
     Starting {
         ready: u32,
     },
-    /// A candidate has standby workers, until its pool takes them, and warnings for the deployer.
+    /// For a candidate, this holds the standby workers until the pool takes them over, and warnings for the deploying
+    /// client.
     Installed(Installed, Option<Standby>, Vec<String>),
     Failed(StartFailure),
 }
@@ -44,86 +46,79 @@ pub(super) struct Installer {
     changed: Arc<Notify>,
 }
 
-/// The interpreter from which a pool's environments are built. A project rarely knows the paths on the nodes, so by default
-/// this is the one that the node's own pools use, or the one that the node was installed with.
+/// The interpreter used to build a pool's environments. A project rarely knows the paths on the nodes, so this defaults
+/// to the interpreter of the node's own pools, or else the one that the node was installed with.
 pub(crate) fn interpreter(node: &Settings, pool: &PoolSettings) -> String {
     let default = PoolSettings::default().python;
     let mut named = [pool]
         .into_iter()
         .chain(&node.pools)
         .map(PoolSettings::interpreter);
-    let beside_program = || {
+    let next_to_binary = || {
         let python = std::env::current_exe().ok()?.with_file_name("python3");
         let is_environment = python.parent()?.with_file_name("pyvenv.cfg").exists();
         (is_environment && default == "python3").then(|| python.display().to_string())
     };
     let named = named.find(|python| *python != default);
-    named.or_else(beside_program).unwrap_or(default)
+    named.or_else(next_to_binary).unwrap_or(default)
 }
 
 impl Installer {
-    pub(super) fn new(
-        replica: &Arc<Replica>,
-        jobs: Arc<Jobs>,
-        pools: &Pools,
-        changed: &Arc<Notify>,
-    ) -> Self {
-        let settings = &replica.settings;
+    pub(super) fn new(catalog: &Catalog, jobs: Arc<Jobs>, changed: Arc<Notify>) -> Self {
+        let settings = &catalog.replica.settings;
         let dir = settings.node.data_dir.join(CACHE_FOLDER);
         let dir = std::path::absolute(&dir).unwrap_or(dir);
         Self {
-            replica: replica.clone(),
+            replica: catalog.replica.clone(),
             jobs,
-            pools: pools.clone(),
+            pools: catalog.pools.clone(),
             cache: Cache::new(dir, settings.limits.disk_reserve_bytes),
-            changed: changed.clone(),
+            changed,
         }
     }
 
-    /// Install a candidate, and start its standby workers. This is tried once.
-    pub(super) fn stage(
-        self: &Arc<Self>,
+    /// Installs a candidate and starts its standby workers, in the background. A failure is final.
+    pub(super) fn stage(self: &Arc<Self>, release: &Release, pool: PoolSettings) -> Preparation {
+        let mut preparation = Preparation::new(release, pool.size as u32, Stage::Installing);
+        let (this, release, stage) = (self.clone(), release.clone(), preparation.stage.clone());
+        preparation.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            this.confirm(&pool.name, &release).await;
+            let result = this.start_candidate(&release, pool, &stage).await;
+            this.finish(&release, &stage, result.unwrap_or_else(Stage::Failed));
+        })));
+        preparation
+    }
+
+    async fn start_candidate(
+        &self,
         release: &Release,
-        settings: PoolSettings,
-    ) -> Preparation {
-        self.spawn(
-            release,
-            settings,
-            |this, release, mut settings, stage| async move {
-                this.confirm(&settings.name, &release).await;
-                let result = async {
-                    let installed = this.install(&release, &settings).await?;
-                    point_at(&mut settings, &release, &installed);
-                    *stage.locked() = Stage::Starting { ready: 0 };
-                    let count = || {
-                        if let Stage::Starting { ready } = &mut *stage.locked() {
-                            *ready += 1;
-                        }
-                    };
-                    let (pool, about_env) = (settings.name.clone(), settings.env_file_warning());
-                    let standby = this.pools.start_standby(settings, count).await?;
-                    let node = (&*this.replica, &*this.jobs, &this.pools);
-                    let mut warnings = open_jobs::unfit(node, &pool, standby.tools()).await;
-                    warnings.extend(about_env);
-                    // Otherwise the deployer reports these after the switch, for the whole cluster.
-                    if release.rollout.ends_with(STRICT_ROLLOUT) {
-                        warnings.extend(this.overlaps(&pool, &standby));
-                    }
-                    Ok(Stage::Installed(installed, Some(standby), warnings))
-                };
-                let result = result.await.unwrap_or_else(Stage::Failed);
-                this.finish(&release, &stage, result);
-            },
-        )
+        mut settings: PoolSettings,
+        stage: &Mutex<Stage>,
+    ) -> Result<Stage, StartFailure> {
+        let installed = self.install(release, &settings).await?;
+        point_at(&mut settings, release, &installed);
+        *stage.locked() = Stage::Starting { ready: 0 };
+        let count = || {
+            if let Stage::Starting { ready } = &mut *stage.locked() {
+                *ready += 1;
+            }
+        };
+        let (pool, env_warning) = (settings.name.clone(), settings.env_file_warning());
+        let standby = self.pools.start_standby(settings, count).await?;
+        let (replica, jobs, tools) = (&self.replica, &self.jobs, standby.tools());
+        let mut warnings = open_jobs::warnings(replica, jobs, &self.pools, &pool, tools).await;
+        warnings.extend(env_warning);
+        // Without --strict, the deploying client reports overlaps after the switch, for the whole cluster.
+        if release.rollout.ends_with(STRICT_ROLLOUT) {
+            warnings.extend(self.overlaps(&pool, &standby));
+        }
+        Ok(Stage::Installed(installed, Some(standby), warnings))
     }
 
     /// A warning for each other pool that has one of a candidate's tools.
     fn overlaps(&self, pool: &str, standby: &Standby) -> Vec<String> {
-        let others = self
-            .pools
-            .tool_names()
-            .into_iter()
-            .filter(|(name, _)| name != pool);
+        let pools = self.pools.tool_names().into_iter();
+        let others = pools.filter(|(name, _)| name != pool);
         let overlaps = others.filter_map(|(other, tools)| {
             let (tools, mut own) = (tools?, standby.tools().iter());
             let tool = &own.find(|it| tools.contains(&it.name))?.name;
@@ -132,52 +127,22 @@ impl Installer {
         overlaps.collect()
     }
 
-    /// Install the current release on a node that has missed its rollout, or has restarted. This is tried until it works.
-    pub(super) fn catch_up(
-        self: &Arc<Self>,
-        release: &Release,
-        settings: &PoolSettings,
-    ) -> Preparation {
-        self.spawn(
-            release,
-            settings.clone(),
-            |this, release, settings, stage| async move {
-                this.confirm(&settings.name, &release).await;
-                loop {
-                    match this.install(&release, &settings).await {
-                        Ok(it) => {
-                            return this.finish(
-                                &release,
-                                &stage,
-                                Stage::Installed(it, None, Vec::new()),
-                            );
-                        }
-                        Err(failure) => this.finish(&release, &stage, Stage::Failed(failure)),
-                    }
-                    tokio::time::sleep(INSTALL_RETRY).await;
+    /// Installs the current release after a restart or a missed rollout, in the background. Retries until it succeeds.
+    pub(super) fn catch_up(self: &Arc<Self>, release: &Release, pool: PoolSettings) -> Preparation {
+        let mut preparation = Preparation::new(release, pool.size as u32, Stage::Installing);
+        let (this, release, stage) = (self.clone(), release.clone(), preparation.stage.clone());
+        preparation.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            this.confirm(&pool.name, &release).await;
+            let installed = loop {
+                match this.install(&release, &pool).await {
+                    Ok(installed) => break Stage::Installed(installed, None, Vec::new()),
+                    Err(failure) => this.finish(&release, &stage, Stage::Failed(failure)),
                 }
-            },
-        )
-    }
-
-    fn spawn<F: Future<Output = ()> + Send + 'static>(
-        self: &Arc<Self>,
-        release: &Release,
-        settings: PoolSettings,
-        work: impl FnOnce(Arc<Self>, Release, PoolSettings, Arc<Mutex<Stage>>) -> F,
-    ) -> Preparation {
-        let (desired, stage) = (
-            settings.size as u32,
-            Arc::new(Mutex::new(Stage::Installing)),
-        );
-        let task = tokio::spawn(work(self.clone(), release.clone(), settings, stage.clone()));
-        Preparation {
-            rollout: release.rollout.clone(),
-            desired,
-            stage,
-            orphaned_tools: Mutex::default(),
-            _task: Some(AbortOnDropHandle::new(task)),
-        }
+                tokio::time::sleep(INSTALL_RETRY).await;
+            };
+            this.finish(&release, &stage, installed);
+        })));
+        preparation
     }
 
     fn finish(&self, release: &Release, stage: &Mutex<Stage>, result: Stage) {
@@ -189,7 +154,8 @@ impl Installer {
         self.changed.notify_one();
     }
 
-    /// Wait until the leader confirms that a rollout is current or in progress. The rows of a node that was down may be old.
+    /// Waits until a linearizable read confirms that a rollout is current or in progress. The rows of a node that was
+    /// down may be stale.
     async fn confirm(&self, pool: &str, release: &Release) {
         while !self.is_live(pool, release).await {
             tokio::time::sleep(BARRIER_RETRY).await;
@@ -202,11 +168,8 @@ impl Installer {
         };
         self.replica.barrier(&context).await.is_ok()
             && self.replica.state.rows().releases().is_ok_and(|row| {
-                let live = row
-                    .pools
-                    .get(pool)
-                    .into_iter()
-                    .flat_map(|it| [&it.current, &it.candidate]);
+                let releases = row.pools.get(pool).into_iter();
+                let live = releases.flat_map(|it| [&it.current, &it.candidate]);
                 live.flatten().any(|it| it.rollout == release.rollout)
             })
     }
@@ -218,16 +181,11 @@ impl Installer {
     ) -> Result<Installed, StartFailure> {
         let result = self.try_install(release, settings).await;
         result.map_err(|error: Error| {
-            // Further lines are the output of uv.
-            let (first, log) = error
-                .message
-                .split_once('\n')
-                .unwrap_or((&error.message, ""));
+            // Any further lines are the output of uv.
+            let Error { message, hint, .. } = error;
+            let (first, log) = message.split_once('\n').unwrap_or((&message, ""));
             StartFailure {
-                reason: error
-                    .hint
-                    .as_ref()
-                    .map_or_else(|| first.to_owned(), |hint| join_hint(first, hint)),
+                reason: hint.map_or_else(|| first.to_owned(), |hint| join_hint(first, &hint)),
                 log: log.to_owned(),
             }
         })

@@ -1,8 +1,9 @@
 //! Runs the releases of deployed pools.
 //!
-//! The log holds each pool's current release and its candidate. Every node prepares both on its own (`installer`), and
-//! reports its progress to whoever asks. The leader ends a rollout when all nodes are ready, or when one has failed
-//! (`rollouts`). So a rollout needs neither its client nor a particular leader.
+//! The log holds each pool's current release and its candidate. Every node prepares both independently (`installer`),
+//! checks the candidate against unfinished jobs (`open_jobs`), and reports its progress on request. The leader
+//! completes a rollout when all nodes are ready, and aborts it when one fails (`rollouts`). A rollout therefore
+//! survives the loss of its client and changes of leader.
 
 mod installer;
 mod open_jobs;
@@ -22,59 +23,75 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::installer::interpreter;
 use self::installer::{Installer, Stage};
-pub(crate) use self::rollouts::Rollouts;
+use super::Catalog;
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
+use crate::peers::Peers;
 use crate::replica::Replica;
 
 /// The environment variable with the id of a worker's release.
 const RELEASE_VARIABLE: &str = "SNAKEPIT_RELEASE";
-/// Number of earlier failed rollouts of a pool whose causes a node remembers.
+/// How many failed rollouts per pool a node remembers, so that it can report their causes.
 const FAILURES_KEPT: usize = 16;
 
-/// This node's work on one rollout. Dropping it ends the installation and the standby workers.
+/// This node's work on one rollout. Dropping it cancels the installation and stops the standby workers.
 struct Preparation {
     rollout: String,
     desired: u32,
     stage: Arc<Mutex<Stage>>,
-    /// The last that were reported before the switch. The deployer may not have asked in time.
+    /// Tools with unfinished jobs that the release removes, as last reported before the switch. They are kept because
+    /// the deploying client may only ask afterwards.
     orphaned_tools: Mutex<Vec<String>>,
-    _task: Option<AbortOnDropHandle<()>>,
+    task: Option<AbortOnDropHandle<()>>,
 }
 
-/// What this node has of one pool's releases.
+impl Preparation {
+    fn new(release: &Release, desired: u32, stage: Stage) -> Self {
+        Self {
+            rollout: release.rollout.clone(),
+            desired,
+            stage: Arc::new(Mutex::new(stage)),
+            orphaned_tools: Mutex::default(),
+            task: None,
+        }
+    }
+}
+
+/// This node's preparations for one pool.
 #[derive(Default)]
 struct Preparations {
     current: Option<Preparation>,
-    /// That of the last candidate. If it has failed, it stays, so that the deployer can ask why.
+    /// The latest candidate. It is kept after a failure, so that the deploying client can ask for the cause.
     candidate: Option<Preparation>,
-    /// Earlier candidates that have failed, the newest one first.
+    /// Earlier failed candidates, newest first.
     failed: Vec<Preparation>,
-    /// The last rollout of which this node runs no workers.
+    /// The latest rollout whose placement labels exclude this node.
     not_placed: String,
 }
 
 /// The releases on this node.
-pub(crate) struct NodeReleases {
+pub(crate) struct Releases {
     replica: Arc<Replica>,
     pools: Pools,
+    peers: Peers,
     installer: Arc<Installer>,
     preparations: Mutex<BTreeMap<String, Preparations>>,
     /// The releases in the cache, by id.
     cached: Mutex<HashMap<String, Digest>>,
-    /// Set when the node stops. It then takes no part in rollouts.
+    /// Set during shutdown, when the node no longer takes part in rollouts.
     pub(crate) is_stopping: AtomicBool,
     /// Notified when a preparation has made progress.
-    pub(crate) changed: Arc<Notify>,
+    pub(super) changed: Arc<Notify>,
 }
 
-impl NodeReleases {
-    pub(crate) fn new(replica: Arc<Replica>, jobs: Arc<Jobs>, pools: Pools) -> Self {
+impl Releases {
+    pub(super) fn new(catalog: &Catalog, jobs: Arc<Jobs>) -> Self {
         let changed = Arc::new(Notify::new());
         Self {
-            installer: Arc::new(Installer::new(&replica, jobs, &pools, &changed)),
-            replica,
-            pools,
+            installer: Arc::new(Installer::new(catalog, jobs, changed.clone())),
+            replica: catalog.replica.clone(),
+            pools: catalog.pools.clone(),
+            peers: catalog.peers.clone(),
             preparations: Mutex::default(),
             cached: Mutex::default(),
             is_stopping: AtomicBool::new(false),
@@ -82,9 +99,9 @@ impl NodeReleases {
         }
     }
 
-    /// Run the wanted pools, each deployed one with its current release. Then prepare the candidates. `place` returns the
-    /// settings of a pool's definition if this node must run it.
-    pub(crate) fn apply(
+    /// Runs the `wanted` pools, each deployed one with its current release, and then prepares the candidates. `place`
+    /// parses a pool definition, and returns `None` if the pool doesn't belong on this node.
+    pub(super) fn apply(
         &self,
         mut wanted: Vec<PoolSettings>,
         row: &ReleasesRow,
@@ -93,7 +110,7 @@ impl NodeReleases {
         let mut all = self.preparations.locked();
         let mut supplies = BTreeMap::new();
         for settings in &mut wanted {
-            // Only the workers of a release may have its id.
+            // Only workers that really run a release may report its id.
             settings.env.remove(RELEASE_VARIABLE);
         }
         for name in row.pools.keys() {
@@ -119,7 +136,7 @@ impl NodeReleases {
         });
     }
 
-    /// Point the settings at the current release. Until that is installed, the pool has no workers.
+    /// Points the settings at the current release. The pool has no workers until that is installed.
     fn run_current(
         &self,
         local: &mut Preparations,
@@ -131,7 +148,7 @@ impl NodeReleases {
         let promoted = local.candidate.take_if(|it| is_for(it));
         let current = promoted.filter(is_ready);
         let current = current.or_else(|| local.current.take().filter(is_for));
-        let current = current.unwrap_or_else(|| self.installer.catch_up(release, settings));
+        let current = current.unwrap_or_else(|| self.installer.catch_up(release, settings.clone()));
         match &mut *local.current.insert(current).stage.locked() {
             Stage::Installed(installed, standby, _) => {
                 point_at(settings, release, installed);
@@ -165,15 +182,9 @@ impl NodeReleases {
             local.failed.insert(0, failed);
             local.failed.truncate(FAILURES_KEPT);
         }
-        let failed = |reason| Preparation {
-            rollout: release.rollout.clone(),
-            desired: 0,
-            stage: Arc::new(Mutex::new(Stage::Failed(StartFailure {
-                reason,
-                log: String::new(),
-            }))),
-            orphaned_tools: Mutex::default(),
-            _task: None,
+        let failed = |reason| {
+            let log = String::new();
+            Preparation::new(release, 0, Stage::Failed(StartFailure { reason, log }))
         };
         let is_foreign = releases.current.is_none() && self.pools.affinity(name).is_some();
         local.candidate = match place(name, &release.definition_json) {
@@ -190,8 +201,8 @@ impl NodeReleases {
         };
     }
 
-    /// Delete the cached releases that neither the row nor a worker needs.
-    pub(crate) async fn trim_cache(&self, row: &ReleasesRow) {
+    /// Deletes the cached releases that are neither listed in `row` nor used by a worker.
+    pub(super) async fn trim_cache(&self, row: &ReleasesRow) {
         let listed = row.pools.values().flat_map(PoolReleases::all);
         let listed = listed.filter_map(|release| {
             let digest = Digest::try_from(release.digest.as_slice()).ok()?;
@@ -213,7 +224,7 @@ impl NodeReleases {
         self.installer.retain(keep).await;
     }
 
-    /// How far this node is with a rollout.
+    /// This node's progress in a rollout.
     pub(crate) fn progress(&self, pool: &str, rollout: &str) -> RolloutProgress {
         let mut progress = RolloutProgress {
             node_id: self.replica.id(),
@@ -221,13 +232,10 @@ impl NodeReleases {
         };
         let all = self.preparations.locked();
         let local = all.get(pool);
-        let both = local.iter().flat_map(|it| [&it.current, &it.candidate]);
+        let live = local.iter().flat_map(|it| [&it.current, &it.candidate]);
         let failed = local.iter().flat_map(|it| &it.failed);
-        let state = match both
-            .flatten()
-            .chain(failed)
-            .find(|it| it.rollout == rollout)
-        {
+        let mut known = live.flatten().chain(failed);
+        let state = match known.find(|it| it.rollout == rollout) {
             _ if self.is_stopping.load(Ordering::Relaxed) => "stopping",
             Some(preparation) => {
                 progress.desired = preparation.desired;
@@ -235,8 +243,8 @@ impl NodeReleases {
                 let is_current = is_current.is_some_and(|it| it.rollout == rollout);
                 let mut stage = preparation.stage.locked();
                 let state = self.describe(pool, rollout, &mut stage, is_current, &mut progress);
-                if let Stage::Installed(_, _, unfit) = &*stage {
-                    progress.warnings.clone_from(unfit);
+                if let Stage::Installed(_, _, warnings) = &*stage {
+                    progress.warnings.clone_from(warnings);
                 }
                 let mut orphaned_tools = preparation.orphaned_tools.locked();
                 match is_current {
@@ -252,7 +260,7 @@ impl NodeReleases {
         progress
     }
 
-    /// Fill in the details of a stage, and return its state.
+    /// Adds the details of a stage to `progress`, and returns the name of its state.
     fn describe(
         &self,
         pool: &str,
@@ -293,10 +301,8 @@ impl NodeReleases {
                 let mut tools = self.tools_with_jobs(pool);
                 tools.retain(|tool| standby.as_ref().is_some_and(|it| !it.offers(tool)));
                 progress.orphaned_tools = tools.into_iter().collect();
-                match self
-                    .pools
-                    .can_replace(pool, rollout.starts_with(ROLLBACK_PREFIX))
-                {
+                let is_rollback = rollout.starts_with(ROLLBACK_PREFIX);
+                match self.pools.can_replace(pool, is_rollback) {
                     true => "ready",
                     false => "blocked",
                 }
@@ -318,11 +324,11 @@ impl NodeReleases {
     }
 }
 
-/// Make workers with these settings run an installed release.
+/// Changes the settings so that workers run an installed release.
 fn point_at(settings: &mut PoolSettings, release: &Release, installed: &Installed) {
     settings.venv = installed.venv.display().to_string();
     settings.cwd = installed.source.join(&settings.cwd).display().to_string();
-    // The node's own value would hide the locked dependencies.
+    // Inheriting the node's PYTHONPATH would shadow the locked dependencies.
     settings.env.entry("PYTHONPATH".into()).or_default();
     settings.env.extend(installed.env.clone());
     let id = release_id(&release.digest);

@@ -1,4 +1,4 @@
-//! Finds unfinished jobs whose arguments a release would reject.
+//! Warns about unfinished jobs whose arguments a new release would reject.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,9 +14,12 @@ use crate::replica::Replica;
 
 const PAGE_JOBS: usize = 1_000;
 
-/// A sentence for each of a pool's new tools that has such a job. Jobs are only read if a tool takes less than before.
-pub(super) async fn unfit(
-    (replica, jobs, pools): (&Replica, &Jobs, &Pools),
+/// Returns a warning for each of `tools` that would reject an unfinished job. Jobs are only read for tools that accept
+/// fewer arguments than before.
+pub(super) async fn warnings(
+    replica: &Replica,
+    jobs: &Jobs,
+    pools: &Pools,
     pool: &str,
     tools: &[ToolSpec],
 ) -> Vec<String> {
@@ -33,7 +36,7 @@ pub(super) async fn unfit(
         let read = replica.read_blocking(move |state| page(state, last));
         let page = read.await.unwrap_or_default();
         for job in &page {
-            // A running job ends on its old worker.
+            // A running job finishes on its old worker.
             let will_start = job.attempt_id().is_none() || !job.cron.is_empty();
             if will_start
                 && ["", pool].contains(&job.pool.as_str())

@@ -1,4 +1,5 @@
-//! The leader's part of a rollout: it asks all nodes for their progress, and then ends the rollout.
+//! The leader's side of a rollout: it polls every node's progress, and then completes or aborts the rollout. All state
+//! is in the log, so a new leader simply carries on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,35 +15,27 @@ use snakepit_proto::cluster::RolloutProgress;
 use snakepit_raft::Role;
 use snakepit_report::format::cut;
 
-use super::NodeReleases;
-use crate::peers::Peers;
-use crate::replica::Replica;
+use super::Releases;
 
-/// Pause between two checks while a rollout is in progress.
+/// How often to poll while a rollout is in progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// A member that the leader has not heard from for this long is down, and catches up later.
+/// A member that has been silent for this long is considered down, and catches up later.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// An upload without a new part for this long has lost its client.
+/// An upload that receives no new part for this long is considered abandoned.
 const UPLOAD_IDLE_MAX_MS: u64 = 30_000;
-/// Time for a rollout after its upload, in addition to the pool's `start_timeout_ms`.
+/// The timeout for a rollout after its upload, on top of the pool's `start_timeout_ms`.
 const INSTALL_MAX_MS: u64 = 30 * 60_000;
 
-/// Limits the reason that the log records.
+/// The maximum length of the warnings in a logged failure reason.
 const WARNINGS_CHARS_MAX: usize = 1_000;
-/// Follows the rollouts of the cluster.
-pub(crate) struct Rollouts {
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) peers: Peers,
-    pub(crate) local: Arc<NodeReleases>,
-}
 
-impl Rollouts {
+impl Releases {
     /// The progress of each member.
-    pub(crate) async fn progress(&self, pool: &str, rollout: &str) -> Vec<RolloutProgress> {
+    pub(crate) async fn cluster_progress(&self, pool: &str, rollout: &str) -> Vec<RolloutProgress> {
         let members = self.replica.group.status().members;
         let ask = async |node_id| {
             if node_id == self.replica.id() {
-                return self.local.progress(pool, rollout);
+                return self.progress(pool, rollout);
             }
             let progress = self.peers.rollout_progress(node_id, pool, rollout).await;
             progress.unwrap_or_else(|| RolloutProgress {
@@ -54,8 +47,8 @@ impl Rollouts {
         join_all(members.iter().map(|member| ask(member.id))).await
     }
 
-    /// End the rollouts that can be decided, whenever this node leads.
-    pub(crate) async fn run(self: Arc<Self>) {
+    /// Decides rollouts whenever this node is the leader.
+    pub(in crate::tools) async fn run_rollouts(self: Arc<Self>) {
         let mut applied = self.replica.group.applied_index();
         let (mut position, mut row) = (0, Arc::<ReleasesRow>::default());
         let (mut term, mut leading_since) = (0, Instant::now());
@@ -67,10 +60,8 @@ impl Rollouts {
             {
                 (position, row) = (latest, releases);
             }
-            let candidates = row
-                .pools
-                .iter()
-                .filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
+            let pools = row.pools.iter();
+            let candidates = pools.filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
             let candidates: Vec<_> = candidates.collect();
             let status = self.replica.group.status();
             if status.term != term || status.role != Role::Leader {
@@ -85,31 +76,29 @@ impl Rollouts {
         }
     }
 
-    /// This node has led for `led`, so it knows nothing about silence before that.
-    async fn check(&self, pool: &str, candidate: &Release, led: Duration) {
-        let mut nodes = self.progress(pool, &candidate.rollout).await;
+    /// Ends a rollout if its outcome is clear. Silence from before this node became the leader doesn't count.
+    async fn check(&self, pool: &str, candidate: &Release, leading_for: Duration) {
+        let mut nodes = self.cluster_progress(pool, &candidate.rollout).await;
         let mut absent: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
-        // Nobody waits for a member that is down, or that still copies the cluster's data.
+        // Don't wait for a member that is down, or is still copying the cluster's data.
         for member in self.replica.group.status().members {
             let is_silent = member
                 .silence
-                .is_some_and(|time| time.min(led) > SILENCE_MAX);
+                .is_some_and(|time| time.min(leading_for) > SILENCE_MAX);
             if is_silent || !(member.voter || member.change.is_empty()) {
                 let lags =
                     |node: &RolloutProgress| matches!(&*node.state, "unreachable" | "waiting");
                 nodes.retain(|node| node.node_id != member.id || !lags(node));
             }
         }
-        absent.retain(|id| {
+        let takes_part = |id| {
             nodes
                 .iter()
-                .all(|it| it.node_id != *id || it.state == "stopping")
-        });
-        let idle_ms = self
-            .replica
-            .group
-            .now_ms()
-            .saturating_sub(candidate.updated_ms);
+                .any(|it| it.node_id == id && it.state != "stopping")
+        };
+        absent.retain(|id| !takes_part(*id));
+        let now_ms = self.replica.group.now_ms();
+        let idle_ms = now_ms.saturating_sub(candidate.updated_ms);
         let Some((outcome, reason)) = decide(candidate, &nodes, &absent, idle_ms) else {
             return;
         };
@@ -119,16 +108,14 @@ impl Rollouts {
             outcome,
             reason,
         });
-        // After an error, the next check decides again.
-        let _ = self
-            .replica
-            .propose_for(&Principal::default(), "", end)
-            .await;
+        // If this fails, the next check tries again.
+        let nobody = Principal::default();
+        let _ = self.replica.propose_for(&nobody, "", end).await;
     }
 }
 
-/// How a rollout ends, and why. `None` while it must go on. `idle_ms` is the time since its last upload.
-/// `absent` are the members that will only catch up later.
+/// The outcome of a rollout and its reason, or `None` while it is still in progress. `idle_ms` is the time since its
+/// last upload, and `absent` lists the members that will catch up later.
 fn decide(
     candidate: &Release,
     nodes: &[RolloutProgress],
@@ -147,11 +134,8 @@ fn decide(
     match nodes.iter().find(|node| !is_done(node)) {
         None if nodes.iter().any(|node| node.state == "ready") => {
             let mut warnings: BTreeSet<_> = nodes.iter().flat_map(rollout_warnings).collect();
-            warnings.extend(
-                absent
-                    .iter()
-                    .map(|id| format!("node {id} cannot test the release")),
-            );
+            let untested = |id| format!("node {id} cannot test the release");
+            warnings.extend(absent.iter().map(untested));
             if warnings.is_empty() || !candidate.rollout.ends_with(STRICT_ROLLOUT) {
                 return Some((RolloutOutcome::Deployed, String::new()));
             }

@@ -40,7 +40,7 @@ const PROGRESS_CHARS_MAX: usize = 1_000;
 
 /// The description of the tool that waits. `None` if a pool has a tool with its name.
 pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
-    if node.router.catalog.tool_spec(WAIT_FOR_JOB, "").is_some() {
+    if node.catalog.tool_spec(WAIT_FOR_JOB, "").is_some() {
         return None;
     }
     let wait_max_s = WAIT_MAX.as_secs();

@@ -44,7 +44,7 @@ pub(super) async fn list(
         user.as_ref(),
         (LIST_TOOLS, true),
         (),
-        |scope, ()| async move { Ok((0, scope.node.router.catalog.tools(ToolSpec::clone))) },
+        |scope, ()| async move { Ok((0, scope.node.catalog.tools(ToolSpec::clone))) },
     );
     let mut specs = sessions::specs(&client.node).to_vec();
     for spec in listed.await?.into_iter().map(|tool| tool.spec) {
@@ -80,11 +80,11 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<Option<ToolSpec>, St
             .into_iter()
             .find(|spec| spec.name == name));
     }
-    let mut spec = node.router.catalog.tool_spec(name, "");
+    let mut spec = node.catalog.tool_spec(name, "");
     if spec.is_none() {
-        let waited = node.router.catalog.wait_for_tool(name, "", None).await;
+        let waited = node.catalog.wait_for_tool(name, "", None).await;
         waited.map_err(|failure| node.replica.status(failure))?;
-        spec = node.router.catalog.tool_spec(name, "");
+        spec = node.catalog.tool_spec(name, "");
     }
     Ok(spec.filter(|spec| spec.mcp_problem().is_none() && name != ANY_TOOL))
 }

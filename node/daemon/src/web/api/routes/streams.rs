@@ -1,7 +1,6 @@
 //! The items of tools and jobs, as server-sent events.
 
 use futures_util::stream::{self, Stream, StreamExt as _};
-use prost::Message as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -12,8 +11,8 @@ use tonic::Status;
 
 use super::calls::{CallQuery, CallResult};
 use super::jobs::{Job, JobId};
-use crate::failure::Failure;
-use crate::services::bridge::tools::execute_streaming_tool;
+use crate::calls::CallStream;
+use crate::services::bridge::tools::stream_tool;
 use crate::services::jobs;
 use crate::web::api::Result;
 use crate::web::api::caller::Caller;
@@ -55,49 +54,46 @@ pub(super) async fn tool(
         }
     };
     (request.with_result, request.with_job) = (true, true);
-    let chunks = caller.client.call(
-        caller.user.as_ref(),
-        caller.method,
-        request,
-        execute_streaming_tool,
-    );
-    let chunks = chunks
+    let (client, user) = (&caller.client, caller.user.as_ref());
+    let response = client.call(user, caller.method, request, stream_tool);
+    let response = response
         .await
         .map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
-    // The ids of a job's events name the job, so that a client that connects again does not submit another one.
-    let mut prefix = String::new();
-    let events = chunks.flat_map(move |chunk| {
-        let event = match chunk {
-            Ok(chunk) if !chunk.job_update.is_empty() => {
-                let update = JobUpdate::decode(chunk.job_update);
+    Ok(Events::of_call(match response {
+        CallStream::Chunks(chunks) => chunks
+            .flat_map(|chunk| stream::iter(chunk_event(chunk)))
+            .boxed(),
+        CallStream::Job(updates) => {
+            // The event ids name the job, so that a client that reconnects doesn't submit another one.
+            let mut prefix = String::new();
+            let events = updates.flat_map(move |update| {
                 if let Ok(update) = &update
                     && let Some((name, _)) = update.job_id.split_once('@')
                 {
                     prefix = format!("{name}@");
                 }
-                let update = update.map_err(|error| Failure::from(error).into_status());
-                return job_events(update, &prefix).left_stream();
-            }
-            Ok(ToolChunk {
-                result: Some(returned),
-                ..
-            }) => Some(CallResult::try_from(*returned).map(|call| Event::End(call.result))),
-            Ok(chunk) => event(&chunk),
-            Err(status) => Some(Err(status.into())),
-        };
-        stream::iter(event).right_stream()
-    });
-    Ok(Events::of_call(events.boxed()))
+                job_events(update, &prefix)
+            });
+            events.boxed()
+        }
+    }))
 }
 
 /// Each value has an id, also if its stream cannot continue. Without one, a client that connects again would start the
 /// tool again.
-fn event(chunk: &ToolChunk) -> Option<Result<Event<Value>>> {
+fn chunk_event(chunk: Result<ToolChunk, Status>) -> Option<Result<Event<Value>>> {
+    let chunk = match chunk {
+        Ok(chunk) => chunk,
+        Err(status) => return Some(Err(status.into())),
+    };
+    if let Some(returned) = chunk.result {
+        return Some(CallResult::try_from(*returned).map(|call| Event::End(call.result)));
+    }
     let call_id = some(chunk.call_id.as_str())
         .unwrap_or("unrecorded")
         .escape_default();
     let id = format!("{}.{call_id}", chunk.number.saturating_add(1));
-    Some(Value::plain(&chunk_text(chunk)?).map(|value| Event::Message(Some(id), value)))
+    Some(Value::plain(&chunk_text(&chunk)?).map(|value| Event::Message(Some(id), value)))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -35,11 +35,8 @@ impl Target<'_> {
         Object(arguments): Object,
         deadline: Option<Instant>,
     ) -> Result<ExecuteToolRequest> {
-        let (tool, router) = (self.tool, &caller.api.node.router);
-        let spec = router
-            .job_tools
-            .spec_for_json(tool, self.pool, deadline)
-            .await?;
+        let (tool, catalog) = (self.tool, &caller.api.node.catalog);
+        let spec = catalog.spec_for_json(tool, self.pool, deadline).await?;
         if caller.method.name == "ExecuteTool" && spec.only_streams() && spec.durable.is_none() {
             return Err(Problem::invalid(format!(
                 "tool {tool} yields values; hint: use /v1/stream instead of /v1/call"

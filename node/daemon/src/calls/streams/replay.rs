@@ -1,11 +1,11 @@
-//! Checks that the second run of a lost stream repeats the first one. Otherwise its reader would get the beginning of one
-//! answer and the end of another.
+//! Checks that the rerun of a lost stream reproduces the chunks of the first run. Otherwise, the client would get the
+//! start of one answer and the end of another.
 
 use snakepit_proto::bridge::ToolChunk;
 
 use crate::failure::{ErrorKind, Failure};
 
-/// The digest of the first chunks of a stream. It leaves out their metadata, which may have times.
+/// A digest of a stream's leading chunks. It excludes their metadata, which may contain timestamps.
 #[derive(Default)]
 pub(super) struct ChunkDigest {
     count: u64,
@@ -20,40 +20,40 @@ impl ChunkDigest {
     }
 }
 
-/// What a run of a stream must repeat. By default, nothing.
+/// The chunks that a run must reproduce. The default expects none.
 #[derive(Default)]
-pub(super) struct Repetition {
+pub(super) struct ReplayCheck {
     lost_call_id: String,
-    /// The number of the first chunk that the reader lacks.
+    /// The number of the first chunk that the client doesn't have.
     from: u64,
     logged: ChunkDigest,
-    repeated: ChunkDigest,
+    replayed: ChunkDigest,
 }
 
-impl Repetition {
+impl ReplayCheck {
     pub(super) fn new(lost_call_id: &str, logged: ChunkDigest, from: u64) -> Self {
         Self {
             lost_call_id: lost_call_id.to_owned(),
             from,
             logged,
-            repeated: ChunkDigest::default(),
+            replayed: ChunkDigest::default(),
         }
     }
 
-    /// Whether the reader lacks the next chunk. Fails at the last repeated chunk if the runs differ.
+    /// Whether the client still needs this chunk. Fails at the last replayed chunk if the runs differ.
     pub(super) fn is_new(&mut self, chunk: &ToolChunk) -> Result<bool, Failure> {
-        if self.repeated.count < self.logged.count {
-            self.repeated.add(chunk);
-            if self.repeated.count == self.logged.count {
+        if self.replayed.count < self.logged.count {
+            self.replayed.add(chunk);
+            if self.replayed.count == self.logged.count {
                 self.check()?;
             }
         }
         Ok(chunk.number >= self.from)
     }
 
-    /// Fails unless the run has repeated all chunks.
+    /// Fails unless the run has reproduced all logged chunks.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        if self.repeated.hasher.finalize() == self.logged.hasher.finalize() {
+        if self.replayed.hasher.finalize() == self.logged.hasher.finalize() {
             return Ok(());
         }
         let message = format!(
@@ -77,24 +77,24 @@ mod tests {
         (0..).zip(texts).map(chunk).collect()
     }
 
-    /// The numbers that the reader gets from a second run, after it has read "ab" and "c".
+    /// The chunk numbers that the client gets from a second run, after it has read "ab" and "c".
     fn continued(second_run: &[&'static str]) -> Option<Vec<u64>> {
         let mut logged = ChunkDigest::default();
         for chunk in chunks(&["ab", "c"]) {
             logged.add(&chunk);
         }
-        let mut repetition = Repetition::new("c1", logged, 2);
+        let mut replay = ReplayCheck::new("c1", logged, 2);
         let mut numbers = Vec::new();
         for chunk in chunks(second_run) {
-            if repetition.is_new(&chunk).ok()? {
+            if replay.is_new(&chunk).ok()? {
                 numbers.push(chunk.number);
             }
         }
-        repetition.check().ok().map(|()| numbers)
+        replay.check().ok().map(|()| numbers)
     }
 
     #[test]
-    fn only_an_exact_repetition_continues() {
+    fn only_an_exact_replay_continues() {
         assert_eq!(continued(&["ab", "c", "d", "e"]), Some(vec![2, 3]));
         assert_eq!(continued(&["ab", "c"]), Some(vec![]));
         for other in [&["xy", "c", "d"][..], &["a", "bc", "d"], &["ab"], &[]] {

@@ -1,28 +1,26 @@
-//! Selects the node and the worker for a call.
+//! Picks the node and the worker for a call.
 //!
-//! 1. Pools that offer the tool by name come before adapters that accept any name. The nodes' own pools come before
-//!    tools offered by other processes, which could otherwise take calls that are not meant for them.
-//! 2. With session affinity, the calls of a session go to one worker. All nodes compute the same worker.
-//! 3. Otherwise the call stays here while this node has a free slot. Else it goes to the less loaded of two random
-//!    nodes, if that node is less loaded than this one.
-//! 4. A quick call stays here anyway if it would wait less than the way to another node costs, unless rule 2 applies.
+//! 1. Pools that declare the tool take precedence over wildcard adapters. The nodes' own pools take precedence over
+//!    external processes, which could otherwise intercept calls that aren't meant for them.
+//! 2. With session affinity, all calls of a session go to one worker. Every node computes the same worker.
+//! 3. Otherwise, the call stays local while this node has a free slot. If it has none, the call goes to the less loaded
+//!    of two random nodes, provided that node is less loaded than this one.
+//! 4. A quick call stays local anyway if its wait would be shorter than a network round trip, unless rule 2 applies.
 //!
-//! What a node knows about other nodes is a fraction of a second old. So a call may return from a node that would let
-//! it wait while a third node has a free slot, up to [`choice::BOUNCES_MAX`] times. After that it waits, but the balancer can
-//! still move it: the call ahead of it may be slow.
+//! Load reports from other nodes are a fraction of a second old. So a busy node may bounce a call back while a third
+//! node has a free slot, up to [`rules::BOUNCES_MAX`] times. After that the call queues, but the balancer can still
+//! move it, since the call ahead of it may be slow.
 
-mod balance;
-pub(crate) mod bindings;
-mod choice;
+mod rules;
 
 use std::time::Duration;
 
 use snakepit_pool::{Affinity, Busy, Load};
 
-pub(crate) use self::choice::{
+pub(crate) use self::rules::{
     History, Placement, Target, WorkerDirectory, candidates, place, preferred_worker,
 };
-use crate::tools::Catalog;
+use super::Catalog;
 
 impl WorkerDirectory for Catalog {
     fn node_id(&self) -> u64 {
@@ -66,10 +64,10 @@ mod tests {
     use snakepit_pool::ToolCall;
     use snakepit_proto::bridge::ExecuteToolRequest;
 
-    use super::choice::*;
+    use super::rules::*;
     use super::*;
 
-    /// A cluster as node 1 knows it.
+    /// The cluster as node 1 sees it.
     #[derive(Default)]
     struct KnownWorkers {
         loads: Vec<Load>,
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_stay_here_while_a_slot_is_free_and_go_to_a_node_with_more_room_otherwise() {
+    fn calls_stay_local_while_a_slot_is_free_and_otherwise_go_to_a_less_loaded_node() {
         let known = |loads| KnownWorkers {
             loads,
             ..KnownWorkers::default()
@@ -151,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn quick_calls_stay_here_unless_their_preferred_worker_is_free() {
+    fn quick_calls_stay_local_unless_their_preferred_worker_is_free() {
         let node = |session_id, quick_wait, busy| {
             let known = KnownWorkers {
                 loads: vec![load(1, 0, 0), load(2, 1, 0)],
@@ -161,11 +159,11 @@ mod tests {
             };
             target(&known, &call(session_id, ""), &History::default()).node
         };
-        assert_eq!(node("", Some(HOP), Busy::No), None);
-        assert_eq!(node("", Some(2 * HOP), Busy::No), Some(2));
+        assert_eq!(node("", Some(ROUND_TRIP), Busy::No), None);
+        assert_eq!(node("", Some(2 * ROUND_TRIP), Busy::No), Some(2));
         assert_eq!(node("", None, Busy::No), Some(2));
-        assert_eq!(node("s", Some(HOP), Busy::No), Some(2));
-        assert_eq!(node("s", Some(HOP), Busy::Yes), None);
+        assert_eq!(node("s", Some(ROUND_TRIP), Busy::No), Some(2));
+        assert_eq!(node("s", Some(ROUND_TRIP), Busy::Yes), None);
     }
 
     #[test]
@@ -236,24 +234,27 @@ mod tests {
     }
 
     #[test]
-    fn a_call_returns_only_if_another_node_has_room() {
+    fn a_call_bounces_only_if_another_node_has_a_free_slot() {
         let loads = [load(1, 0, 3), load(2, 0, 0), load(3, 1, 0)];
-        let returns = |target: Target, failed_nodes: &[u64], bounces| {
+        let bounces_back = |target: Target, failed_nodes: &[u64], bounces| {
             let history = History {
                 failed_nodes: failed_nodes.to_vec(),
                 bounces,
                 is_overdue: false,
             };
-            allow_return(target, &loads, &history).refuse_if_busy
+            allow_bounce(target, &loads, &history).refuse_if_busy
         };
         let second = || Target::node(&loads[1]);
-        assert!(returns(second(), &[], 0));
-        assert!(!returns(second(), &[3], 1), "node 3 has sent it back");
+        assert!(bounces_back(second(), &[], 0));
+        assert!(!bounces_back(second(), &[3], 1), "node 3 has sent it back");
         assert!(
-            !returns(second(), &[1], BOUNCES_MAX),
+            !bounces_back(second(), &[1], BOUNCES_MAX),
             "it returned often enough"
         );
-        assert!(!returns(Target::default(), &[], 0), "it waits on this node");
+        assert!(
+            !bounces_back(Target::default(), &[], 0),
+            "it waits on this node"
+        );
     }
 
     #[test]
@@ -265,7 +266,7 @@ mod tests {
                 is_overdue,
                 ..History::default()
             };
-            allow_return(Target::default(), loads, &history).may_move
+            allow_bounce(Target::default(), loads, &history).may_move
         };
         assert!(may_move(&loads, false));
         assert!(!may_move(&loads, true));
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_worker_moves_only_its_own_sessions() {
+    fn losing_a_worker_moves_only_its_own_sessions() {
         let workers = ["a", "b", "c", "d"];
         let preferred = |session: &str, missing: &str| {
             let remaining = workers.iter().filter(|worker| **worker != missing);

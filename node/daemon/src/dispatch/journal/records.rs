@@ -1,4 +1,6 @@
-//! Writes records of finished calls to the log, many in one entry, without delaying the responses.
+//! The journal for `journal = "outcome"`: one record per finished call, batched into few log entries.
+//!
+//! A response never waits for its record. If the log can't keep up, records are dropped and counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,32 +18,30 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::digests::{arguments_digest, result_digest, unless_sealed};
-use super::outcome::{LoggedOutcome, add_worker, ending};
+use super::outcome::{LoggedOutcome, add_worker, end_without_result};
 use super::reads::snapshot;
-use super::{CallJournal, RETRY_PAUSE, StreamRun, is_temporary};
+use super::{CallJournal, RETRY_DELAY, StreamTimer, is_temporary};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 
-/// Maximum number of records that wait for the log. Further ones are dropped, so that no response waits for its record,
-/// for example while the disks are full.
+/// The capacity of the queue. It fills up when the log is blocked, for example by full disks.
 const RECORDS_WAITING_MAX: usize = 8_192;
-/// How long records are collected for one entry. An entry with many records costs little more than one with a single
-/// record.
-const COLLECT_TIME: Duration = Duration::from_millis(50);
-/// Records that are not in the log, because too many others were waiting, or because they were refused.
+/// How long to collect records for one entry. A large batch costs little more than a single record.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Counts the records that were dropped because the queue was full or the log rejected them.
 const DROPPED: &str = "snakepit_journal_dropped_total";
 
-/// Records that wait for the log.
+/// Records waiting to be written.
 #[derive(Debug)]
-pub(super) struct CallLog {
+pub(super) struct RecordQueue {
     records: mpsc::Sender<CallRecord>,
     /// Taken by the task that writes the records.
     receiver: Mutex<Option<mpsc::Receiver<CallRecord>>>,
-    /// Number of dropped records that are not reported yet.
+    /// The number of drops since the last report.
     dropped: AtomicU64,
 }
 
-impl Default for CallLog {
+impl Default for RecordQueue {
     fn default() -> Self {
         let (records, receiver) = mpsc::channel(RECORDS_WAITING_MAX);
         Self {
@@ -52,15 +52,15 @@ impl Default for CallLog {
     }
 }
 
-impl CallLog {
-    fn put(&self, record: CallRecord) {
+impl RecordQueue {
+    fn push(&self, record: CallRecord) {
         if self.records.try_send(record).is_err() {
             metrics::counter!(DROPPED).increment(1);
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Reports the records that were dropped since the last time.
+    /// Logs an error if records were dropped since the last report.
     fn report_dropped(&self) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
@@ -77,7 +77,7 @@ pub(crate) struct CallRecorder {
     journal: Arc<CallJournal>,
     record: Option<CallRecord>,
     reads: Option<Arc<Reads>>,
-    stream: Option<StreamRun>,
+    stream: Option<StreamTimer>,
 }
 
 impl CallRecorder {
@@ -88,7 +88,7 @@ impl CallRecorder {
             session_id: call.session_id().to_owned(),
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
-            principal: shortened(&call.principal.name),
+            principal: truncate_name(&call.principal.name),
             request_id: call.request_id.clone(),
             arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call, false)),
             started_ms: started.map_or(0, |since| since.as_millis() as u64),
@@ -97,7 +97,7 @@ impl CallRecorder {
         Self {
             journal: journal.clone(),
             reads: call.reads.clone(),
-            stream: StreamRun::begin(call, journal.replica.id()),
+            stream: StreamTimer::begin(call, journal.replica.id()),
             record: Some(record),
         }
     }
@@ -105,19 +105,19 @@ impl CallRecorder {
     /// Records the result of a call.
     pub(crate) fn record(mut self, result: &Result<ExecuteToolResponse, Failure>) {
         if let Some(record) = self.record.take() {
-            self.journal.records.put(self.with_result(record, result));
+            self.journal.records.push(self.with_result(record, result));
         }
     }
 
-    /// The record of a call with this result.
-    pub(crate) fn ended(
+    /// Builds the record for a result, so that a commit can include it.
+    pub(crate) fn to_record(
         &self,
         result: &Result<ExecuteToolResponse, Failure>,
     ) -> Option<CallRecord> {
         Some(self.with_result(self.record.clone()?, result))
     }
 
-    /// Records nothing, because the log has the record.
+    /// Records nothing, for example because a commit already includes the record.
     pub(crate) fn discard(mut self) {
         self.record = None;
     }
@@ -132,7 +132,7 @@ impl CallRecorder {
         record: CallRecord,
         result: &Result<ExecuteToolResponse, Failure>,
     ) -> CallRecord {
-        let mut record = self.with_end(record, ending(result));
+        let mut record = self.with_end(record, end_without_result(result));
         if let Ok(response) = result {
             record.pool.clone_from(&response.pool);
             record.result_digest = unless_sealed(&record.session_id, || result_digest(response));
@@ -153,16 +153,13 @@ impl CallRecorder {
 
     fn send(&mut self, outcome: LoggedOutcome) {
         if let Some(mut record) = self.record.take() {
-            let mut end = EndCall {
-                outcome: outcome.as_str().to_owned(),
-                pool: std::mem::take(&mut record.pool),
-                ..EndCall::default()
-            };
+            let mut end = outcome.into_end("");
+            end.pool = std::mem::take(&mut record.pool);
             if let Some(stream) = &self.stream {
                 stream.add_to_end(&mut end);
             }
             record.pool = std::mem::take(&mut end.pool);
-            self.journal.records.put(self.with_end(record, end));
+            self.journal.records.push(self.with_end(record, end));
         }
     }
 }
@@ -174,9 +171,8 @@ impl Drop for CallRecorder {
 }
 
 impl CallJournal {
-    /// Writes the records of calls to the log until `stop`, and then the remaining ones. Also waits until the log has the
-    /// ends of all other calls.
-    pub(crate) async fn run_call_log(self: Arc<Self>, stop: CancellationToken) {
+    /// Writes queued records until `stop`. Then flushes the queue, and waits for all pending writes of call ends.
+    pub(crate) async fn run_record_writer(self: Arc<Self>, stop: CancellationToken) {
         let receiver = self.records.receiver.locked().take();
         let Some(mut receiver) = receiver else { return };
         let mut records = Vec::new();
@@ -185,8 +181,8 @@ impl CallJournal {
             if stop.run_until_cancelled(first).await.is_none() {
                 break;
             }
-            let pause = tokio::time::sleep(COLLECT_TIME);
-            let _ = stop.run_until_cancelled(pause).await;
+            let delay = tokio::time::sleep(BATCH_DELAY);
+            let _ = stop.run_until_cancelled(delay).await;
             while records.len() < RECORDED_CALLS_MAX
                 && let Ok(record) = receiver.try_recv()
             {
@@ -194,7 +190,7 @@ impl CallJournal {
             }
             self.log_records(&mut records).await;
         }
-        // Write these first, because the other calls may take longer than the node waits.
+        // Flush first, because shutdown may time out while waiting for the other calls.
         while let Ok(record) = receiver.try_recv() {
             records.push(record);
         }
@@ -224,30 +220,23 @@ impl CallJournal {
         }
     }
 
-    /// Writes one entry. Tries again until the log accepts or refuses it.
+    /// Writes one entry, retrying until the log accepts or rejects it.
     async fn log_entry(&self, calls: Vec<CallRecord>) -> Result<(), Failure> {
-        // The records contain calls of several principals.
+        // A batch mixes the calls of several principals.
         let nobody = Principal::default();
         let request_id = format!("calls:{}", uuid::Uuid::now_v7());
         let body = Body::RecordCalls(RecordCalls { calls });
-        loop {
-            match self
-                .replica
-                .propose_for(&nobody, &request_id, body.clone())
-                .await
-            {
-                Ok(_) => return Ok(()),
-                Err(
-                    failure @ (Failure::Rejected(_) | Failure::Propose(ProposeError::TooLarge(_))),
-                ) => {
-                    return Err(failure);
-                }
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-            }
-        }
+        let can_retry = |failure: &Failure| {
+            !matches!(
+                failure,
+                Failure::Rejected(_) | Failure::Propose(ProposeError::TooLarge(_))
+            )
+        };
+        self.propose_with_retries(&nobody, &request_id, body, can_retry)
+            .await
     }
 
-    /// Writes a record as an event of its session. Returns it if this is not possible.
+    /// Writes a record as an event of its session. Returns the record if that isn't possible.
     async fn log_in_session(&self, record: CallRecord) -> Option<CallRecord> {
         if self.replica.machine_version() < COMMITS_SINCE {
             return Some(record);
@@ -262,22 +251,31 @@ impl CallJournal {
             call: Some(CommittedCall::Record(record.clone().into())),
             ..Commit::default()
         });
+        let logged = self.propose_with_retries(&principal, &request_id, body, is_temporary);
+        logged.await.is_err().then_some(record)
+    }
+
+    async fn propose_with_retries(
+        &self,
+        principal: &Principal,
+        request_id: &str,
+        body: Body,
+        can_retry: fn(&Failure) -> bool,
+    ) -> Result<(), Failure> {
         loop {
-            match self
+            let proposal = self
                 .replica
-                .propose_for(&principal, &request_id, body.clone())
-                .await
-            {
-                Ok(_) => return None,
-                Err(failure) if is_temporary(&failure) => tokio::time::sleep(RETRY_PAUSE).await,
-                Err(_) => return Some(record),
+                .propose_for(principal, request_id, body.clone());
+            match proposal.await {
+                Err(failure) if can_retry(&failure) => tokio::time::sleep(RETRY_DELAY).await,
+                result => return result.map(drop),
             }
         }
     }
 }
 
-/// A name that fits into the log. A longer one ends with a hash, so that different names stay different.
-fn shortened(name: &str) -> String {
+/// Truncates a name that is too long for the log. A hash suffix keeps different names distinct.
+fn truncate_name(name: &str) -> String {
     if name.len() <= ID_BYTES_MAX {
         return name.to_owned();
     }
@@ -287,15 +285,16 @@ fn shortened(name: &str) -> String {
     format!("{}{end}", &name[..kept])
 }
 
-/// Whether a call may have made only some of its changes. Readers of its session need its end to understand them.
+/// Whether a call may have made only some of its changes. Anyone reading the session's events needs its end to make
+/// sense of them.
 fn is_interrupted(record: &CallRecord) -> bool {
     use LoggedOutcome::{Cancelled, Deadline, Lost};
     let outcome = LoggedOutcome::from_name(&record.outcome);
     !record.session_id.is_empty() && matches!(outcome, Some(Cancelled | Deadline | Lost))
 }
 
-/// Writes records, and returns those that are refused. The log accepts all records of an entry or none, so a refused entry
-/// is divided.
+/// Writes records, and returns the rejected ones. The log accepts an entry as a whole or not at all, so a rejected
+/// batch is bisected.
 async fn write_all<F>(
     records: Vec<CallRecord>,
     write: impl Fn(Vec<CallRecord>) -> F,
@@ -303,7 +302,7 @@ async fn write_all<F>(
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    let (mut entries, mut refused) = (vec![records], Vec::new());
+    let (mut entries, mut rejected) = (vec![records], Vec::new());
     while let Some(mut entry) = entries.pop() {
         match write(entry.clone()).await {
             Ok(()) => {}
@@ -311,13 +310,13 @@ where
                 let second_half = entry.split_off(entry.len() / 2);
                 entries.extend([second_half, entry]);
             }
-            Err(failure) => refused.extend(entry.pop().map(|record| (record, failure))),
+            Err(failure) => rejected.extend(entry.pop().map(|record| (record, failure))),
         }
     }
-    refused
+    rejected
 }
 
-/// How many of the first records fit into one entry, by their number and by the number of variables that the calls read.
+/// How many of the leading records fit into one entry, given the limits on calls and on recorded reads.
 fn entry_len(calls: &[CallRecord]) -> usize {
     let mut reads = 0;
     let fits = |call: &&CallRecord| {
@@ -336,19 +335,19 @@ mod tests {
 
     #[test]
     fn records_beyond_the_limit_are_dropped_and_counted() {
-        let log = CallLog::default();
+        let log = RecordQueue::default();
         for _ in 0..RECORDS_WAITING_MAX + 3 {
-            log.put(CallRecord::default());
+            log.push(CallRecord::default());
         }
         assert_eq!(log.dropped.load(Ordering::Relaxed), 3);
         let mut receiver = log.receiver.lock().unwrap().take().unwrap();
         assert!(receiver.try_recv().is_ok());
-        log.put(CallRecord::default());
+        log.push(CallRecord::default());
         assert_eq!(log.dropped.load(Ordering::Relaxed), 3);
     }
 
     #[tokio::test]
-    async fn a_refused_record_does_not_cost_the_others() {
+    async fn a_rejected_record_does_not_affect_the_others() {
         let record = |node| CallRecord {
             node,
             ..CallRecord::default()
@@ -362,8 +361,8 @@ mod tests {
             written.lock().unwrap().extend(nodes);
             std::future::ready(Ok(()))
         };
-        let refused = write_all((0..7).map(record).collect(), write).await;
-        assert!(matches!(&refused[..], [(record, _)] if record.node == 3));
+        let rejected = write_all((0..7).map(record).collect(), write).await;
+        assert!(matches!(&rejected[..], [(record, _)] if record.node == 3));
         assert_eq!(*written.lock().unwrap(), [0, 1, 2, 4, 5, 6]);
     }
 

@@ -1,52 +1,55 @@
-//! Which jobs this node takes, and the rules of their attempts.
+//! Decides which jobs this node claims, and the rules for their attempts: the timeout, the number of retries, and
+//! whether a lost attempt may run again. Options given at submit override the tool's defaults.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_machine::stored::JobOptions;
-use snakepit_machine::{JOB_RETRIES_MAX, JobRules, Rate};
-use snakepit_pool::{JobRoom, JobTerms, Provider};
+use snakepit_machine::{JOB_RETRIES_MAX, JobRules};
+use snakepit_pool::{JobRoom, JobTerms, Pools, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::session::Submit;
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_raft::{PoolOffer, ReadyJob, Start, ToolOffer};
+use snakepit_storage::identity::write_json;
+use tokio_util::sync::CancellationToken;
 
-use super::JobWorkers;
+use super::JobExecutor;
 use crate::failure::Failure;
 use crate::jobs::{Parameters, arguments, cron};
 use crate::locks::Locked as _;
+use crate::tools::placement::candidates;
+use crate::tools::rate_limit;
 
-/// The time limit of an attempt, unless its submit or its tool has one.
+/// The default timeout of an attempt.
 const TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
-/// A tool may declare any number, but a longer time would overflow the clock.
+/// A tool may declare any timeout, but a longer one would overflow the clock.
 const TIMEOUT_MS_MAX: u64 = 3_650 * TIMEOUT_MS;
 
-impl JobWorkers {
-    pub(crate) fn pool_offers(&self) -> Vec<PoolOffer> {
-        let router = &self.router;
-        if self.attempts.check_ends_jobs().is_err() {
+impl JobExecutor {
+    pub(super) fn pool_offers(&self) -> Vec<PoolOffer> {
+        if self.check_can_commit().is_err() {
             return Vec::new();
         }
-        let rooms = router.pools.job_rooms().into_iter();
+        let rooms = self.pools.job_rooms().into_iter();
         rooms.map(|room| self.offer_of(room)).collect()
     }
 
     fn offer_of(&self, room: JobRoom) -> PoolOffer {
-        let router = &self.router;
         let pool = room.pool;
-        // The same pools get jobs as calls. Otherwise, an offer could take the jobs of a pool.
+        // Jobs go to the same pools as calls. Otherwise, an external process could take a real pool's jobs.
         let is_candidate = |tool: &str, named: &str| {
-            let loads = router.job_tools.job_candidates(tool, named);
-            let mut own = loads.iter().filter(|load| load.node == router.replica.id());
+            let loads = candidates(&*self.catalog, tool, named);
+            let mut own = loads.iter().filter(|load| load.node == self.replica.id());
             own.any(|load| load.pool == pool)
         };
         let is_default = |tool: &str| is_candidate(tool, "") && !self.may_have_owner(tool);
+        let rate_of = |tool: &str| self.pools.providers(tool, &pool, rate_limit).pop();
         let offer = |(name, running_max): (String, u32)| ToolOffer {
             is_default: !room.offer || is_default(&name),
-            rate: router
-                .pools
-                .providers(&name, &pool, rate_of)
-                .pop()
-                .flatten(),
+            rate: rate_of(&name).flatten(),
             name,
             running_max,
         };
@@ -71,27 +74,24 @@ impl JobWorkers {
         }
     }
 
-    /// Whether a pool that has no workers at the moment may have a tool. It would come before offers and before adapters that
-    /// accept any name, and the result of a job that they take in its place would be final.
+    /// Whether a pool that currently has no workers might provide a tool. It would take precedence over external
+    /// processes and wildcard adapters, so they must not run the job instead: their result would be final.
     fn may_have_owner(&self, tool: &str) -> bool {
-        let (router, known) = (&self.router, &self.known_tools);
-        !router.peers.are_polled()
-            || router.peers.is_late_with(tool, "")
-            || known.any_had(tool)
-            // New code may have any tool.
-            || !router.catalog.starting_pools("").is_empty()
+        let peers = &self.catalog.peers;
+        !peers.are_polled()
+            || peers.is_late_with(tool, "")
+            || self.known_tools.any_had(tool)
+            // A pool that is starting could have any tool.
+            || !self.catalog.starting_pools("").is_empty()
     }
 
     /// `None` if the pool no longer has the tool.
     fn rules_of(&self, job: &ReadyJob) -> Option<JobRules> {
         let read = |provider: Provider<'_>| rules(&provider, &job.row.options);
-        self.router
-            .pools
-            .providers(&job.row.tool, &job.pool, read)
-            .pop()
+        self.pools.providers(&job.row.tool, &job.pool, read).pop()
     }
 
-    pub(crate) fn terms_of(&self, job: &ReadyJob) -> Option<JobTerms> {
+    pub(super) fn terms_of(&self, job: &ReadyJob) -> Option<JobTerms> {
         let rules = self.rules_of(job)?;
         Some(JobTerms {
             timeout: Duration::from_millis(rules.timeout_ms),
@@ -104,22 +104,19 @@ impl JobWorkers {
     /// Whether this pool's version of a tool would reject the arguments of a job, but another version accepts them. This
     /// happens during a rolling deployment.
     async fn needs_other_version(&self, job: &ReadyJob) -> bool {
-        let (router, row) = (&self.router, &job.row);
+        let row = &job.row;
         let read = |provider: Provider<'_>| provider.spec.cloned();
-        let Some(Some(own)) = router.pools.providers(&row.tool, &job.pool, read).pop() else {
+        let Some(Some(own)) = self.pools.providers(&row.tool, &job.pool, read).pop() else {
             return false;
         };
         let differs = |spec: &&ToolSpec| spec.input_schema_json != own.input_schema_json;
         let read = |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::of);
-        let others: Vec<_> = router
-            .catalog
-            .read_providers(&row.tool, &row.pool, read)
-            .flatten()
-            .collect();
+        let others = self.catalog.read_providers(&row.tool, &row.pool, read);
+        let others: Vec<_> = others.flatten().collect();
         if others.is_empty() {
             return false;
         }
-        let Ok(request) = self.attempts.request_of(row).await else {
+        let Ok(request) = self.request_of(row).await else {
             return false;
         };
         let submit = Submit {
@@ -134,20 +131,20 @@ impl JobWorkers {
         !accepts(&Parameters::of(&own)) && others.iter().any(accepts)
     }
 
-    /// Fails if this node cannot decide now.
-    pub(crate) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
-        let (replica, row) = (&self.router.replica, &job.row);
+    /// Decides whether to claim, skip, fail or cancel a ready job. An error means that this node can't decide right
+    /// now.
+    pub(super) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
+        let (replica, row) = (&self.replica, &job.row);
         let context = replica.internal_context(&row.principal)?;
-        // A job whose key is only missing is claimed, and then returned. If it stayed ready, it would hold up its queue.
-        let key = replica
-            .sealer()
-            .session_key(&context, &row.session_id)
-            .await;
+        // Only an erased key fails the job. If the key is merely unavailable, the job is claimed and then returned,
+        // because it would block its queue if it stayed ready.
+        let sealer = replica.sealer();
+        let key = sealer.session_key(&context, &row.session_id).await;
         if let Err(Failure::Rejected(rejection)) = key {
             return Ok(Start::Fail(rejection.to_string()));
         }
         if !row.user.is_empty() {
-            let (jobs, row) = (self.router.jobs.clone(), row.clone());
+            let (jobs, row) = (self.transactions.jobs.clone(), row.clone());
             let refusal = move || jobs.job_user_refusal(&row.user, &row.session_id);
             let refusal = tokio::task::spawn_blocking(refusal).await;
             if let Some(reason) = refusal.map_err(std::io::Error::other)?? {
@@ -162,26 +159,18 @@ impl JobWorkers {
         }
         let next_ms = match row.cron.as_str() {
             "" => 0,
-            // If this node does not know the time zone, another one starts the job. With 0, it would end for good.
+            // If this node doesn't know the time zone, leave the job to another node. Claiming it with 0 would end its
+            // schedule for good.
             text => cron::next_ms(text, replica.group.now_ms().max(row.due_ms))?,
         };
         Ok(Start::Claim { rules, next_ms })
     }
 }
 
-/// The rate limit of a tool.
-pub(crate) fn rate_of(tool: Provider<'_>) -> Option<Rate> {
-    let durable = tool.durable()?;
-    Rate::new(durable.rate_runs, durable.rate_window_ms)
-}
-
-/// What the submit has not decided comes from the tool.
+/// Combines a job's options with the defaults of its tool.
 fn rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
     let durable = tool.durable().unwrap_or_default();
-    let retries = options
-        .retries
-        .unwrap_or(durable.retries)
-        .min(JOB_RETRIES_MAX);
+    let retries = JOB_RETRIES_MAX.min(options.retries.unwrap_or(durable.retries));
     let is_marked = tool.mark("idempotent") == Some("true");
     let is_atomic = tool.spec.is_some_and(|spec| spec.atomic);
     JobRules {
@@ -193,6 +182,53 @@ fn rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
         },
         running_max: durable.running_max.into(),
         ..JobRules::default()
+    }
+}
+
+/// The names of the tools, by pool.
+type Names = BTreeMap<String, BTreeSet<String>>;
+
+/// The tools of this node's pools, persisted in `tools.json` across restarts. While a pool can't start, this keeps its jobs
+/// away from wildcard adapters and from external processes that offer the same tool.
+pub(super) struct KnownTools(Arc<Mutex<Names>>);
+
+impl KnownTools {
+    /// Loads the file, and keeps it up to date until `stop`. It is only a cache, so a missing or damaged file counts as
+    /// empty.
+    pub(super) fn start(data_dir: &Path, pools: &Pools, stop: &CancellationToken) -> Self {
+        let path = data_dir.join("tools.json");
+        let stored = std::fs::read(&path).ok();
+        let stored = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let names = Arc::new(Mutex::new(stored.unwrap_or_default()));
+        let (known, pools) = (Self(Arc::clone(&names)), pools.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            let mut changes = pools.changes();
+            loop {
+                let before: Names = names.locked().clone();
+                let current = |(pool, tools): (String, Option<_>)| {
+                    let tools = tools.or_else(|| before.get(&pool).cloned())?;
+                    Some((pool, tools))
+                };
+                let now: Names = pools.tool_names().into_iter().filter_map(current).collect();
+                if now != before {
+                    names.locked().clone_from(&now);
+                    let path = path.clone();
+                    let written = tokio::task::spawn_blocking(move || write_json(&path, &now));
+                    if let Ok(Err(error)) = written.await {
+                        tracing::warn!(%error, "cannot save the list of tools");
+                    }
+                }
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        }));
+        known
+    }
+
+    /// Whether any pool had a tool when it last ran.
+    fn any_had(&self, tool: &str) -> bool {
+        self.0.locked().values().any(|tools| tools.contains(tool))
     }
 }
 

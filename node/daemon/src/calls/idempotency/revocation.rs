@@ -1,26 +1,28 @@
-//! A call with an idempotency key outlives its request, so the gate cannot end it when its user loses access.
+//! Detects when the user behind a running call loses access. The gate does this for ordinary requests, but a call with
+//! an idempotency key outlives its request.
 
 use std::future::pending;
 use std::time::Duration;
 
 use snakepit_machine::RowsExt as _;
+use snakepit_storage::StateStore;
 
-use super::Idempotency;
+use crate::calls::Router;
 use crate::failure::invalid_data;
 use crate::gate::may_call_tools;
 use crate::replica::{RequestContext, VerifiedUser};
 
-/// Time between two checks of a user.
+/// How often to check the user's permissions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Who has made a call with a token.
+/// The user on whose token a call runs.
 #[derive(Clone)]
 pub(super) enum TokenUser {
-    /// The user with this name.
+    /// This user made the call.
     Direct(String),
-    /// A tool, for a caller with this name. The caller may also be a Unix user.
+    /// A tool made the call on behalf of this name, which may also be a Unix user without a token.
     ThroughTool(String),
-    /// The caller has sent no token.
+    /// The caller sent no token.
     Nobody,
 }
 
@@ -40,9 +42,9 @@ impl TokenUser {
     }
 }
 
-impl Idempotency {
-    /// Returns when a user may no longer call tools with this session. A new token changes nothing.
-    pub(super) async fn until_access_ends(&self, user: &TokenUser, session_id: &str) {
+impl Router {
+    /// Completes once the user may no longer call tools in this session. Rotating the user's token doesn't count.
+    pub(super) async fn until_revoked(&self, user: &TokenUser, session_id: &str) {
         let name = match user {
             TokenUser::Direct(name) => name,
             TokenUser::ThroughTool(name) if self.may_call(name, session_id).await == Some(true) => {
@@ -60,10 +62,8 @@ impl Idempotency {
 
     /// `None` if the users cannot be read.
     async fn may_call(&self, name: &str, session_id: &str) -> Option<bool> {
-        let users = self
-            .replica
-            .read_blocking(|state| state.rows().users().map_err(invalid_data));
-        let users = users.await.ok()?;
+        let read = |state: &StateStore| state.rows().users().map_err(invalid_data);
+        let users = self.replica.read_blocking(read).await.ok()?;
         let user = users.get(name).map(|row| VerifiedUser::of_row(name, row));
         Some(user.is_some_and(|user| may_call_tools(&user) && user.may_use(session_id)))
     }

@@ -1,28 +1,19 @@
-//! Sessions that are bound to one worker. The binding is a row of the session, so all nodes use the same worker. It names
-//! the worker's id, which is never used again.
-
-use std::sync::Arc;
+//! Binds sessions to workers, for pools with strict affinity.
+//!
+//! The binding is stored in the session, so every node uses the same worker. Worker ids are never reused, so a call
+//! can't silently reach a replacement that lacks the session's in-memory state.
 
 use snakepit_machine::{Answer, BindWorker, Body, UnbindWorker};
-use snakepit_pool::{CallError, Pools, ToolCall, events};
+use snakepit_pool::{CallError, ToolCall, events};
 
-use super::{Target, preferred_worker};
+use super::Dispatcher;
 use crate::failure::{Failure, request_id_reused};
-use crate::peers::Peers;
-use crate::replica::{Replica, RequestContext};
-use crate::tools::Catalog;
+use crate::replica::RequestContext;
+use crate::tools::placement::{Target, preferred_worker};
 
-/// Binds sessions to workers.
-pub(crate) struct Bindings {
-    pub replica: Arc<Replica>,
-    pub pools: Pools,
-    pub peers: Peers,
-    pub catalog: Arc<Catalog>,
-}
-
-impl Bindings {
+impl Dispatcher {
     /// The worker that the call's session is bound to. Binds the session first if necessary.
-    pub(crate) async fn bound_worker(
+    pub(super) async fn bound_worker(
         &self,
         call: &ToolCall,
         pool: &str,
@@ -41,24 +32,21 @@ impl Bindings {
             Some(binding) => (binding.node, binding.worker),
             None => self.bind(&context, session_id, pool).await?,
         };
-        let is_here = node == self.replica.id();
-        let is_alive = if is_here {
+        let is_local = node == self.replica.id();
+        let is_alive = if is_local {
             self.pools.has_worker(pool, &worker)
         } else {
-            // A late status report from a busy node does not mean that its worker has ended.
+            // A late load report from a busy node doesn't mean that its worker is gone.
             self.peers.is_reachable(node)
                 || self.peers.has_call(node, &call.call_id).await.is_some()
         };
         if !is_alive {
             self.unbind(call, pool, &worker).await?;
-            return Err(CallError::BoundWorkerGone {
-                pool: pool.to_owned(),
-                worker_id: worker,
-            }
-            .into());
+            let (pool, worker_id) = (pool.to_owned(), worker);
+            return Err(CallError::BoundWorkerGone { pool, worker_id }.into());
         }
         Ok(Target {
-            node: (!is_here).then_some(node),
+            node: (!is_local).then_some(node),
             pool: pool.to_owned(),
             worker,
             newly_bound,
@@ -102,7 +90,7 @@ impl Bindings {
     }
 
     /// Removes a binding, so that the session's next call binds it to another worker.
-    pub(crate) async fn unbind(
+    pub(super) async fn unbind(
         &self,
         call: &ToolCall,
         pool: &str,

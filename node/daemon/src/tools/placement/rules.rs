@@ -1,4 +1,5 @@
-//! The rules of the placement. They have no I/O, and `raft/simulation` compiles this file too.
+//! The placement rules, which the parent module lists. They perform no I/O, so that `raft/simulation` can compile this
+//! file too.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -6,20 +7,21 @@ use std::time::Duration;
 use rand::seq::IndexedRandom as _;
 use snakepit_pool::{Affinity, Busy, Load, ToolCall};
 
-/// How often a call may return from busy nodes without waiting there.
+/// How many times busy nodes may bounce a call back instead of queueing it.
 pub(crate) const BOUNCES_MAX: usize = 2;
 
-/// About the time that the way to another node and back takes under load.
-pub(super) const HOP: Duration = Duration::from_millis(2);
+/// The approximate round-trip time to another node under load.
+pub(super) const ROUND_TRIP: Duration = Duration::from_millis(2);
 
-/// The earlier attempts of a call.
+/// What happened in the earlier attempts of a call.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    /// Nodes that failed the call or sent it back.
+    /// Nodes on which the call failed or bounced.
     pub(crate) failed_nodes: Vec<u64>,
-    /// How often a busy node sent the call back.
+    /// How many times a busy node bounced the call.
     pub(crate) bounces: usize,
-    /// Whether it has moved for longer than the pool's queue timeout. Each queue measures only its own time.
+    /// Whether the call has been bouncing for longer than the pool's queue timeout. Each queue only measures its own
+    /// share of the wait.
     pub(crate) is_overdue: bool,
 }
 
@@ -36,7 +38,7 @@ pub(crate) struct Target {
     pub(crate) refuse_if_busy: bool,
     /// See [`ToolCall::may_move`].
     pub(crate) may_move: bool,
-    /// Whether the session was bound to the worker for this call, so that it has no state there.
+    /// Whether this call created the session's binding, so the worker holds no state for the session yet.
     pub(crate) newly_bound: bool,
 }
 
@@ -50,11 +52,11 @@ impl Target {
     }
 }
 
-/// The result of the selection.
+/// The result of [`place`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
     Run(Target),
-    /// The pool binds each session to one worker. The binding is a row of the session.
+    /// The pool has strict affinity, so the binding stored in the session determines the worker.
     BoundWorker {
         pool: String,
     },
@@ -86,7 +88,7 @@ pub(crate) fn place(
     call: &ToolCall,
     history: &History,
 ) -> Placement {
-    let loads = candidates(directory, call);
+    let loads = candidates(directory, call.tool(), &call.pool);
     let own = directory.node_id();
     let mut target = None;
     if let Some(load) = loads.first().filter(|_| !call.session_id().is_empty()) {
@@ -105,7 +107,7 @@ pub(crate) fn place(
     }
     let target = target
         .or_else(|| least_loaded(directory, &loads, &history.failed_nodes))
-        // All nodes have failed the call. Try them again.
+        // The call has failed on every node, so try them again.
         .or_else(|| least_loaded(directory, &loads, &[]))
         .or_else(|| node_of_unusable_pool(own, &loads))
         .or_else(|| node_of_unknown_pool(directory, &call.pool))
@@ -114,10 +116,10 @@ pub(crate) fn place(
         true => target,
         false => keep_if_quick(directory, call, target, &loads),
     };
-    Placement::Run(allow_return(target, &loads, history))
+    Placement::Run(allow_bounce(target, &loads, history))
 }
 
-/// Replaces a target on another node with the same pool on this one, if that is quicker. A preferred worker stays.
+/// Replaces a remote target with the same pool on this node, if that is faster. Never overrides a preferred worker.
 fn keep_if_quick(
     directory: &impl WorkerDirectory,
     call: &ToolCall,
@@ -127,11 +129,11 @@ fn keep_if_quick(
     if target.node.is_none() || !target.worker.is_empty() || call.request.stream {
         return target;
     }
-    let runs_here = |load: &Load| {
+    let runs_locally = |load: &Load| {
         load.pool == target.pool && load.node == directory.node_id() && !load.circuit_open
     };
     let wait = || directory.quick_wait(&target.pool, call.tool());
-    if !loads.iter().any(runs_here) || wait().is_none_or(|wait| wait > HOP) {
+    if !loads.iter().any(runs_locally) || wait().is_none_or(|wait| wait > ROUND_TRIP) {
         return target;
     }
     Target {
@@ -140,14 +142,15 @@ fn keep_if_quick(
     }
 }
 
-/// The pools that may run the call, sorted by name. Those that lack workers are last.
-pub(crate) fn candidates(directory: &impl WorkerDirectory, call: &ToolCall) -> Vec<Load> {
-    let mut loads = directory.loads(call.tool());
+/// The pools that are eligible for a call of a tool, sorted by name, with those that have no workers last. An empty
+/// `pool` means any pool.
+pub(crate) fn candidates(directory: &impl WorkerDirectory, tool: &str, pool: &str) -> Vec<Load> {
+    let mut loads = directory.loads(tool);
     let lacks_workers = |load: &Load| load.slots == 0 && load.circuit_open;
     loads.sort_by(|one, other| {
         (lacks_workers(one), &one.pool).cmp(&(lacks_workers(other), &other.pool))
     });
-    loads.retain(|load| call.pool.is_empty() || load.pool == call.pool);
+    loads.retain(|load| pool.is_empty() || load.pool == pool);
     if loads.iter().any(|load| load.exact) {
         loads.retain(|load| load.exact);
     }
@@ -157,8 +160,8 @@ pub(crate) fn candidates(directory: &impl WorkerDirectory, call: &ToolCall) -> V
     loads
 }
 
-/// The worker of a session by rendezvous hashing: all nodes find the same worker, and the end of a worker moves only
-/// the sessions that it had.
+/// Picks a session's worker by rendezvous hashing: all nodes agree on it, and losing a worker only moves that worker's
+/// sessions.
 pub(crate) fn preferred_worker(
     directory: &impl WorkerDirectory,
     session_id: &str,
@@ -184,10 +187,12 @@ fn use_preferred(
     let is_best = match busy {
         Busy::No => true,
         Busy::Yes => false,
-        // If the worker is busy, its node sends the call back, or no other node is less loaded.
+        // If the worker turns out to be busy, either its node bounces the call, or no other node is less loaded anyway.
         Busy::Perhaps => {
-            has_room_elsewhere(loads, node, failed_nodes)
-                || !loads.iter().any(|other| compare_room(other, load).is_gt())
+            has_free_slot_elsewhere(loads, node, failed_nodes)
+                || !loads
+                    .iter()
+                    .any(|other| compare_capacity(other, load).is_gt())
         }
     };
     is_best.then(|| Target {
@@ -198,34 +203,37 @@ fn use_preferred(
     })
 }
 
-/// This node or another one, by load. `None` if no node is usable.
+/// Picks a node by load. `None` if no node is usable.
 fn least_loaded(
     directory: &impl WorkerDirectory,
     loads: &[Load],
     failed_nodes: &[u64],
 ) -> Option<Target> {
     let usable = |load: &&Load| !load.circuit_open && !failed_nodes.contains(&load.node);
-    let (here, elsewhere): (Vec<&Load>, Vec<&Load>) = loads
+    let (local, others): (Vec<&Load>, Vec<&Load>) = loads
         .iter()
         .filter(usable)
         .partition(|load| load.node == directory.node_id());
-    let here = here
+    let local = local
         .into_iter()
-        .max_by(|one, other| compare_room(one, other));
-    if here.is_some_and(|here| here.free > 0) {
+        .max_by(|one, other| compare_capacity(one, other));
+    if local.is_some_and(|local| local.free > 0) {
         return Some(Target::default());
     }
-    let two = directory.sample(&elsewhere);
-    let there = two.max_by(|one, other| compare_room(one, other));
-    match (here, there) {
+    let two = directory.sample(&others);
+    let remote = two.max_by(|one, other| compare_capacity(one, other));
+    match (local, remote) {
         (None, None) => None,
-        (None, Some(there)) => Some(Target::node(there)),
-        (Some(here), Some(there)) if compare_room(there, here).is_gt() => Some(Target::node(there)),
+        (None, Some(remote)) => Some(Target::node(remote)),
+        (Some(local), Some(remote)) if compare_capacity(remote, local).is_gt() => {
+            Some(Target::node(remote))
+        }
         (Some(_), _) => Some(Target::default()),
     }
 }
 
-/// If no node can run the tool now, one of its nodes lets the call wait for a worker, or says why it cannot.
+/// If no node can run the tool right now, picks one that has the pool. It will queue the call or return a specific
+/// error.
 fn node_of_unusable_pool(own: u64, loads: &[Load]) -> Option<Target> {
     match loads.iter().any(|load| load.node == own) {
         true => Some(Target::default()),
@@ -233,7 +241,8 @@ fn node_of_unusable_pool(own: u64, loads: &[Load]) -> Option<Target> {
     }
 }
 
-/// While the workers of a pool start, or fail to start, its tools are unknown. Only its own nodes can say why.
+/// A pool's tools are unknown while its workers are starting or failing to start. Only a node that runs the pool can
+/// explain that.
 fn node_of_unknown_pool(directory: &impl WorkerDirectory, pool: &str) -> Option<Target> {
     let node = (!pool.is_empty()).then(|| directory.other_node_with(pool))??;
     Some(Target {
@@ -243,20 +252,20 @@ fn node_of_unknown_pool(directory: &impl WorkerDirectory, pool: &str) -> Option<
     })
 }
 
-/// Lets the call return from a node where it would wait while another node seems to have a free slot.
-pub(super) fn allow_return(mut target: Target, loads: &[Load], history: &History) -> Target {
+/// Allows the target to bounce the call instead of queueing it, if another node seems to have a free slot.
+pub(super) fn allow_bounce(mut target: Target, loads: &[Load], history: &History) -> Target {
     let may_bounce = history.bounces < BOUNCES_MAX;
     let has_several_nodes = || loads.iter().any(|load| load.node != loads[0].node);
     target.may_move = may_bounce || (!history.is_overdue && has_several_nodes());
     target.refuse_if_busy = may_bounce
         && target
             .node
-            .is_some_and(|node| has_room_elsewhere(loads, node, &history.failed_nodes));
+            .is_some_and(|node| has_free_slot_elsewhere(loads, node, &history.failed_nodes));
     target
 }
 
 /// Whether a different node seems to have a free slot.
-fn has_room_elsewhere(loads: &[Load], node: u64, failed_nodes: &[u64]) -> bool {
+fn has_free_slot_elsewhere(loads: &[Load], node: u64, failed_nodes: &[u64]) -> bool {
     loads.iter().any(|load| {
         load.node != node
             && load.free > 0
@@ -265,8 +274,8 @@ fn has_room_elsewhere(loads: &[Load], node: u64, failed_nodes: &[u64]) -> bool {
     })
 }
 
-/// Greater if the first pool has more room: a free slot, or fewer waiting calls for each slot.
-fn compare_room(one: &Load, other: &Load) -> Ordering {
+/// Orders pools by spare capacity: first by having a free slot, then by fewer queued calls per slot.
+fn compare_capacity(one: &Load, other: &Load) -> Ordering {
     let has_free = |load: &Load| load.free > 0;
     let waiting = |load: &Load| u64::from(load.waiting) * 1_000 / u64::from(load.slots.max(1));
     has_free(one)

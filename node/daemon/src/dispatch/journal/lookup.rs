@@ -1,4 +1,4 @@
-//! Reads what the log has about a call.
+//! Looks up calls in the log, through the answers that the state machine stores under their request ids.
 
 use prost::Message as _;
 use snakepit_machine::{Answer, EndedCall, Event, Payload, RowsExt as _, stored};
@@ -12,19 +12,19 @@ use crate::replica::repeats;
 use crate::replica::versions::event_at;
 
 impl CallJournal {
-    /// The stored answer to a request for this call's session.
-    pub(crate) async fn logged_answer(
+    /// The stored answer to a request in the call's session, read after a linearizable barrier.
+    pub(crate) async fn latest_answer(
         &self,
         call: &ToolCall,
         request_id: &str,
     ) -> Result<Option<Answer>, Failure> {
         let context = self.replica.internal_context(&call.principal)?;
         self.replica.barrier(&context).await?;
-        self.stored_answer(call, request_id).await
+        self.local_answer(call, request_id).await
     }
 
-    /// Like [`Self::logged_answer`], but without waiting for the latest writes.
-    pub(crate) async fn stored_answer(
+    /// Like [`Self::latest_answer`], but without the barrier, so it may be stale.
+    pub(crate) async fn local_answer(
         &self,
         call: &ToolCall,
         request_id: &str,
@@ -32,7 +32,7 @@ impl CallJournal {
         let (session_id, request_id) = (call.session_id().to_owned(), request_id.to_owned());
         let read = self.replica.read_blocking(move |state| {
             let answer = match state.rows().answer_to(&session_id, &request_id) {
-                // If the session ended before the call, the answer belongs to no session.
+                // If the session ended before the call did, the answer is stored outside any session.
                 Ok(None) if !session_id.is_empty() => state.rows().answer_to("", &request_id),
                 answer => answer,
             };
@@ -41,14 +41,13 @@ impl CallJournal {
         read.await
     }
 
-    /// The outcome and the result of a call, from the answer to the request that logged its end. `None` if the call has
-    /// not ended.
+    /// The outcome and the result that were logged under `end_id`. `None` if the call hasn't ended.
     pub(crate) async fn logged_end(
         &self,
         call: &ToolCall,
         end_id: &str,
     ) -> Result<Option<(String, Vec<u8>)>, Failure> {
-        match self.logged_answer(call, end_id).await? {
+        match self.latest_answer(call, end_id).await? {
             Some(Answer::CallEnded {
                 outcome, result, ..
             }) => Ok(Some((outcome, result))),
@@ -57,14 +56,14 @@ impl CallJournal {
         }
     }
 
-    /// An event of an earlier attempt. If it cannot be read, that attempt may still have taken effect.
+    /// Reads an event of an earlier attempt. The error says that the attempt may have taken effect.
     pub(crate) async fn event_at(&self, position: u64) -> Result<Event, Failure> {
         let read = move |state: &StateStore| event_at(state, position);
         let event = self.replica.read_blocking(read).await;
         event.map_err(|failure| repeats::not_found(&failure))
     }
 
-    /// The response to a call with an idempotency key, as the log has it.
+    /// Decodes a logged result into a response that is marked as recorded.
     pub(crate) async fn recorded_response(
         &self,
         call: &ToolCall,
@@ -72,15 +71,18 @@ impl CallJournal {
         result: Vec<u8>,
     ) -> Result<ExecuteToolResponse, Failure> {
         if result.is_empty() {
-            return Err(lost(call_id, "ok, but its result is too large for the log"));
+            return Err(call_lost(
+                call_id,
+                "ok, but its result is too large for the log",
+            ));
         }
-        let result = self.open(call, call_id, result).await?;
+        let result = self.decrypt(call, call_id, result).await?;
         let mut response = ExecuteToolResponse::decode(result.as_slice())?;
         response.recorded = true;
         Ok(response)
     }
 
-    /// The id of the call whose changes were committed with this end.
+    /// The id of the call that made a commit.
     pub(crate) async fn committed_call(
         &self,
         call: &ToolCall,
@@ -88,11 +90,11 @@ impl CallJournal {
     ) -> Result<String, Failure> {
         match self.event_at(ended.position).await?.payload {
             Payload::CallEnded(stored::CallEnded { call_id, .. }) => Ok(call_id),
-            _ => Err(other_attempt(call)),
+            _ => Err(ended_by_other_attempt(call)),
         }
     }
 
-    /// The response that the log has for a committed call.
+    /// The recorded response of the call that made a commit.
     pub(crate) async fn committed_response(
         &self,
         call: &ToolCall,
@@ -103,7 +105,7 @@ impl CallJournal {
     }
 
     /// Decrypts the arguments or the result of a call from the log, if its session is sealed.
-    pub(crate) async fn open(
+    pub(crate) async fn decrypt(
         &self,
         call: &ToolCall,
         call_id: &str,
@@ -117,8 +119,8 @@ impl CallJournal {
     }
 }
 
-/// The error for a repeated call whose first one has no response in the log.
-pub(crate) fn lost(call_id: &str, outcome: &str) -> Failure {
+/// The error for a retry whose original call has no response in the log.
+pub(crate) fn call_lost(call_id: &str, outcome: &str) -> Failure {
     let message = format!(
         "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it \
          took effect, and use another key to run it again"
@@ -126,8 +128,8 @@ pub(crate) fn lost(call_id: &str, outcome: &str) -> Failure {
     Failure::uncertain(ErrorKind::Lost, message)
 }
 
-/// The log has the end of another attempt, for example because the call was cancelled meanwhile.
-pub(crate) fn other_attempt(call: &ToolCall) -> Failure {
+/// The error for a commit that finds the call already ended, for example because it was cancelled meanwhile.
+pub(crate) fn ended_by_other_attempt(call: &ToolCall) -> Failure {
     let message = format!(
         "an earlier attempt of call {} already completed it; it may be done; hint: check whether it took effect",
         call.call_id

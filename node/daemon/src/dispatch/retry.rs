@@ -1,0 +1,293 @@
+//! Picks a target for each attempt of a call, and retries failures when that is safe.
+//!
+//! A call that didn't start can move to another node right away. A call that may have run is only retried if it is
+//! idempotent, with exponential backoff. Jobs don't come through here: see `runner::retry`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use snakepit_pool::{CallError, CallErrorKind, CallResult, Load, PoolSettings, ToolCall, events};
+
+use super::Dispatcher;
+use crate::failure::{ErrorKind, Failure, after_lost_attempt, error_kind, maybe_done};
+use crate::tools::placement::{History, Placement, Target, place};
+
+/// The fraction of a backoff delay that is random.
+const JITTER: f64 = 0.25;
+/// How many times a call that didn't start may move to another node.
+const MOVES_MAX: u32 = 2;
+/// How many times one call may rebind its session. Information about remote workers can be stale, so the new worker may
+/// be gone too.
+const REBINDS_MAX: u32 = 3;
+
+/// Whether and how a failed call can be retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Retry {
+    No,
+    /// A busy node bounced the call, so it can run elsewhere immediately.
+    AfterBounce,
+    /// The call didn't start, so it can run elsewhere immediately.
+    Elsewhere,
+    /// The pool does not have the tool.
+    InAnotherPool,
+    /// The call may have run. If it is idempotent, it can run again after a backoff.
+    IfIdempotent,
+}
+
+impl Dispatcher {
+    /// Runs a call on a suitable worker. Returns its response and the number of attempts.
+    ///
+    /// `run` makes one attempt on the given node, where `None` is this node. `first` overrides the target of the first
+    /// attempt.
+    pub(crate) async fn run_with_retries<T, F>(
+        &self,
+        call: &ToolCall,
+        first: Option<Target>,
+        run: impl Fn(Option<u64>, ToolCall) -> F,
+    ) -> Result<(T, u32), Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut attempts = 1;
+        match self.run_until_done(call, first, run, &mut attempts).await {
+            Ok(response) => Ok((response, attempts)),
+            // The earlier attempts were lost, so they may have run.
+            Err(failure) if attempts > 1 && !failure.maybe_done() => {
+                let last = self.replica.status(failure);
+                Err(Failure::Remote(after_lost_attempt(&last)))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// The retry loop. `attempts` counts only the attempts that may have run.
+    async fn run_until_done<T, F>(
+        &self,
+        call: &ToolCall,
+        mut first: Option<Target>,
+        run: impl Fn(Option<u64>, ToolCall) -> F,
+        attempts: &mut u32,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut history = History::default();
+        let (mut moves, mut rebinds, mut first_bounce) = (0, 0, None);
+        loop {
+            let target = match first.take() {
+                Some(target) => target,
+                None => self.select_target(call, &history).await?,
+            };
+            // Check this up front: if the call is lost, its pool may be gone too, and another pool may have a different
+            // tool with the same name.
+            let was_marked = self.catalog.is_marked_idempotent(call.tool(), &call.pool);
+            let failure = match run(target.node, with_target(call, &target)).await {
+                Ok(response) => {
+                    if *attempts > 1 {
+                        let pool = &self.settings_of(call, &target).name;
+                        let (id, correlation_id) = (&call.call_id, &call.correlation_id);
+                        events::retry_success(pool, *attempts, call.tool(), id, correlation_id);
+                    }
+                    return Ok(response);
+                }
+                Err(failure) => failure,
+            };
+            let node = target.node.unwrap_or(self.replica.id());
+            match retry(&failure) {
+                Retry::AfterBounce => {
+                    history.bounces += 1;
+                    let moving = first_bounce.get_or_insert_with(Instant::now).elapsed();
+                    let limit_ms = self.settings_of(call, &target).queue_timeout_ms;
+                    history.is_overdue = moving >= Duration::from_millis(limit_ms);
+                    if let Some(node) = target.node {
+                        self.peers.mark_full(node, &target.pool);
+                    }
+                }
+                Retry::Elsewhere if moves < MOVES_MAX && self.is_offered_elsewhere(call, node) => {
+                    moves += 1;
+                }
+                // The caller didn't ask for this pool, and it has just been removed.
+                Retry::InAnotherPool
+                    if moves < MOVES_MAX && call.pool.is_empty() && !target.pool.is_empty() =>
+                {
+                    moves += 1;
+                }
+                Retry::IfIdempotent
+                    if call.is_idempotent()
+                        || (was_marked != Some(false) && self.catalog.is_idempotent(call)) =>
+                {
+                    if !self.wait_before_retry(call, &target, *attempts).await {
+                        return Err(failure);
+                    }
+                    *attempts += 1;
+                }
+                _ => {
+                    let is_unbound = Box::pin(self.unbind_if_exited(call, &target, &failure)).await;
+                    if !is_unbound || !target.newly_bound || rebinds == REBINDS_MAX {
+                        return Err(failure);
+                    }
+                    // The binding was new, so no session state was lost with the worker.
+                    rebinds += 1;
+                    continue;
+                }
+            }
+            history.failed_nodes.push(node);
+        }
+    }
+
+    async fn select_target(&self, call: &ToolCall, history: &History) -> Result<Target, Failure> {
+        if self.peers.is_late_with(call.tool(), &call.pool) {
+            Box::pin(self.catalog.wait_for_tool_of(call)).await?;
+        }
+        match place(&*self.catalog, call, history) {
+            Placement::Run(target) => Ok(target),
+            Placement::BoundWorker { pool } => Box::pin(self.bound_worker(call, &pool)).await,
+        }
+    }
+
+    /// Sleeps before the next attempt. Returns false if the call is out of attempts or time.
+    async fn wait_before_retry(&self, call: &ToolCall, target: &Target, attempts: u32) -> bool {
+        let settings = self.settings_of(call, target);
+        let backoff = backoff(&settings, attempts);
+        let (pool, tool) = (&settings.name, call.tool());
+        let (id, correlation_id) = (&call.call_id, &call.correlation_id);
+        let reason = CallResult::Lost.as_str();
+        if attempts > settings.retries_max || !call.has_time_for(backoff) {
+            events::retry_exhausted(pool, attempts, tool, id, reason, correlation_id);
+            return false;
+        }
+        tracing::info!(call_id = id, tool, attempts, "retrying a lost call");
+        events::retry_attempt(pool, attempts, backoff, tool, id, reason, correlation_id);
+        self.pools.count_retry(pool);
+        tokio::time::sleep(backoff).await;
+        true
+    }
+
+    fn settings_of(&self, call: &ToolCall, target: &Target) -> Arc<PoolSettings> {
+        let pool = match target.pool.as_str() {
+            "" => &call.pool,
+            pool => pool,
+        };
+        let settings = self.pools.settings_for(call.tool(), pool);
+        settings.unwrap_or_default()
+    }
+
+    fn is_offered_elsewhere(&self, call: &ToolCall, failed_node: u64) -> bool {
+        let is_usable = |load: &Load| load.node != failed_node && !load.circuit_open;
+        call.session_id().is_empty() && self.peers.loads(call.tool()).iter().any(is_usable)
+    }
+
+    /// If the call failed because its bound worker has exited, removes the binding. Returns whether it did.
+    async fn unbind_if_exited(&self, call: &ToolCall, target: &Target, failure: &Failure) -> bool {
+        let has_exited = match failure {
+            Failure::Call(error) => error.kind() == CallErrorKind::WorkerLost,
+            Failure::Remote(status) => error_kind(status) == Some(ErrorKind::WorkerLost),
+            _ => false,
+        };
+        if !has_exited || target.worker.is_empty() {
+            return false;
+        }
+        if let Some(node) = target.node {
+            self.peers.remove_worker(node, &target.pool, &target.worker);
+        }
+        let unbound = self.unbind(call, &target.pool, &target.worker).await;
+        if let Err(failure) = &unbound {
+            let session_id = call.session_id();
+            tracing::warn!(
+                session_id,
+                ?failure,
+                "cannot remove the binding to an exited worker yet"
+            );
+        }
+        unbound.is_ok()
+    }
+}
+
+fn with_target(call: &ToolCall, target: &Target) -> ToolCall {
+    let mut call = call.clone();
+    call.worker.clone_from(&target.worker);
+    (call.refuse_if_busy, call.may_move) = (target.refuse_if_busy, target.may_move);
+    if !target.pool.is_empty() {
+        call.pool.clone_from(&target.pool);
+    }
+    call
+}
+
+fn retry(failure: &Failure) -> Retry {
+    match failure {
+        Failure::Call(CallError::Lost { maybe: true, .. }) => Retry::IfIdempotent,
+        Failure::Call(CallError::NoneFree { .. }) => Retry::AfterBounce,
+        Failure::Call(CallError::NoSuchPool { .. }) => Retry::InAnotherPool,
+        Failure::Call(error) if error.kind() == CallErrorKind::Unavailable => Retry::Elsewhere,
+        Failure::Call(
+            CallError::CircuitOpen { .. }
+            | CallError::QueueFull { .. }
+            | CallError::NoWorkers { .. },
+        ) => Retry::Elsewhere,
+        Failure::Remote(status) => match (error_kind(status), maybe_done(status)) {
+            (Some(ErrorKind::Unknown), _) => Retry::IfIdempotent,
+            (Some(ErrorKind::Busy), _) => Retry::AfterBounce,
+            (Some(ErrorKind::NotFound), Some(false)) => Retry::InAnotherPool,
+            (
+                Some(
+                    ErrorKind::Unavailable
+                    | ErrorKind::CircuitOpen
+                    | ErrorKind::Exhausted
+                    | ErrorKind::Refused,
+                ),
+                Some(false),
+            ) => Retry::Elsewhere,
+            _ => Retry::No,
+        },
+        _ => Retry::No,
+    }
+}
+
+/// Exponential backoff with jitter, capped at `retry_backoff_max_ms`.
+fn backoff(settings: &PoolSettings, attempts: u32) -> Duration {
+    let doubled = settings
+        .retry_backoff_ms
+        .saturating_mul(1 << (attempts.saturating_sub(1)).min(30));
+    let longest = doubled.min(settings.retry_backoff_max_ms) as f64;
+    Duration::from_secs_f64(longest * (1.0 - JITTER * rand::random::<f64>()) / 1000.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+    use crate::failure::marked_status;
+
+    #[test]
+    fn only_calls_that_did_not_start_run_elsewhere_without_being_idempotent() {
+        let remote = |kind, maybe_done| {
+            let status = marked_status(Code::Unknown, kind, maybe_done, "");
+            retry(&Failure::Remote(status))
+        };
+        assert_eq!(remote(ErrorKind::Unavailable, false), Retry::Elsewhere);
+        assert_eq!(remote(ErrorKind::Unavailable, true), Retry::No);
+        assert_eq!(remote(ErrorKind::Unknown, true), Retry::IfIdempotent);
+        assert_eq!(remote(ErrorKind::Busy, false), Retry::AfterBounce);
+        assert_eq!(remote(ErrorKind::NotFound, false), Retry::InAnotherPool);
+        assert_eq!(remote(ErrorKind::Tool, true), Retry::No);
+        assert_eq!(retry(&Failure::Invalid(String::new())), Retry::No);
+    }
+
+    #[test]
+    fn backoff_doubles_up_to_its_limit() {
+        let settings = PoolSettings {
+            retry_backoff_ms: 100,
+            retry_backoff_max_ms: 1_000,
+            ..PoolSettings::default()
+        };
+        for (attempts, longest_ms) in [(1, 100), (2, 200), (4, 800), (5, 1_000), (60, 1_000)] {
+            let delay_ms = backoff(&settings, attempts).as_secs_f64() * 1_000.0;
+            let longest = f64::from(longest_ms);
+            assert!(
+                (longest * (1.0 - JITTER)..=longest).contains(&delay_ms),
+                "{delay_ms}"
+            );
+        }
+    }
+}

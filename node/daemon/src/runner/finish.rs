@@ -1,0 +1,224 @@
+//! Commits the outcome of an attempt. Its result, its changes and the jobs that it submitted form a single command.
+//!
+//! If the cluster rejects that command, the outcome is replaced with a failure that explains why. So a job never
+//! succeeds without its changes or its result, and never reruns forever because its outcome can't be stored.
+
+use prost::Message as _;
+use snakepit_machine::{CommittedCall, EndCall, ISOLATION_SINCE, JobRow, Rejection, RejectionKind};
+use snakepit_pool::CallError;
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
+use snakepit_proto::session::CommitRequest;
+use snakepit_raft::{Attempt, Ending, Stop};
+
+use super::JobExecutor;
+use super::outcome::AttemptOutcome;
+use super::retry::{lost_attempt, resolve_conflict};
+use crate::dispatch::journal::{LoggedOutcome, end_command, end_id, end_with_result};
+use crate::failure::Failure;
+use crate::transactions::{Changes, permanent_rejection};
+
+impl JobExecutor {
+    /// Commits an attempt's outcome, and then updates its session's queue.
+    pub(super) async fn finish_attempt(
+        &self,
+        attempt: &Attempt,
+        outcome: &mut AttemptOutcome,
+    ) -> Ending {
+        let ending = self.commit_outcome(attempt, outcome).await;
+        let has_conflict = outcome.has_conflict;
+        if has_conflict && outcome.may_queue && attempt.job.may_start_late() {
+            self.transactions.open_queue(&outcome.call);
+        }
+        if let Some(permit) = outcome.permit.take() {
+            if !outcome.may_queue {
+                self.transactions.queues.stop_queueing(&outcome.call);
+            }
+            permit.release(has_conflict);
+        }
+        ending
+    }
+
+    async fn commit_outcome(&self, attempt: &Attempt, outcome: &mut AttemptOutcome) -> Ending {
+        if outcome.is_outdated
+            && let Some(ending) = resolve_conflict(&self.replica, attempt, outcome).await
+        {
+            return ending;
+        }
+        // This node will never be able to commit. Give up explicitly, because the leader keeps the attempt alive as
+        // long as it gets heartbeats.
+        if let Err(failure) = self.check_can_commit() {
+            return Ending::Stop(lost_attempt(&failure, attempt));
+        }
+        outcome.check_size(self.replica.settings.limits.value_bytes_max);
+        loop {
+            let Err(failure) = self.propose_outcome(attempt, outcome).await else {
+                return Ending::Done;
+            };
+            let Some(rejection) = final_rejection(&failure) else {
+                tracing::debug!(
+                    ?failure,
+                    call_id = attempt.call_id,
+                    "cannot record a job's completion yet"
+                );
+                return Ending::Retry;
+            };
+            match rejection.kind {
+                RejectionKind::Fenced => return Ending::Done,
+                RejectionKind::Conflict | RejectionKind::Outdated
+                    if !outcome.changes.is_empty() =>
+                {
+                    match resolve_conflict(&self.replica, attempt, outcome).await {
+                        Some(ending) => return ending,
+                        None => continue,
+                    }
+                }
+                _ => outcome.rejections += 1,
+            }
+            match outcome.rejections {
+                1 if !outcome.changes.is_empty() => outcome.reject(
+                    &rejection,
+                    "the tool has run, but its changes or its jobs were refused, so none of them was made",
+                ),
+                1 => outcome.reject(&rejection, "the tool has run, but its result was refused"),
+                // Try once more, without the error's details.
+                2 => {}
+                // For example, the session's key was erased. The last command contained no values, so it is safe to
+                // quote the rejection.
+                _ => {
+                    let reason = format!("the tool has run, but its end was refused: {rejection}");
+                    return Ending::Stop(Stop::Failed(reason));
+                }
+            }
+        }
+    }
+
+    /// Fails if this node's data has diverged or is damaged.
+    pub(super) fn check_can_commit(&self) -> Result<(), Failure> {
+        self.replica.check_in_service()?;
+        self.replica.check_takes_writes()
+    }
+
+    async fn propose_outcome(
+        &self,
+        attempt: &Attempt,
+        outcome: &mut AttemptOutcome,
+    ) -> Result<(), Failure> {
+        let row = &attempt.job.row;
+        if let Ok(response) = &mut outcome.result {
+            response.attempts = row.attempts;
+        }
+        let changes = changes_of(row, outcome)?;
+        let (response, request_id) = (outcome.result.as_ref().ok(), end_id(&attempt.call_id));
+        let built =
+            self.transactions
+                .build_commit(&outcome.call, response, changes, request_id, None);
+        let (context, mut body) = built.await?;
+        let ended = self.end_of_call(row, outcome).await;
+        body.end = Some(self.decide_retry(attempt, outcome, &ended.error_type));
+        body.commit.call = Some(CommittedCall::End(ended.into()));
+        if let Some(permit) = &mut outcome.permit {
+            permit.report.record_variables(&body.commit);
+        }
+        let (index, _) = self.replica.commit_jobs(&context, body).await?;
+        if let Some(permit) = &mut outcome.permit {
+            permit.report.index = index;
+        }
+        Ok(())
+    }
+
+    /// The command that logs the attempt's call, with its result or with a report of what went wrong.
+    async fn end_of_call(&self, row: &JobRow, outcome: &AttemptOutcome) -> EndCall {
+        let mut ending = end_with_result(&outcome.result);
+        if let Some(report) = self.timeout_report(outcome).await {
+            ending.result = report;
+        } else if LoggedOutcome::of_result(&outcome.result) == LoggedOutcome::Lost
+            && let Some(report) = self.crash_report(outcome)
+        {
+            (ending.result, ending.error_type) = (report, String::new());
+        }
+        let mut ended = EndCall {
+            session_id: row.session_id.clone(),
+            of_session: row.session_id.clone(),
+            node: self.replica.id(),
+            ..end_command(&outcome.call, ending)
+        };
+        if outcome.rejections > 1 {
+            ended.result = Vec::new();
+        }
+        ended
+    }
+
+    /// The stack trace and the output of a tool that timed out, as an encoded response.
+    async fn timeout_report(&self, outcome: &AttemptOutcome) -> Option<Vec<u8>> {
+        let timeout = CallError::DeadlineExceeded { maybe: true };
+        let has_timed_out =
+            matches!(&outcome.result, Err(Failure::Call(error)) if *error == timeout);
+        // Older nodes would mistake the report for an exception raised by the tool.
+        if !has_timed_out || self.replica.machine_version() < ISOLATION_SINCE {
+            return None;
+        }
+        let report = outcome.call.job.as_ref()?.timeout_report().await?;
+        self.report(outcome, report.error?, [report.stdout, report.stderr])
+    }
+
+    /// The last output of a tool whose worker died, as an encoded response.
+    fn crash_report(&self, outcome: &AttemptOutcome) -> Option<Vec<u8>> {
+        let output = outcome.call.job.as_ref()?.last_output()?.clone();
+        let error = ToolError {
+            r#type: "Lost".into(),
+            message: "the worker died, so the tool may have done a part of its work".into(),
+            ..ToolError::default()
+        };
+        self.report(outcome, error, output)
+    }
+
+    fn report(
+        &self,
+        outcome: &AttemptOutcome,
+        error: ToolError,
+        [stdout, stderr]: [String; 2],
+    ) -> Option<Vec<u8>> {
+        let response = ExecuteToolResponse {
+            call_id: outcome.call.call_id.clone(),
+            error: Some(error),
+            stdout,
+            stderr,
+            ..ExecuteToolResponse::default()
+        };
+        let fits = response.encoded_len() as u64 <= self.replica.settings.limits.value_bytes_max;
+        fits.then(|| response.encode_to_vec())
+    }
+}
+
+/// Decodes the changes that an attempt's tool wants to commit.
+fn changes_of(row: &JobRow, outcome: &AttemptOutcome) -> Result<Changes, Failure> {
+    if outcome.changes.is_empty() {
+        return Ok(Changes::none(&row.session_id));
+    }
+    // Such a job is stored in a shared session, which its worker must not change.
+    if row.without_session {
+        return Err(Failure::Invalid("the job has no session".into()));
+    }
+    let request = CommitRequest::decode(outcome.changes.as_ref())
+        .map_err(|error| Failure::Invalid(format!("the changes are malformed: {error}")))?;
+    Changes::parse(&row.session_id, request, false)
+}
+
+/// Returns the rejection if an outcome can never be committed. Full disks are temporary, although they show up as a
+/// rejection when other commands in the same batch are accepted.
+fn final_rejection(failure: &Failure) -> Option<Rejection> {
+    permanent_rejection(failure).filter(|rejection| !rejection.is_without_space())
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::Reason;
+
+    use super::*;
+
+    #[test]
+    fn full_disks_do_not_replace_a_result() {
+        let refusal = |reason| final_rejection(&Rejection::exhausted("").because(reason).into());
+        assert!(refusal(Reason::DiskFull).is_none() && refusal(Reason::Full).is_some());
+    }
+}

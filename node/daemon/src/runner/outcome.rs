@@ -1,0 +1,91 @@
+//! What one run of a job's tool produced. It stays in memory until `finish` has committed it, and is turned into a
+//! failure if the cluster rejects it.
+
+use bytes::Bytes;
+use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_pool::ToolCall;
+use snakepit_proto::bridge::ExecuteToolResponse;
+
+use crate::failure::Failure;
+use crate::transactions::{QueuePermit, is_quick_enough, rejected_response};
+
+/// The result of one run, and the state of committing it.
+pub(super) struct AttemptOutcome {
+    /// The call, without its arguments.
+    pub(super) call: ToolCall,
+    pub(super) result: Result<ExecuteToolResponse, Failure>,
+    /// The encoded changes and submits of an atomic tool.
+    pub(super) changes: Bytes,
+    /// Whether the worker already noticed that the tool's reads are stale.
+    pub(super) is_outdated: bool,
+    /// Whether the run conflicted with another writer, and will be repeated.
+    pub(super) has_conflict: bool,
+    /// Why the run failed, if the result doesn't say.
+    pub(super) reason: String,
+    /// How many times the cluster has rejected the commit.
+    pub(super) rejections: u32,
+    /// Whether the tool is atomic, and quick enough to join its session's queue after a conflict.
+    pub(super) may_queue: bool,
+    /// The permit from that queue, held until the commit.
+    pub(super) permit: Option<QueuePermit>,
+}
+
+impl AttemptOutcome {
+    pub(super) fn of_response(call: ToolCall, mut response: ExecuteToolResponse) -> Self {
+        let mut changes = std::mem::take(&mut response.commit);
+        if !response.success {
+            changes = Bytes::new();
+        }
+        Self {
+            call,
+            changes,
+            is_outdated: std::mem::take(&mut response.outdated),
+            has_conflict: false,
+            result: Ok(response),
+            reason: String::new(),
+            rejections: 0,
+            may_queue: false,
+            permit: None,
+        }
+    }
+
+    pub(super) fn with_permit(mut self, permit: Option<QueuePermit>, uses_prefetch: bool) -> Self {
+        let is_quick = self.result.as_ref().is_ok_and(is_quick_enough);
+        (self.permit, self.may_queue) = (permit, uses_prefetch && is_quick);
+        self
+    }
+
+    pub(super) fn of_error(call: ToolCall, error: impl Into<Failure>, reason: String) -> Self {
+        Self {
+            result: Err(error.into()),
+            reason,
+            ..Self::of_response(call, ExecuteToolResponse::default())
+        }
+    }
+
+    /// Replaces the result with an error, and drops the changes. `reason` must not quote the rejection, which may
+    /// contain values.
+    pub(super) fn reject(&mut self, rejection: &Rejection, reason: &str) {
+        self.changes = Bytes::new();
+        reason.clone_into(&mut self.reason);
+        if let Ok(response) = &mut self.result {
+            *response = rejected_response(std::mem::take(response), rejection);
+            if let Some(error) = &mut response.error {
+                // A retry would most likely be just as invalid.
+                error.no_retry = rejection.kind == RejectionKind::Invalid;
+            }
+        }
+    }
+
+    pub(super) fn check_size(&mut self, bytes_max: u64) {
+        let Ok(response) = &self.result else { return };
+        let value = response.result.as_ref().map_or(0, |any| any.value.len());
+        let bytes = (value + response.binary_result.len()) as u64;
+        if bytes > bytes_max {
+            let reason = format!(
+                "the result has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: store large results elsewhere, and return their names"
+            );
+            self.reject(&Rejection::invalid(reason.clone()), &reason);
+        }
+    }
+}

@@ -25,7 +25,7 @@ pub const USE: &str = "x-snakepit-use";
 pub const SESSIONS: &str = "x-snakepit-sessions";
 /// On responses: the log index of the state that they are based on.
 pub const INDEX: &str = "x-snakepit-index";
-/// On responses of a restored cluster: its [`HistoryRank`](crate::history::HistoryRank). On requests: those that the
+/// On responses of a restored cluster: its [`HistoryRank`](crate::lineage::HistoryRank). On requests: those that the
 /// caller has seen, separated by commas. A node refuses the request if one of them has replaced its own history.
 pub const HISTORY: &str = "x-snakepit-history";
 /// On errors: the client address of the leader.

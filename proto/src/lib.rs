@@ -47,7 +47,7 @@ pub mod codec;
 pub mod events;
 pub mod files;
 pub mod headers;
-pub mod history;
+pub mod lineage;
 #[cfg(feature = "grpc")]
 mod missing;
 pub mod times;
@@ -55,6 +55,8 @@ pub mod tools;
 #[cfg(feature = "grpc")]
 pub mod transport;
 pub mod values;
+
+pub use lineage as history;
 
 /// All schemas, for gRPC reflection: an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

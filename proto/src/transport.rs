@@ -4,7 +4,6 @@
 mod authorities;
 mod connect;
 mod failures;
-mod node_certificate;
 mod node_key;
 mod node_tls;
 mod public_key;
@@ -18,9 +17,8 @@ use std::error::Error;
 
 use tonic::Status;
 
-use connect::HandshakeError;
-
 pub use authorities::authorities_config;
+use connect::HandshakeError;
 pub use connect::{Security, connect};
 pub use failures::last_failure;
 pub use node_key::NodeKeys;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::{
     DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown,
 };
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use sha2::{Digest as _, Sha256};
 use snakepit_proto::files::{file_error, parent, sync_if_supported};
 
 /// A shared [`FileStore`].
@@ -189,6 +190,22 @@ impl Drop for LocalFile {
         if !self.is_finished {
             let _ = fs::remove_file(&self.path);
         }
+    }
+}
+
+/// The size of a local file in bytes, and the SHA-256 by which manifests identify it.
+pub fn file_digest(path: &Path) -> io::Result<(u64, [u8; 32])> {
+    let mut file = BufReader::with_capacity(64 << 10, File::open(path)?);
+    let (mut bytes, mut sha256) = (0, Sha256::new());
+    loop {
+        let part = file.fill_buf()?;
+        if part.is_empty() {
+            return Ok((bytes, sha256.finalize().into()));
+        }
+        sha256.update(part);
+        let read = part.len();
+        file.consume(read);
+        bytes += read as u64;
     }
 }
 

@@ -4,13 +4,13 @@ use std::io;
 
 use snakepit_machine::{Changes, Event, LogPoint, Outcome, Overlay, Proposal, Rows, VERSIONS};
 
+use crate::codec::StoredEvent;
 use crate::codec::meta::ChainMeta;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::head::StateSummary;
-use crate::job_ends::{JobEnd, job_end};
+use crate::job_changes::{JobEnd, job_end};
 use crate::records::{AppliedState, ApplyEntry, EntryId, EntryPayload};
 use crate::replay::{self, ReplayError};
-use crate::stored_event::StoredEvent;
 use crate::tree::{Hash, Subtree};
 
 pub(crate) struct NewEvent {

@@ -1,54 +1,60 @@
 //! Persistent storage of a node: the Raft log, the events, the rows and the snapshots, with all their byte formats.
 //!
-//! A data directory contains two RocksDB instances ([`identity`] describes its layout):
+//! A data directory contains two RocksDB instances, [`LogStore`] and [`StateStore`]. Raft uses them through [`traits`].
 //!
-//! - [`log_store::LogStore`]: the Raft log, its vote and its marks. Writes are flushed to disk in groups.
-//! - [`state_store::StateStore`]: events and rows. Each apply is one write. Snapshots consist of hard links.
+//! The modules form layers. Each imports only those after it, which `scripts/lib/check_circles.py` enforces.
 //!
-//! [`restore`] replays the events of other nodes or of a [`backup`] into a new data directory.
-//!
-//! Raft uses them through [`traits`]. [`memory`] implements the same traits in memory, for tests and simulation. Only
-//! [`codec`] defines byte formats, only [`replay`] rebuilds rows from stored events, and only [`tree`] computes the
-//! Merkle tree.
+//! | Modules | Purpose |
+//! |---|---|
+//! | [`restore`] | Builds a new data directory from a backup or from stopped nodes |
+//! | [`backup`], [`base`] | Copies of the event log, and saved states from which a replay can begin |
+//! | [`memory`] | Both stores in memory, for tests and simulation |
+//! | [`state_store`] | Events and rows. Each apply is one atomic write |
+//! | [`log_store`] | The Raft log, its vote and its marks. Writes are flushed in groups |
+//! | `fold`, `job_changes` | Computes the effects of applying entries, for both state stores |
+//! | [`traits`] | The interfaces for Raft |
+//! | [`snapshot`], `segment` | Files with the state, and with archived events |
+//! | [`replay`], `head` | Rebuilds rows from stored events; the summary of a state |
+//! | [`codec`] | All byte formats |
+//! | [`lineage`], [`identity`] | Which history a cluster has; which node owns a data directory, and its layout |
+//! | [`tree`], `records` | The Merkle tree; the records that the stores exchange with Raft |
+//! | [`file_store`], `rocks`, `sync`, [`error`] | Local or remote files, RocksDB options, locks and errors |
 
 pub mod backup;
 pub mod base;
 pub mod codec;
 pub mod error;
-mod file_digest;
 pub mod file_store;
 mod fold;
 mod head;
-pub mod history;
 pub mod identity;
-mod job_ends;
-mod job_listener;
+mod job_changes;
+pub mod lineage;
 pub mod log_store;
 pub mod memory;
 mod records;
 pub mod replay;
 pub mod restore;
-mod rocksdb_options;
+mod rocks;
 mod segment;
 pub mod snapshot;
 pub mod state_store;
-mod stored_event;
 mod sync;
 pub mod traits;
 pub mod tree;
-mod write_buffers;
 
 pub use backup::Backup;
+pub use codec::{RowsDigest, StoredEvent};
 pub use error::CodecError;
-pub use file_digest::file_digest;
+pub use file_store::file_digest;
 pub use head::Head;
-pub use history::History;
 pub use identity::{DataDir, Identity};
+pub use lineage as history;
+pub use lineage::History;
 pub use log_store::LogStore;
 pub use memory::{MemoryLogStore, MemoryStateStore};
 pub use records::*;
 pub use replay::{Replay, ReplayError, ReplayedRows};
 pub use snapshot::SnapshotManifest;
-pub use state_store::{RowsDigest, StateStore, StateView};
-pub use stored_event::StoredEvent;
+pub use state_store::{StateStore, StateView};
 pub use traits::*;

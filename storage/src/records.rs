@@ -57,17 +57,11 @@ impl From<&NodeRow> for NodeAddress {
 impl NodeAddress {
     /// The node for [`ChangeNodes`](snakepit_machine::ChangeNodes).
     pub fn to_row(&self, voter: bool) -> NodeRow {
-        let Self {
-            incarnation,
-            client,
-            peer,
-            http,
-        } = self.clone();
         NodeRow {
-            incarnation,
-            client,
-            peer,
-            http,
+            incarnation: self.incarnation.clone(),
+            client: self.client.clone(),
+            peer: self.peer.clone(),
+            http: self.http.clone(),
             web: String::new(),
             voter,
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use snakepit_machine::{JobQueue, NodesRow, Outcome, ReadyKey, Row, RowKey};
-use snakepit_proto::history::HistoryRank;
+use snakepit_proto::lineage::HistoryRank;
 
 use crate::records::{
     AppliedState, ApplyEntry, EntryId, LogEntry, NodeAddress, SnapshotRef, VoteRecord,

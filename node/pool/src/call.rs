@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_machine::Principal;
+use parking_lot::Mutex;
+use prost::Message as _;
+use snakepit_machine::{CallRead, Principal};
 use snakepit_proto::bridge::{ExecuteToolRequest, Variable};
 use snakepit_proto::worker;
+use snakepit_proto::worker::Calls;
 
-use crate::assignment::Assignment;
 use crate::job::JobAttempt;
 use crate::reads::Reads;
 
@@ -183,4 +185,93 @@ pub struct PoolReadiness {
     pub ready: usize,
     /// Why workers are missing, if known.
     pub problem: Option<String>,
+}
+
+/// The load of a pool on one node, for a given tool.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Load {
+    /// The node's id.
+    pub node: u64,
+    /// The pool's name.
+    pub pool: String,
+    /// Whether its workers are external processes.
+    pub offer: bool,
+    /// Whether the pool offers this tool by name, not as [`ANY_TOOL`].
+    pub exact: bool,
+    /// Number of calls that the pool can run at once.
+    pub slots: u32,
+    /// Number of free slots.
+    pub free: u32,
+    /// Number of waiting calls.
+    pub waiting: u32,
+    /// Whether the pool cannot run the tool now: its circuit is open, or it lacks workers.
+    pub circuit_open: bool,
+}
+
+/// The worker of a call.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assigned {
+    /// The node of the worker. None: this node.
+    pub node: Option<u64>,
+    /// The pool of the worker.
+    pub pool: String,
+    /// The [`WorkerLabel`](snakepit_machine::WorkerLabel) of the worker.
+    pub label: Arc<str>,
+    /// Time from admission until the worker was chosen, in microseconds.
+    pub queued_us: u64,
+}
+
+/// Records which worker got a streaming call, because its chunks don't say. All attempts of the call share it.
+#[derive(Debug, Default)]
+pub struct Assignment(Mutex<Option<Assigned>>);
+
+impl Assignment {
+    /// Record that a worker got the call.
+    pub fn set(&self, assigned: Assigned) {
+        *self.0.lock() = Some(assigned);
+    }
+
+    /// The last worker that got the call, if any.
+    pub fn get(&self) -> Option<Assigned> {
+        self.0.lock().clone()
+    }
+}
+
+/// Maximum size of a message with values, in bytes, so that its first call does not wait long for the others.
+const VALUES_MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// Size of the field around the values of a call, in bytes.
+const FIELD_BYTES: usize = 16;
+
+/// The values that a call still needs. They are read without the pool's lock.
+pub(crate) struct DueValues {
+    /// The call's position in its message.
+    pub(crate) position: usize,
+    pub(crate) source: Arc<dyn ValueSource>,
+    pub(crate) reads: Option<Arc<Reads>>,
+}
+
+/// Add session variables to the calls in a message for a worker, as long as it stays below `bytes_max`.
+pub(crate) fn add_values(message: &mut Calls, due: Vec<DueValues>, bytes_max: usize) {
+    if due.is_empty() {
+        return;
+    }
+    let bytes_max = bytes_max.min(VALUES_MESSAGE_BYTES_MAX);
+    let mut left = bytes_max.saturating_sub(message.encoded_len());
+    for due in due {
+        let Some(values) = due.source.values(left.saturating_sub(FIELD_BYTES)) else {
+            continue;
+        };
+        left = left.saturating_sub(values.encoded_len() + FIELD_BYTES);
+        let call = &mut message.calls[due.position];
+        if let Some(reads) = due.reads {
+            let sent = values.variables.iter().chain(&values.tails);
+            let sent = sent.map(|variable| CallRead {
+                session_id: call.session_id.clone(),
+                name: variable.name.clone(),
+                version: u64::try_from(variable.version).unwrap_or(0),
+            });
+            reads.set_sent(sent.collect());
+        }
+        call.values = Some(values);
+    }
 }

@@ -8,10 +8,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::connection::Connection;
 use crate::problem::Problem;
 use crate::reasons::RetireReason;
 use crate::state::REPLACED_MAX;
-use crate::stream::connection::Connection;
 
 snakepit_machine::text_enum! {
     /// The state of a child without a connected worker. The text is the state in the status of workers.

@@ -5,13 +5,13 @@
 //! | `settings`, `settings_struct` | settings of a pool, and the macro that declares settings |
 //! | `pools`, `catalog`, `selection`, `chunks`, `status` | the public handle of all pools: tools, calls, streams, status |
 //! | `pool::shared` | what all pools of a node use |
-//! | `call`, `values`, `error` | input, result and errors of a call |
+//! | `call`, `reads`, `error` | input, result and errors of a call |
 //! | `job`, `job_rooms` | calls that are attempts of jobs, and their reservations |
-//! | `pool`, `admission`, `watchdog`, `state` | calls and workers of one pool; `state` has no IO or clocks |
+//! | `pool`, `admission`, `state` | calls and workers of one pool; `state` has no IO or clocks |
 //! | `child`, `supervisor`, `throttle`, `problem`, `reasons` | keep the configured number of workers running |
-//! | `standby`, `staging` | workers that start before their settings take effect |
+//! | `pool::standby`, `staging` | workers that start before their settings take effect |
 //! | `process` | worker processes: start, output, end and cleanup |
-//! | `stream` | connections of workers, and of external processes that offer tools |
+//! | `stream`, `connection`, `offer` | connections of workers, and of external processes that offer tools |
 //! | `events`, `metrics` | telemetry |
 //! | `labels` | labels of nodes, which decide where a pool runs |
 //!
@@ -26,17 +26,18 @@
 //! Lock order: first the status of a `Child`, then the state of a `Pool`. No lock is held across an `await`.
 
 mod admission;
-mod assignment;
 mod call;
 mod catalog;
 mod child;
 mod chunks;
+mod connection;
 mod error;
 pub mod events;
 mod job;
 mod job_rooms;
 pub mod labels;
 mod metrics;
+mod offer;
 mod pool;
 mod pools;
 mod problem;
@@ -47,27 +48,25 @@ mod selection;
 mod settings;
 mod settings_struct;
 mod staging;
-mod standby;
 mod starvation;
 mod state;
 mod status;
-mod stop;
 mod stream;
 mod supervisor;
 mod throttle;
-mod values;
-mod watchdog;
 
 pub use self::metrics::describe_metrics;
-pub use assignment::{Assigned, Assignment};
 pub use call::{
-    CallContext, CallOutcome, CallResult, ChainLink, PoolReadiness, ToolCall, ValueSource,
+    Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Load, PoolReadiness,
+    ToolCall, ValueSource,
 };
 pub use catalog::{KnownTool, Provider, StartingPool};
 pub use chunks::CallStream;
 pub use error::{CallError, CallErrorKind};
 pub use job::{ItemSink, JobAttempt, JobCapacity, JobTerms};
 pub use job_rooms::{JobRoom, Reservation};
+pub use offer::OfferEndpoint;
+pub use pool::standby::{Standby, StartFailure, Supply};
 pub use pools::Pools;
 pub use reads::Reads;
 pub use settings::{
@@ -75,12 +74,10 @@ pub use settings::{
     STOP_GRACE_DEFAULT, Start,
 };
 pub use settings_struct::out_of_range;
-pub use standby::{Standby, StartFailure, Supply};
 #[cfg(feature = "model")]
 pub use state::model::node as model;
-pub use status::{Busy, Control, Load};
+pub use status::{Busy, Control};
 pub use stream::messages::PROTOCOL;
-pub use stream::offer::OfferEndpoint;
 pub use stream::outgoing::Outgoing;
 pub use stream::socket::{OwnProcesses, PATH_BYTES_MAX, listen_unix, socket_path};
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use snakepit_proto::cluster::{ReadWorkerLogsResponse, WorkerLogCursor};
+use snakepit_proto::worker::worker_service_server::WorkerServiceServer;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,13 +17,13 @@ use crate::call::{CallContext, CallOutcome, ToolCall};
 use crate::chunks::CallStream;
 use crate::error::CallError;
 use crate::pool::shared::Shared;
+use crate::pool::standby::Supply;
 use crate::pool::{Pool, STOP_MARGIN};
 use crate::process::orphans;
 use crate::process::spawn::Spawner;
-use crate::settings::{CREDITS_MAX, PoolSettings, STOP_GRACE_DEFAULT};
-use crate::standby::Supply;
+use crate::settings::{CREDITS_MAX, MESSAGE_BYTES_MAX, PoolSettings, STOP_GRACE_DEFAULT};
 use crate::state::{CallKey, ResultSender, split_token};
-use crate::stream::frames;
+use crate::stream::endpoints::{self, WorkerEndpoint};
 use crate::stream::socket::listen_unix;
 
 /// Maximum number of calls that wait for a tool that no pool offers yet.
@@ -80,11 +81,11 @@ impl Pools {
             let problems = problems.join("; ");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, problems));
         }
-        let listener = listen_unix(&frames::socket_path(&socket))?;
+        let listener = listen_unix(&endpoints::frame_socket_path(&socket))?;
         let spawner = Spawner::start()?;
         tokio::spawn(orphans::run_cleanup(Arc::downgrade(&spawner)));
         let shared = Arc::new(Shared::new(node_id, socket, spawner));
-        let frame_server = tokio::spawn(frames::serve(listener, shared.clone()));
+        let frame_server = tokio::spawn(endpoints::serve_frames(listener, shared.clone()));
         let inner = Inner {
             shared,
             pools: RwLock::new(Arc::from([])),
@@ -237,6 +238,20 @@ impl Pools {
     pub fn context_of_token(&self, token: &str) -> Option<CallContext> {
         let (key, secret) = split_token(token)?;
         self.find_in_any(|pool| pool.state().context(key, secret))
+    }
+
+    /// The call of a token, if it was cancelled and its tool has not ended yet.
+    pub fn cancelled_call_of_token(&self, token: &str) -> Option<CallContext> {
+        let (key, secret) = split_token(token)?;
+        self.find_in_any(|pool| pool.state().cancelled_context(key, secret))
+    }
+
+    /// The service for workers of this node, for the server on their socket.
+    pub fn worker_service(&self) -> WorkerServiceServer<WorkerEndpoint> {
+        let shared = self.inner.shared.clone();
+        WorkerServiceServer::new(WorkerEndpoint { shared })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// The recent output of this node's workers, after a cursor.

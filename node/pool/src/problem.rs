@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use snakepit_machine::wording::{join_hint, split_hint};
 
-use crate::process::worker_process::ExitStatus;
-use crate::reasons::KillReason;
+use crate::reasons::{ExitStatus, KillReason};
 
 /// The Python runtime starts the line with the reason for its exit with this text; see `worker/_failure.py`.
 const REASON_PREFIX: &str = "CRITICAL snakepit.worker: ";

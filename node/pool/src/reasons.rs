@@ -1,5 +1,10 @@
 //! Why workers are killed, are replaced, and end.
 
+use std::fmt;
+use std::os::unix::process::ExitStatusExt as _;
+
+use rustix::process::WaitIdStatus;
+
 /// Why the node kills the process of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KillReason {
@@ -67,5 +72,44 @@ snakepit_machine::text_enum! {
         Recycled = "recycled",
         /// The node no longer needs it.
         Stopped = "stopped",
+    }
+}
+
+/// How a process ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ExitStatus {
+    Code(i32),
+    Signal(i32),
+    Unknown,
+}
+
+impl ExitStatus {
+    /// Whether the exit code is 0.
+    pub(crate) fn success(self) -> bool {
+        matches!(self, Self::Code(0))
+    }
+
+    pub(crate) fn from_wait(status: Option<WaitIdStatus>) -> Self {
+        let code = status.as_ref().and_then(WaitIdStatus::exit_status);
+        let signal = status.as_ref().and_then(WaitIdStatus::terminating_signal);
+        match (code, signal) {
+            (Some(code), _) => Self::Code(code),
+            (None, Some(signal)) => Self::Signal(signal),
+            (None, None) => Self::Unknown,
+        }
+    }
+}
+
+impl fmt::Display for ExitStatus {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Code(code) => write!(formatter, "exited with code {code}"),
+            Self::Signal(signal) => {
+                // The standard library knows the names: `signal: 9 (SIGKILL)`.
+                let status = std::process::ExitStatus::from_raw(*signal).to_string();
+                write!(formatter, "killed by {}", status.replacen(':', "", 1))
+            }
+            Self::Unknown => formatter.write_str("ended for an unknown reason"),
+        }
     }
 }

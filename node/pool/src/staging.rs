@@ -1,4 +1,4 @@
-//! Starts [standby workers](crate::standby), and follows how they replace the workers of a pool.
+//! Starts [standby workers](crate::pool::standby), and follows how they replace the workers of a pool.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::connection::Credentials;
 use crate::pool::Pool;
 use crate::pool::shared::{GateEntry, Shared};
+use crate::pool::standby::{Gate, Standby, StandbyWorker, StartFailure};
 use crate::pools::Pools;
 use crate::problem::Problem;
 use crate::process::zygote::Zygote;
 use crate::settings::PoolSettings;
-use crate::standby::{Gate, Standby, StandbyWorker, StartFailure};
-use crate::stream::credentials::Credentials;
 use crate::stream::registration::check_support;
 
 impl Shared {

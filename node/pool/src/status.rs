@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::{cluster, peer};
 
-use crate::call::PoolReadiness;
+use crate::call::{Load, PoolReadiness};
 use crate::child::{Child, IdleState};
 use crate::error::CallError;
 use crate::pool::Pool;
@@ -282,27 +282,6 @@ pub enum Busy {
     Perhaps,
     /// The worker has no free slot: it is on this node, or calls from this node use all its slots.
     Yes,
-}
-
-/// The load of a pool on one node, for a given tool.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Load {
-    /// The node's id.
-    pub node: u64,
-    /// The pool's name.
-    pub pool: String,
-    /// Whether its workers are external processes.
-    pub offer: bool,
-    /// Whether the pool offers this tool by name, not as [`ANY_TOOL`].
-    pub exact: bool,
-    /// Number of calls that the pool can run at once.
-    pub slots: u32,
-    /// Number of free slots.
-    pub free: u32,
-    /// Number of waiting calls.
-    pub waiting: u32,
-    /// Whether the pool cannot run the tool now: its circuit is open, or it lacks workers.
-    pub circuit_open: bool,
 }
 
 fn count(number: usize) -> u32 {

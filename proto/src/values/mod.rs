@@ -4,19 +4,16 @@
 //! Both versions of Snakepit send JSON. Real protobuf wrappers, such as `google.protobuf.StringValue`, are also
 //! accepted.
 
-mod arrays;
-mod items;
 mod json;
 mod plain;
 mod read;
 mod text;
 mod write;
 
-pub use items::{from_item_text, to_item_text};
 pub use json::{
     any_from_json, any_to_json, anys_from_json, bytes_to_json, parse_json, type_name_of,
 };
-pub use plain::{is_raw, without_raw};
+pub use plain::{from_item_text, is_raw, to_item_text, without_raw};
 pub use read::{decode, decode_exported};
 pub use write::{Arrays, encode, to_json_text};
 

@@ -1,11 +1,12 @@
-//! Converts raw arrays to JSON, for callers that do not accept raw arrays.
+//! Values as plain JSON: raw arrays for callers that don't accept them, and list items, in which values that JSON lacks
+//! are marked.
 
 use std::fmt::Write as _;
 
 use prost_types::Any;
 use snakepit_machine::{Array, Dtype, Value};
 
-use super::{Arrays, BadValue, TYPE_URL_PREFIX, decode, encode};
+use super::{Arrays, BadValue, TYPE_URL_PREFIX, decode, encode, to_json_text};
 
 /// Suffix of a raw array's `type_url`.
 const RAW: &str = ".binary";
@@ -42,7 +43,7 @@ pub fn without_raw(any: &Any, payload: &[u8]) -> Result<(Any, Vec<u8>), BadValue
     }
 }
 
-pub(super) fn nested(array: &Array) -> Result<String, BadValue> {
+fn nested(array: &Array) -> Result<String, BadValue> {
     let mut length_product = 1u64;
     let mut list_count = 0u64;
     for length in &array.shape {
@@ -88,4 +89,36 @@ fn number(text: &mut String, dtype: Dtype, element: &str) {
         Ok(single) if dtype == Dtype::Float32 => write!(text, "{:?}", f64::from(single)),
         _ => write!(text, "{element}"),
     };
+}
+
+/// A value as an item of a list.
+///
+/// # Errors
+///
+/// If the value is an array with too many parts.
+pub fn to_item_text(value: &Value) -> Result<String, BadValue> {
+    Ok(match value {
+        Value::Float(number) if !number.is_finite() => {
+            format!("{{\"__snakepit_float__\":{}}}", to_json_text(value))
+        }
+        Value::Array(array) => nested(array)?,
+        value => to_json_text(value),
+    })
+}
+
+/// An item of a list as a value. Marked values stay marked, as they are in the whole list.
+pub fn from_item_text(text: String) -> Any {
+    let name = match text.bytes().next() {
+        Some(b'{') => "map",
+        Some(b'[') => "list",
+        Some(b'"') => "string",
+        Some(b't' | b'f') => "boolean",
+        Some(b'n') => "null",
+        _ if text.contains(['.', 'e', 'E']) => "float",
+        _ => "integer",
+    };
+    Any {
+        type_url: format!("{TYPE_URL_PREFIX}{name}"),
+        value: text.into_bytes(),
+    }
 }

@@ -3,12 +3,12 @@
 use num_bigint::BigInt;
 use prost::Message as _;
 use prost_types::Any;
+use serde::Deserialize;
 use serde_json::Value as Json;
-use snakepit_machine::special_number;
-use snakepit_machine::{Array, NUMBER_DIGITS_MAX, Value, json};
+use snakepit_machine::{Array, Dtype, NUMBER_DIGITS_MAX, Value, json, special_number};
 
 use super::text::{check_json, is_json};
-use super::{BadValue, DEPTH_MAX, TYPE_URL_PREFIX, arrays};
+use super::{BadValue, DEPTH_MAX, TYPE_URL_PREFIX};
 
 /// Read a value and its binary payload, which is empty if there is none. The type in the `type_url` decides how the
 /// JSON is interpreted. The type of a variable converts the value later.
@@ -32,7 +32,7 @@ fn decode_within(any: &Any, payload: &[u8], list_depth_max: usize) -> Result<Val
         return Ok(Value::Bytes(bytes.to_vec()));
     }
     if name == "binary" || !payload.is_empty() {
-        return arrays::decode(name, &any.value, payload);
+        return decode_array(name, &any.value, payload);
     }
     if let Some(value) = decode_wrapper(name, &any.value) {
         return value;
@@ -159,4 +159,45 @@ fn decode_wrapper(name: &str, bytes: &[u8]) -> Option<Result<Value, BadValue>> {
             .map_err(broken),
         _ => return None,
     })
+}
+
+#[derive(Deserialize)]
+struct ArrayDescription {
+    binary_format: Option<String>,
+    dtype: Option<String>,
+    shape: Option<Vec<u64>>,
+}
+
+/// Read a raw array: type and shape in JSON, the elements in a binary payload.
+/// Returns an error if a value has a payload that it does not describe.
+fn decode_array(name: &str, description: &[u8], payload: &[u8]) -> Result<Value, BadValue> {
+    let description: ArrayDescription = serde_json::from_slice(description)
+        .ok()
+        .filter(|description: &ArrayDescription| description.binary_format.is_some())
+        .ok_or_else(|| {
+            BadValue(format!(
+                "the value of type {name} does not describe its binary payload; hint: send {{\"binary_format\": \"raw\", \"dtype\": …, \"shape\": […]}} with it, or bytes under the type bytes"
+            ))
+        })?;
+    match description.binary_format.as_deref() {
+        Some("raw") => {}
+        other => {
+            return Err(BadValue(format!(
+                "nodes do not read binary_format {:?}, because reading it can run code; hint: send raw little-endian elements with binary_format \"raw\"",
+                other.unwrap_or_default()
+            )));
+        }
+    }
+    let dtype = description.dtype.unwrap_or_default();
+    let dtype = Dtype::from_name(&dtype).ok_or_else(|| {
+        let known: Vec<_> = Dtype::ALL.iter().map(|dtype| dtype.name()).collect();
+        BadValue(format!(
+            "dtype {dtype:?} is not known; hint: use one of {}",
+            known.join(", ")
+        ))
+    })?;
+    let shape = description.shape.ok_or_else(|| {
+        BadValue("a raw array has no shape; hint: send the length of each dimension".into())
+    })?;
+    Ok(Value::Array(Array::new(dtype, shape, payload.to_vec())?))
 }

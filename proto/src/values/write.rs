@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use prost_types::Any;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 use snakepit_machine::{Array, Dtype, Value};
 
-use super::{TYPE_URL_PREFIX, arrays};
+use super::TYPE_URL_PREFIX;
 
 /// The form in which a caller accepts embeddings and tensors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub fn encode(value: &Value, type_name: &str, arrays: Arrays) -> (Any, Vec<u8>) 
     match value {
         Value::Bytes(bytes) => (any(type_name, Vec::new()), bytes.clone()),
         Value::Array(array) if arrays == Arrays::Raw => {
-            let description = arrays::describe(array, type_name);
+            let description = describe_array(array, type_name);
             let any = Any {
                 type_url: format!("{TYPE_URL_PREFIX}{type_name}.binary"),
                 value: description.into_bytes(),
@@ -101,4 +101,15 @@ fn elements(array: &Array) -> String {
     }
     text.push(']');
     text
+}
+
+/// The JSON that describes an array.
+fn describe_array(array: &Array, type_name: &str) -> String {
+    json!({
+        "type": type_name,
+        "dtype": array.dtype.name(),
+        "shape": array.shape,
+        "binary_format": "raw",
+    })
+    .to_string()
 }

@@ -5,26 +5,33 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `group`, `options`, `status`, `error` | The interface, its settings and its errors |
-//! | `propose` | The path of a command from a client to the log of the leader, and the time of the cluster |
-//! | `read` | What a node checks before it answers a read from its own rows |
-//! | `members` | Who belongs to the group and who leads it, and which data directories may take part |
-//! | `jobs` | Which node runs a job, and what happens if that node is lost |
-//! | `store` | openraft's access to the Raft log, the state and the snapshots, and when old entries are deleted |
-//! | `network` | Messages that openraft sends to other nodes |
-//! | `server` | Messages that openraft receives from other nodes |
 //! | `copies` | Copies of snapshots and archived events for nodes that replace their data |
+//! | `jobs` | Runs jobs on each node, and recovers those of a lost node |
+//! | `members` | Changes the members, and transfers leadership |
+//! | `group`, `options`, `status`, `error` | The interface, its settings and its errors |
+//! | `server`, `network` | Messages from other nodes, and those that openraft sends to them |
+//! | `failover` | Replaces a leader as soon as its process has died |
+//! | `job_leader` | The leader's choice of which node runs a job |
+//! | `barrier`, `read` | What a node checks before it answers a read from its own rows |
+//! | `propose`, `clock` | The path of a command from a client to the log of the leader, and the time of the cluster |
+//! | `store` | openraft's access to the Raft log, the state and the snapshots, and when old entries are deleted |
+//! | `peers` | Addresses, identities and reports of the nodes, and the channels to them |
 //! | `runtime`, `simulation`, `bugs` | Time, tasks and connections, real or simulated, and known bugs to find |
 //! | `types` | The type parameters of openraft |
 
+mod barrier;
 mod bugs;
+mod clock;
 mod copies;
 mod error;
+mod failover;
 mod group;
+mod job_leader;
 mod jobs;
 mod members;
 mod network;
 mod options;
+mod peers;
 mod propose;
 mod read;
 mod runtime;
@@ -35,6 +42,8 @@ mod status;
 mod store;
 mod types;
 
+pub use barrier::Consistency;
+pub use clock::{CLOCKS_AGREE_MS, Clocks, SystemClocks, wall_clock_ms};
 pub use copies::{CopiesService, CopyClient, CopyError, TreeHead, copies};
 pub use error::{ProposeError, Proposed, ReadError, StartError, TransferError};
 pub use group::{Group, Stores};
@@ -44,16 +53,13 @@ pub use jobs::workers::{
 };
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
-pub use members::introduction::Guard;
-pub use members::local_node::{Introducer, LocalNode};
 pub use members::membership::MembershipError;
-pub use members::trust::Trust;
-pub use network::PeerChannel;
 pub use options::{PEER_MESSAGE_BYTES_MAX, RaftOptions};
-pub use propose::clock::{CLOCKS_AGREE_MS, Clocks, SystemClocks, wall_clock_ms};
+pub use peers::channels::PeerChannel;
+pub use peers::introduction::Guard;
+pub use peers::local_node::{Introducer, LocalNode, Trust};
 pub use read::Barrier;
 pub use read::applied::{AppliedIndex, ApplyDemandGuard, Stopped};
-pub use read::reads::Consistency;
 pub use runtime::Instant;
 pub use status::{GroupStatus, MemberStatus, Role};
 pub use store::log::RaftLog;

@@ -9,9 +9,8 @@ use snakepit_machine::{
 use tokio::sync::mpsc;
 
 use crate::ProposeError;
-use crate::propose::intake::Intake;
 use crate::propose::proposer::refuse_unsupported;
-use crate::propose::queue::{CommandBatch, Stage};
+use crate::propose::queue::{CommandBatch, Intake, Stage};
 
 fn command(request_id: &str) -> Command {
     Command {

@@ -4,7 +4,7 @@
 //! an event is made. Nodes send it only once the cluster has [`CODE_SINCE`](crate::CODE_SINCE). No earlier entry has
 //! it, so the split needs no check of the version.
 
-use crate::{Body, Command, CommitJobs, CommittedCall, ID_BYTES_MAX};
+use crate::ID_BYTES_MAX;
 
 /// Number of hexadecimal digits in a code identity.
 pub const CODE_DIGITS: usize = 12;
@@ -52,30 +52,6 @@ impl<'a> WorkerLabel<'a> {
         match (code, version) {
             ("", "") => self.worker.to_owned(),
             _ => [self.worker, "\0", code, "\0", version, "\0"].concat(),
-        }
-    }
-}
-
-impl Command {
-    /// Reduce all labels to plain worker ids, for a cluster with nodes that would not split them.
-    pub fn remove_code(&mut self) {
-        let reduce = |label: &mut String| label.truncate(WorkerLabel::parse(label).worker.len());
-        reduce(&mut self.origin.worker);
-        match &mut self.body {
-            Body::EndCall(end) => reduce(&mut end.worker),
-            Body::RecordCalls(records) => {
-                for call in &mut records.calls {
-                    reduce(&mut call.worker);
-                }
-            }
-            Body::Commit(commit) | Body::CommitJobs(CommitJobs { commit, .. }) => {
-                match &mut commit.call {
-                    Some(CommittedCall::Record(call)) => reduce(&mut call.worker),
-                    Some(CommittedCall::End(end)) => reduce(&mut end.worker),
-                    None => {}
-                }
-            }
-            _ => {}
         }
     }
 }

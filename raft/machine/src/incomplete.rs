@@ -5,7 +5,7 @@
 //! live: nodes give whole seconds to all sessions except these. The last step sets the real time. The marked time is also
 //! the id of the import, which its steps send like the id of a lock.
 
-use crate::{Body, Command, Limits, Rejection, SessionRow};
+use crate::{Limits, Rejection, SessionRow};
 
 /// The first version of the state machine that protects incomplete sessions.
 pub(crate) const SINCE: u32 = 7;
@@ -14,7 +14,7 @@ pub(crate) const SINCE: u32 = 7;
 const TTL_MS: u64 = 600_000;
 /// Number of milliseconds above it from which ids are chosen.
 const IDS: u64 = 60_000;
-const LOCK_PREFIX: &str = "import:";
+pub(crate) const LOCK_PREFIX: &str = "import:";
 
 /// The id of the import that has not completed this session; `None` for all other sessions.
 pub fn import_id(session: &SessionRow) -> Option<u64> {
@@ -62,25 +62,6 @@ pub fn replaced(session_id: &str) -> Rejection {
     Rejection::already_exists(format!(
         "session {session_id} was replaced during the import; hint: import under a different id"
     ))
-}
-
-/// Check that a command may change an existing session, which has this [`import_id`].
-pub(crate) fn check(import_id: Option<u64>, command: &Command) -> Result<(), Rejection> {
-    let sender = command.origin.optimization_id.strip_prefix(LOCK_PREFIX);
-    let sender = sender.and_then(|id| id.parse::<u64>().ok());
-    let ends_it = matches!(
-        command.body,
-        Body::DeleteSession(_)
-            | Body::ExpireSession(_)
-            | Body::ImportSession(_)
-            | Body::StopJobs(_)
-    );
-    match sender {
-        _ if sender == import_id => Ok(()),
-        Some(_) => Err(replaced(command.body.session_id())),
-        None if ends_it => Ok(()),
-        None => Err(refusal(command.body.session_id())),
-    }
 }
 
 #[cfg(test)]

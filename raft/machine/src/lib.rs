@@ -15,6 +15,7 @@ pub mod evolve;
 pub mod glob;
 pub mod incomplete;
 mod job;
+mod job_lookup;
 pub mod json;
 mod kept;
 mod lifetime;
@@ -22,7 +23,6 @@ mod limits;
 mod list;
 mod list_items;
 mod memory;
-mod origin;
 mod overlay;
 pub mod prepare;
 mod proposal;
@@ -49,13 +49,14 @@ pub use array::{Array, DIMENSIONS_MAX, Dtype, special_number};
 pub use code::{CODE_DIGITS, WorkerLabel, is_code};
 pub use commands::*;
 pub use details::{Details, Reason};
-pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Past, Payload, Principal};
+pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Origin, Past, Payload, Principal};
 pub use job::{
     ATTEMPT_PREFIX, AttemptRow, Dependent, JobEnding, JobOptions, JobOutcome, JobPlace, JobQueue,
-    JobRow, JobRows, JobRules, JobState, JobSteps, JobWait, LineLinks, OPEN_EPOCH, PaceRow,
-    PausesRow, Postponement, Rate, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow,
-    ToolJobsRow, attempt_id, attempt_node, attempt_of, check_job_name, submit_digest,
+    JobRow, JobRules, JobState, JobSteps, LineLinks, OPEN_EPOCH, PaceRow, PausesRow, Postponement,
+    Rate, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow, ToolJobsRow, attempt_id,
+    attempt_node, attempt_of, check_job_name, submit_digest,
 };
+pub use job_lookup::{JobRows, JobWait};
 pub use kept::Kept;
 pub use lifetime::Lifetime;
 pub use limits::{
@@ -71,7 +72,6 @@ pub use limits::{
 pub use list::ListKey;
 pub use list_items::ListItems;
 pub use memory::MemoryRows;
-pub use origin::Origin;
 pub use overlay::{Changes, Overlay};
 pub use proposal::{Command, Proposal};
 pub use rejection::{Rejection, RejectionKind};

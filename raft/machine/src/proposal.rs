@@ -36,3 +36,14 @@ pub struct Command {
     /// The requested change.
     pub body: Body,
 }
+
+impl Command {
+    /// A command that a node sends on its own behalf, with no request id, caller or call.
+    pub fn from_node(node: u64, body: Body) -> Self {
+        let origin = Origin {
+            node,
+            ..Origin::default()
+        };
+        Self { origin, body }
+    }
+}

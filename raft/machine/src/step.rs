@@ -89,7 +89,7 @@ pub fn step<R: RowsMut>(
         Some(session)
             if stamp.version >= incomplete::SINCE && rows.is_alive(&**session, time_ms)? =>
         {
-            incomplete::check(incomplete::import_id(session), command)
+            check_import(incomplete::import_id(session), command)
         }
         _ => Ok(()),
     };
@@ -216,5 +216,27 @@ fn find_answer<R: Rows>(
             find(&command.origin.personal_request_id())
         }
         answer => Ok(answer),
+    }
+}
+
+/// Check that a command may change an existing session, which has this [`incomplete::import_id`].
+fn check_import(import_id: Option<u64>, command: &Command) -> Result<(), Rejection> {
+    let sender = command
+        .origin
+        .optimization_id
+        .strip_prefix(incomplete::LOCK_PREFIX);
+    let sender = sender.and_then(|id| id.parse::<u64>().ok());
+    let ends_it = matches!(
+        command.body,
+        Body::DeleteSession(_)
+            | Body::ExpireSession(_)
+            | Body::ImportSession(_)
+            | Body::StopJobs(_)
+    );
+    match sender {
+        _ if sender == import_id => Ok(()),
+        Some(_) => Err(incomplete::replaced(command.body.session_id())),
+        None if ends_it => Ok(()),
+        None => Err(incomplete::refusal(command.body.session_id())),
     }
 }

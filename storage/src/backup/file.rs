@@ -7,9 +7,9 @@ use snakepit_proto::hex;
 
 use super::manifest::Manifest;
 use super::{unreadable, unusable};
+use crate::codec::StoredEvent;
 use crate::file_store::{ReadAt, Store};
 use crate::segment::SegmentFile;
-use crate::stored_event::StoredEvent;
 
 /// Size of one read for a checksum, in bytes.
 const DIGEST_READ_BYTES: u64 = 256 << 10;

@@ -12,11 +12,11 @@ use super::file::{open, open_checked};
 use super::manifest::{self, End, Manifest, position_in_name};
 use super::{unreadable, unusable};
 use crate::base::Base;
+use crate::codec::StoredEvent;
 use crate::codec::stored_event::GENESIS;
 use crate::file_store::{FileInfo, Listing, Store, local};
-use crate::history::History;
+use crate::lineage::History;
 use crate::segment::{Gap, Loss, SegmentFile};
-use crate::stored_event::StoredEvent;
 
 /// Maximum number of manifests that are read at the same time.
 const READERS_MAX: usize = 16;

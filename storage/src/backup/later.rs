@@ -8,9 +8,9 @@ use snakepit_proto::hex;
 
 use super::manifest::{End, Manifest, position_in_name};
 use super::{Backup, Folder};
+use crate::codec::StoredEvent;
 use crate::file_store::is_outage;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
-use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 
 /// Maximum number of searches while the leader is changing the folder.

@@ -9,8 +9,8 @@ use super::{unreadable, unusable};
 use crate::codec::meta::ChainMeta;
 use crate::error::CodecError;
 use crate::file_store::Store;
-use crate::history::History;
 use crate::identity::is_zero;
+use crate::lineage::History;
 use crate::state_store::LogHead;
 use crate::tree::{Frontier, Hash};
 

@@ -11,13 +11,13 @@ use super::file::{covers, event_ms, open_checked};
 use super::folder::Folder;
 use super::manifest::{Manifest, chain_after, log_head};
 use crate::base::Base;
+use crate::codec::StoredEvent;
 use crate::error::invalid_input;
 use crate::file_store::{Store, is_outage, local};
-use crate::history::History;
+use crate::lineage::History;
 use crate::segment::{Gap, IndexName, SegmentFile};
 use crate::state_store::LogHead;
 use crate::state_store::events::{READ_BYTES, READ_EVENTS};
-use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
 /// A backup: all events of a cluster up to a moment.

@@ -8,9 +8,9 @@ use snakepit_proto::hex;
 
 use super::file::event_ms;
 use super::{BackupRun, BackupWriter, Folder, Loss, Manifest};
+use crate::codec::StoredEvent;
+use crate::lineage::restores_before;
 use crate::replay::decode;
-use crate::restore::restores_before;
-use crate::stored_event::StoredEvent;
 use crate::tree::{Frontier, Hash, STORED_LEVELS};
 
 /// Events in the order of their positions.

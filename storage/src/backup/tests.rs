@@ -4,8 +4,8 @@ use std::path::Path;
 use snakepit_machine::{Event, Payload, stored};
 
 use super::*;
+use crate::codec::StoredEvent;
 use crate::file_store::local;
-use crate::stored_event::StoredEvent;
 
 /// Events with these positions, a second apart.
 fn push(writer: &mut BackupWriter<'_>, through: u64) {

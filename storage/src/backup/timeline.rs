@@ -166,9 +166,9 @@ mod tests {
 
     use super::*;
     use crate::backup::{BackupRun, BackupWriter};
+    use crate::codec::StoredEvent;
     use crate::file_store::local;
-    use crate::history::{Beginning, History};
-    use crate::stored_event::StoredEvent;
+    use crate::lineage::{Beginning, History};
 
     /// Back up one event of a history, at `seconds`. `restored_s` is when the history began; 0 for the first one.
     fn add(dir: &Path, before: Option<&Manifest>, restored_s: u64, seconds: u64) -> Manifest {

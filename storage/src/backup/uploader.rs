@@ -77,8 +77,6 @@ pub struct Round {
     pub has_wasted_file: bool,
     /// Whether the file was too small for all new events, so that the next round should follow at once.
     pub is_behind: bool,
-    /// The events up to this position are in segments that all have index files.
-    pub indexed: u64,
     /// Whether the folder has all new events, so that a base may be added.
     pub allows_base: bool,
     /// What an operator needs to know about lost events.

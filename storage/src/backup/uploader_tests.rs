@@ -9,10 +9,10 @@ use snakepit_machine::stored::ClusterRestored;
 use super::tests::event;
 use super::uploader::Merging;
 use super::*;
+use crate::codec::StoredEvent;
 use crate::codec::meta::ChainMeta;
 use crate::file_store::{FileInfo, FileStore, Listing, NewFile, ReadAt, Store};
-use crate::history::{Beginning, History};
-use crate::stored_event::StoredEvent;
+use crate::lineage::{Beginning, History};
 
 type Files = Arc<Mutex<std::collections::BTreeMap<String, Vec<u8>>>>;
 type Action = Box<dyn FnOnce() -> io::Result<()> + Send>;

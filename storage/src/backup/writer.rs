@@ -7,13 +7,13 @@ use snakepit_proto::hex;
 
 use super::file::{event_ms, open_checked};
 use super::manifest::{FORMAT_VERSION, Manifest, chain_after, log_head};
+use crate::codec::StoredEvent;
 use crate::codec::meta::ChainMeta;
 use crate::error::invalid_input;
 use crate::file_store::{NewFile, Store, is_outage};
-use crate::history::History;
+use crate::lineage::History;
 use crate::segment::SegmentWriter;
 use crate::state_store::LogHead;
-use crate::stored_event::StoredEvent;
 use crate::tree::Frontier;
 
 /// Maximum number of events in a file.

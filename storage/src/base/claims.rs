@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::{Base, Content};
+use crate::codec::StoredEvent;
 use crate::codec::base::{Header, invalid};
-use crate::history::History;
+use crate::lineage::{History, restores_before};
 use crate::replay::{self, ReplayedRows, VerifiedHead};
-use crate::restore::restores_before;
-use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 
 /// What bases say about the log at some positions, and the first base that a replay has contradicted.

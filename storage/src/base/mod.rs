@@ -20,10 +20,11 @@ use snakepit_proto::hex;
 pub use self::claims::Claims;
 pub use self::maker::{BaseMaker, BasePlan};
 use crate::codec::base::{Header, Reader, Record, Writer, invalid};
+use crate::codec::{RowsDigest, RowsDigester};
 use crate::file_store::{Listing, NewFile, ReadAt, Store, is_outage};
-use crate::history::History;
+use crate::lineage::History;
 use crate::replay::Replay;
-use crate::state_store::{RowsDigest, RowsDigester, StateStore};
+use crate::state_store::StateStore;
 use crate::tree::{Frontier, Hash, STORED_LEVELS};
 
 /// Gets the number of bytes of a base that were read so far.

@@ -11,13 +11,11 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::BODY_BYTES_MAX;
 use super::keys::{self, RowColumn};
 use super::meta::ChainMeta;
-use crate::history::History;
+use super::{BODY_BYTES_MAX, RowBytes, StoredEvent};
+use crate::lineage::History;
 use crate::records::EntryId;
-use crate::state_store::RowBytes;
-use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 
 /// First bytes of a base. The last byte is the format version.

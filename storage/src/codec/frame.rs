@@ -4,10 +4,12 @@
 //! The kind is the number of a format. If a format changes, it gets a new kind, and the old one stays readable, as in
 //! `payload.rs`. The version is that of the frame, and the same for all kinds, so it never changes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use snakepit_machine::{Command, Outcome, Row};
+use serde::{Deserialize, Serialize, Serializer};
+use snakepit_machine::{Answer, Command, Outcome, Row};
 
 use super::BODY_BYTES_MAX;
 use super::meta::ChainMeta;
@@ -15,7 +17,7 @@ use super::segment::Index;
 use super::segment_index::{Entries, IndexHead, RemoteFiles};
 use super::stored_proposal::{FirstProposal, ListProposal};
 use crate::error::CodecError;
-use crate::records::{AppliedState, EntryId, MembershipRecord, VoteRecord};
+use crate::records::{AppliedState, EntryId, MembershipRecord, NodeAddress, VoteRecord};
 
 /// The version of the frame.
 pub(crate) const VERSION: u8 = 4;
@@ -175,5 +177,67 @@ fn too_large(what: &str, bytes: usize) -> CodecError {
         what: what.into(),
         bytes,
         bytes_max: BODY_BYTES_MAX,
+    }
+}
+
+/// Index of [`Row::Request`] in the enum.
+const REQUEST_VARIANT: u32 = 3;
+
+/// Append an answer to `buffer`, encoded like a [`Row::Request`]. `buffer` is not usable after an error.
+pub(crate) fn encode_answer_into(answer: &Answer, buffer: &mut Vec<u8>) -> Result<(), CodecError> {
+    encode_as::<Row>(&AnswerRow(answer), buffer)
+}
+
+/// Serializes an answer as a row, without copying it.
+struct AnswerRow<'a>(&'a Answer);
+
+impl Serialize for AnswerRow<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_newtype_variant("Row", REQUEST_VARIANT, "Request", self.0)
+    }
+}
+
+/// The applied state in the first release. Its nodes had an address for clients, for other nodes and for HTTP.
+#[derive(Deserialize)]
+struct FirstAppliedState {
+    last: Option<EntryId>,
+    membership_id: Option<EntryId>,
+    configs: Vec<BTreeSet<u64>>,
+    nodes: BTreeMap<u64, [String; 3]>,
+}
+
+/// Decode an applied state of the first release.
+pub(crate) fn decode_first_applied(bytes: &[u8]) -> Result<AppliedState, CodecError> {
+    let first: FirstAppliedState = decode_as::<AppliedState, _>(bytes)?;
+    let node = |[client, peer, http]: [String; 3]| NodeAddress {
+        incarnation: String::new(),
+        client,
+        peer,
+        http,
+    };
+    let nodes = first.nodes.into_iter();
+    Ok(AppliedState {
+        last: first.last,
+        membership_id: first.membership_id,
+        membership: MembershipRecord {
+            configs: first.configs,
+            nodes: nodes.map(|(id, addresses)| (id, node(addresses))).collect(),
+        },
+        machine_version: 0,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_encoded_like_its_row() {
+        let answer = Answer::ProgramPut { version: 7 };
+        let mut bytes = b"before".to_vec();
+        encode_answer_into(&answer, &mut bytes).unwrap();
+        let row = Row::Request(answer);
+        assert_eq!(decode::<Row>(&bytes[6..]).unwrap(), row);
+        assert_eq!(bytes[6..], encode(&row).unwrap());
     }
 }

@@ -343,14 +343,14 @@ fn the_applied_state_of_the_first_release_is_read() {
         membership,
         machine_version: 0,
     };
-    let decoded = first_applied::decode(&golden_bytes("first_applied"));
+    let decoded = decode_first_applied(&golden_bytes("first_applied"));
     assert_eq!(decoded, Ok(expected));
 }
 
 #[test]
 fn golden_base() {
     use super::base::{Header, Reader, Record, Writer};
-    use crate::state_store::RowBytes;
+    use crate::codec::RowBytes;
     let header = Header {
         time_ms: 1_000,
         entry: Some(EntryId { term: 2, index: 9 }),

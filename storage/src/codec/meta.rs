@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::StoredEvent;
 use crate::error::CodecError;
-use crate::stored_event::StoredEvent;
 use crate::tree::{Frontier, Hash, Subtree, leaf_hash};
 
 /// Format version of a RocksDB instance, with its columns and their content. One byte.

@@ -5,9 +5,8 @@
 //! fail, and the format needs a new kind or version, beside the old one. `GOLDEN_WRITE=1 cargo test -p snakepit-storage
 //! golden` writes the files of new formats. `scripts/verify` fails if a file changes.
 
-mod answer;
 pub(crate) mod base;
-pub(crate) mod first_applied;
+mod digest;
 mod frame;
 pub mod keys;
 pub(crate) mod log_entry;
@@ -19,9 +18,10 @@ pub(crate) mod session_point;
 pub mod stored_event;
 mod stored_proposal;
 
-pub(crate) use self::answer::encode_answer_into;
-pub(crate) use self::frame::encode_into;
+pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
 pub use self::frame::{Framed, decode, encode};
+pub(crate) use self::frame::{decode_first_applied, encode_answer_into, encode_into};
+pub use self::stored_event::StoredEvent;
 
 /// Maximum size of the body of an encoded value, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 20;

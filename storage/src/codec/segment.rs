@@ -12,9 +12,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::BODY_BYTES_MAX;
+use super::{BODY_BYTES_MAX, StoredEvent};
 use crate::error::CodecError;
-use crate::stored_event::StoredEvent;
 
 /// First and last bytes of a segment file. The last byte is the format version.
 pub(crate) const MAGIC: [u8; 8] = *b"SNPKSEG\x01";

@@ -1,9 +1,32 @@
-//! Value in the `events` column: version (1 byte), chain hash (32), the event's bytes (Protobuf), which the hash
-//! covers.
+//! A stored event and its link in the hash chain. Its value in the `events` column is: version (1 byte), chain hash (32),
+//! the event's bytes (Protobuf), which the hash covers.
 
 use sha2::{Digest as _, Sha256};
 
 use crate::error::CodecError;
+
+/// A stored event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredEvent {
+    /// Its position, from 1.
+    pub position: u64,
+    /// Its bytes, encoded with Protobuf.
+    pub bytes: Vec<u8>,
+    /// SHA-256 of the previous event's hash and these bytes.
+    pub hash: [u8; 32],
+}
+
+impl StoredEvent {
+    /// The event at a position. `previous` is the hash of the event before it.
+    pub(crate) fn new(position: u64, bytes: Vec<u8>, previous: &[u8; 32]) -> Self {
+        let hash = chain(previous, &bytes);
+        Self {
+            position,
+            bytes,
+            hash,
+        }
+    }
+}
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 33;

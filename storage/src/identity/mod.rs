@@ -17,13 +17,11 @@
 
 mod error;
 mod lock;
-mod unfinished;
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use snakepit_proto::files::{Readers, file_error, parent, replace_through, sync, sync_parent};

@@ -10,7 +10,7 @@ use rocksdb::{
 
 use super::torn_write::ends_with_torn_write;
 use crate::error::{damaged, rocksdb_error};
-use crate::rocksdb_options;
+use crate::rocks;
 
 pub(super) const LOG: &str = "log";
 pub(super) const META: &str = "meta";
@@ -58,11 +58,11 @@ fn open_with(
 ) -> Result<DB, rocksdb::Error> {
     let known = [(LOG, column(WRITE_BUFFER_BYTES)), (META, column(1 << 20))]
         .map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
-    let unknown = rocksdb_options::unknown_columns(path, &[LOG, META]);
+    let unknown = rocks::unknown_columns(path, &[LOG, META]);
     let unknown = unknown
         .into_iter()
         .map(|name| ColumnFamilyDescriptor::new(name, column(1 << 20)));
-    let mut options = rocksdb_options::instance(WAL_BYTES_MAX);
+    let mut options = rocks::instance_options(WAL_BYTES_MAX);
     options.set_wal_recovery_mode(recovery_mode);
     options.set_use_fsync(false);
     // After a failed sync, the process ends, and the kernel may show data that is not on the disk. At the next start,
@@ -76,7 +76,7 @@ fn open_with(
 }
 
 fn column(write_buffer_bytes: usize) -> Options {
-    let mut table = rocksdb_options::table();
+    let mut table = rocks::table_options();
     table.disable_cache();
     let mut options = Options::default();
     options.set_write_buffer_size(write_buffer_bytes);

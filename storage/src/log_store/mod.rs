@@ -4,12 +4,9 @@
 //! (`writer.rs`). Reads include queued changes: new entries come from memory, older ones from disk.
 
 mod columns;
-pub mod limits;
 mod queue;
 mod read;
 mod recover;
-mod stopped;
-mod tail;
 mod torn_write;
 mod writer;
 
@@ -22,13 +19,30 @@ use std::thread::JoinHandle;
 use rocksdb::DB;
 
 use self::queue::{Change, LogState};
-pub(crate) use self::stopped::StoppedLog;
+pub(crate) use self::read::StoppedLog;
 use crate::error::invalid_input;
 use crate::identity::DataDir;
 use crate::records::{EntryId, LogEntry, VoteRecord};
+use crate::rocks;
 use crate::sync::lock;
 use crate::traits::{Flushed, LogStorage};
-use crate::write_buffers;
+
+/// Size of the queued payloads at which callers have to wait, in bytes.
+const QUEUE_BYTES_MAX: usize = 256 << 20;
+/// Number of queued writes at which callers have to wait.
+const QUEUE_WRITES_MAX: usize = 65_536;
+/// Bytes after which a batch is complete, so that the time of a flush does not grow with the queue.
+const BATCH_BYTES_MAX: usize = 16 << 20;
+/// Bytes of flushed entries that stay in memory for replication and for applying. More would not help, because an
+/// entry is used soon or not at all. Memory that is reused quickly also stays mapped, and partly in the processor's
+/// cache.
+const TAIL_BYTES_MAX: usize = 16 << 20;
+/// The same for a log without writes.
+const IDLE_TAIL_BYTES_MAX: usize = 1 << 20;
+/// Memory that an entry uses besides its payload, in bytes; a high estimate.
+const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// Maximum number of entries that are deleted one by one. A longer range is deleted with one range tombstone.
+const DELETE_ONE_BY_ONE_MAX: u64 = 64;
 
 /// Shared by the callers and the writer thread.
 struct Shared {
@@ -91,12 +105,12 @@ impl LogStore {
         // Otherwise some entries are only in memory.
         if state.is_writer_idle && !state.has_work() {
             let flushed = state.writes;
-            state.tail.evict(flushed, limits::IDLE_TAIL_BYTES_MAX);
+            state.tail.evict(flushed, IDLE_TAIL_BYTES_MAX);
         }
         drop(state);
         let db = &self.shared.db;
         let column = |name| columns::handle(db, name);
-        write_buffers::release(db, &[column(columns::LOG)?, column(columns::META)?])
+        rocks::flush_write_buffers(db, &[column(columns::LOG)?, column(columns::META)?])
     }
 }
 

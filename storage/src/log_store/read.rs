@@ -9,7 +9,8 @@ use super::queue::LogState;
 use super::{Shared, columns};
 use crate::codec::{keys, log_entry};
 use crate::error::{damaged, rocksdb_error};
-use crate::records::LogEntry;
+use crate::identity::DataDir;
+use crate::records::{EntryId, LogEntry};
 use crate::sync::lock;
 
 /// How often an entry may be missing on disk, because the log was truncated or purged during the read.
@@ -127,10 +128,49 @@ fn read_from_disk(
     Ok(None)
 }
 
+/// Maximum size of the entries that are read at once, in bytes.
+const READ_BYTES: usize = 8 << 20;
+
+/// The Raft log of a stopped node, opened read-only.
+pub(crate) struct StoppedLog(Shared);
+
+impl StoppedLog {
+    /// Open the log in a data directory. The caller has the lock of the directory.
+    pub(crate) fn open(data: &DataDir) -> io::Result<Self> {
+        Shared::new(columns::open_read_only(&data.raft())?).map(Self)
+    }
+
+    /// The last entry.
+    pub(crate) fn last(&self) -> Option<EntryId> {
+        lock(&self.0.state).last
+    }
+
+    /// Read the next entries after an applied one. Empty if there are none, or if those of this log were never committed:
+    /// then the applied entry has replaced the one with its index.
+    pub(crate) fn after(&self, applied: Option<EntryId>) -> io::Result<Vec<LogEntry>> {
+        let first = match applied {
+            None => 0,
+            Some(applied) => {
+                let same_index = entries(&self.0, applied.index..=applied.index, 0)?;
+                if same_index.first().is_some_and(|entry| entry.id != applied) {
+                    return Ok(Vec::new());
+                }
+                applied.index.saturating_add(1)
+            }
+        };
+        let entries = entries(&self.0, first..=u64::MAX, READ_BYTES)?;
+        match entries.first() {
+            Some(next) if next.id.index != first => Err(damaged(format_args!(
+                "entry {first} is missing from the raft log"
+            ))),
+            _ => Ok(entries),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::records::EntryId;
 
     /// Entries 1 to 5 were read from disk. Then the log was purged up to entry 20.
     #[test]

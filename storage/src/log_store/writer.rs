@@ -7,9 +7,8 @@ use std::thread::JoinHandle;
 
 use rocksdb::{CompactOptions, DB, FlushOptions, Range, WriteBatch, WriteOptions};
 
-use super::limits::{DELETE_ONE_BY_ONE_MAX, TAIL_BYTES_MAX};
 use super::queue::{Batch, Change};
-use super::{Shared, columns};
+use super::{DELETE_ONE_BY_ONE_MAX, Shared, TAIL_BYTES_MAX, columns};
 use crate::codec::{self, keys, log_entry, meta};
 use crate::error::rocksdb_error;
 use crate::sync::lock;

@@ -1,25 +1,22 @@
 //! A state in memory. Its snapshots contain the stored events; installing a snapshot replays them.
 
-use std::fs;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::{fs, io};
 
 use snakepit_machine::{Changes, MemoryRows, NodesRow, Outcome, Row, RowKey, Rows as _, RowsExt};
 use snakepit_proto::files::file_error;
 
 use crate::codec::stored_event::GENESIS;
-use crate::codec::{self, segment};
+use crate::codec::{self, RowsDigest, StoredEvent, segment};
 use crate::error::{damaged, rows_error};
 use crate::fold::compute_effects;
 use crate::head::{Head, StateSummary};
-use crate::job_listener::{ListenerSlot, watched_rows};
+use crate::job_changes::{ListenerSlot, watched_rows};
 use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
 use crate::replay::{Replay, ReplayedRows};
 use crate::snapshot::{self, SnapshotFile, SnapshotManifest, hash_file, verify};
-use crate::state_store::RowsDigest;
-use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 use crate::traits::{JobListener, StateStorage};
 

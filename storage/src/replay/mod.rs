@@ -1,24 +1,20 @@
 //! Replays stored events from the first one, or from a base. The resulting rows must be the same as those of the nodes.
 
-mod answers;
 mod check;
-mod error;
+mod lineage;
 mod rows;
 mod threads;
 
 use snakepit_machine::{Event, RowsMut as _};
 
+use crate::codec::meta::ChainMeta;
+use crate::codec::{self, RowBytes, RowsDigest, StoredEvent, keys};
+use crate::error::CodecError;
+use crate::tree::Hash;
+pub use check::ReplayError;
 pub(crate) use check::{check_next, decode};
-pub use error::ReplayError;
 pub use rows::ReplayedRows;
 pub use threads::{Replayed, VerifiedHead, continue_in_threads, in_threads};
-
-use crate::codec::meta::ChainMeta;
-use crate::codec::{self, keys};
-use crate::error::CodecError;
-use crate::state_store::{RowBytes, RowsDigest};
-use crate::stored_event::StoredEvent;
-use crate::tree::Hash;
 
 /// A replay of events, which are passed to [`Self::feed`] in order.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 
 use super::{Replay, ReplayError, ReplayedRows, check_next};
+use crate::codec::StoredEvent;
 use crate::codec::meta::ChainMeta;
-use crate::stored_event::StoredEvent;
 use crate::tree::Hash;
 
 /// Maximum number of checked batches that wait to be applied.

@@ -3,21 +3,13 @@
 use std::io;
 use std::sync::mpsc;
 
-use snakepit_machine::{Body, Command, Limits, Origin, Proposal};
+use snakepit_machine::{Body, Command, Limits, Proposal};
 
+use crate::lineage::{INDEX_STEP, restores_before};
 use crate::records::{
     ApplyEntry, EntryId, EntryPayload, MembershipRecord, NodeAddress, VoteRecord,
 };
 use crate::traits::{Flushed, LogStorage, StateStorage};
-
-/// The log of the new cluster begins after the next multiple of this number. So clients that watch the old one notice that
-/// their positions do not exist any more.
-const INDEX_STEP: u64 = 1_000_000_000_000;
-
-/// How often the cluster was restored before a log index.
-pub fn restores_before(index: u64) -> u64 {
-    index / INDEX_STEP
-}
 
 /// A completed step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,13 +99,7 @@ impl Founding {
     /// The entry with the first commands. It has the time of the restored moment: when the node starts, the cluster
     /// notices the outage since then, and sessions get their whole time to live again.
     fn proposal(self, time_ms: u64) -> EntryPayload {
-        let command = |body| Command {
-            origin: Origin {
-                node: self.id,
-                ..Origin::default()
-            },
-            body,
-        };
+        let command = |body| Command::from_node(self.id, body);
         EntryPayload::Proposal(Proposal {
             time_ms,
             version: self.machine_version,

@@ -13,11 +13,11 @@ use snakepit_machine::{
 
 use super::{BATCH_EVENTS, OnStep, RestoreOptions, RestoreSource, Restored, Step, StoppedNodes};
 use crate::backup::Branch;
+use crate::codec::StoredEvent;
 use crate::error::{damaged, rows_error};
 use crate::records::EntryPayload;
 use crate::replay;
 use crate::state_store::StateStore;
-use crate::stored_event::StoredEvent;
 
 /// The subjects and users at the end of the source.
 #[derive(Clone, Debug, Default)]

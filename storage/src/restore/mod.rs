@@ -19,20 +19,20 @@ use snakepit_machine::{
     RestoreCluster, RolloutOutcome, RowKey, RowsExt as _, stored,
 };
 
-pub use self::founding::{Founding, Step, restores_before};
-pub use self::source::{Moment, RestoreSource};
-pub use self::stopped_nodes::StoppedNodes;
-
+pub use self::founding::{Founding, Step};
 use self::from_base::Damage;
 use self::later::Later;
+pub use self::source::{Moment, RestoreSource};
+pub use self::stopped_nodes::StoppedNodes;
 use crate::backup::last_restore;
+use crate::codec::StoredEvent;
 use crate::error::{damaged, invalid_input, rows_error};
 use crate::identity::{DataLock, Identity, now_ms};
+pub use crate::lineage::restores_before;
 use crate::log_store::LogStore;
 use crate::records::{EntryPayload, NodeAddress};
 use crate::replay::decode;
 use crate::state_store::{DROPS_SINCE, StateStore};
-use crate::stored_event::StoredEvent;
 use crate::traits::StateStorage as _;
 
 /// Number of events that are written at once.

@@ -7,12 +7,12 @@ use snakepit_machine::Event;
 
 use super::StoppedNodes;
 use crate::backup::Backup;
+use crate::codec::StoredEvent;
 use crate::error::invalid_input;
-use crate::history::History;
+use crate::lineage::History;
 use crate::replay;
 use crate::state_store::events::READ_BYTES;
 use crate::state_store::past::{continues, last_at};
-use crate::stored_event::StoredEvent;
 
 /// All events of a cluster.
 pub enum RestoreSource {

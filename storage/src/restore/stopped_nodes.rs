@@ -7,20 +7,18 @@ use std::sync::Arc;
 
 use crate::codec::base::Header;
 use crate::codec::payload::{self, PayloadKind};
-use crate::codec::{self, meta};
+use crate::codec::{self, StoredEvent, meta};
 use crate::error::{damaged, invalid_input};
 use crate::fold::check_version;
 use crate::head::StateSummary;
-use crate::history::History;
 use crate::identity::{DataDir, DataLock, FIRST_FORMAT_VERSION, Identity};
+use crate::lineage::History;
 use crate::log_store::StoppedLog;
 use crate::records::{AppliedState, ApplyEntry, EntryId, EntryPayload, LogEntry, MembershipRecord};
 use crate::segment::SegmentFolder;
-use crate::state_store::StateStore;
 use crate::state_store::db::StateDb;
 use crate::state_store::generation::Generation;
-use crate::state_store::{events, history};
-use crate::stored_event::StoredEvent;
+use crate::state_store::{StateStore, events, lineage};
 
 /// The data directories of stopped nodes. While they are open, no node can start with them.
 pub struct StoppedNodes {
@@ -57,7 +55,7 @@ impl StoppedNode {
         let applied = match db.meta(meta::APPLIED_KEY)? {
             None => AppliedState::default(),
             Some(bytes) if identity.format_version == FIRST_FORMAT_VERSION => {
-                crate::codec::first_applied::decode(&bytes)?
+                codec::decode_first_applied(&bytes)?
             }
             Some(bytes) => codec::decode(&bytes)?,
         };
@@ -74,7 +72,7 @@ impl StoppedNode {
 
     /// `None` if the node has no events, or lacks some.
     fn history(&self) -> Option<History> {
-        history::read(&self.db, self.summary.chain.position).ok()?
+        lineage::read(&self.db, self.summary.chain.position).ok()?
     }
 
     /// The log, and the last entry that the node has.

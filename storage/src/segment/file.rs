@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex};
 use snakepit_machine::SegmentRow;
 use snakepit_proto::files::file_error;
 
-use crate::codec;
 use crate::codec::segment::{self, BLOCK_BYTES_MAX, Block, Index, TRAILER_BYTES};
+use crate::codec::{self, StoredEvent};
 use crate::error::damaged;
 use crate::file_store::{ReadAt, Store};
-use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
 /// An open segment file. Events are checked against the hash chain when they are read.

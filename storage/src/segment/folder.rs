@@ -13,8 +13,8 @@ use snakepit_proto::files::{file_error, sync};
 
 use super::{Remote, SegmentFile, SegmentId};
 use crate::error::damaged;
-use crate::history::History;
 use crate::identity::make_dir;
+use crate::lineage::History;
 use crate::sync::lock;
 
 const OPEN_MAX: usize = 32;

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Write as _};
 use snakepit_proto::hex;
 
 use super::SegmentFile;
+use crate::codec::StoredEvent;
 use crate::codec::segment::BLOCK_BYTES_MAX;
 use crate::codec::segment_index::{
     self as format, CALL, DIRECTORY, Entries, IndexBlock, IndexHead, Outline, POINT, POINTS,
@@ -13,7 +14,6 @@ use crate::codec::segment_index::{
 };
 use crate::codec::session_point::POINT_EVENTS;
 use crate::file_store::{Listing, ReadAt, Store, is_outage};
-use crate::stored_event::StoredEvent;
 use crate::{codec, replay};
 
 /// The points of a session, by their positions.

@@ -11,8 +11,8 @@ use std::{fmt, thread};
 use snakepit_machine::wording::split_hint;
 
 use super::{IndexName, Loss, SegmentFile, SegmentId};
+use crate::codec::StoredEvent;
 use crate::file_store::{FileStore, Listing, NewFile, Opener, ReadAt, Store, is_outage, local};
-use crate::stored_event::StoredEvent;
 use crate::sync::lock;
 
 /// Timeout of one read.

@@ -100,7 +100,7 @@ pub(crate) fn verify(folder: &Path, manifest: &SnapshotManifest) -> io::Result<(
 }
 
 /// Put a file into another folder: as a hard link if it is immutable, otherwise as a copy.
-pub(super) fn link_or_copy(source: &Path, target: &Path, name: &str) -> io::Result<()> {
+pub(crate) fn link_or_copy(source: &Path, target: &Path, name: &str) -> io::Result<()> {
     let (source_path, target_path) = (source.join(name), target.join(name));
     let immutable = is_immutable(name);
     if immutable && fs::hard_link(&source_path, &target_path).is_ok() {

@@ -1,21 +1,19 @@
 //! The folder that contains a node's snapshots.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use rocksdb::DB;
 use rocksdb::checkpoint::Checkpoint;
 use snakepit_proto::files::{file_error, sync, sync_parent};
 
-use super::InstallStep;
 use super::files::{hash_file, is_immutable};
 use super::manifest::{MANIFEST_NAME, SnapshotFile, SnapshotManifest, check_id};
 use crate::error::rocksdb_error;
 use crate::head::StateSummary;
 use crate::identity::make_dir;
 use crate::records::{EntryId, SnapshotRef};
-use crate::state_store::db::StateDb;
 
 const BUILDING_SUFFIX: &str = ".tmp";
 const STAGING_SUFFIX: &str = ".staging";
@@ -27,6 +25,35 @@ pub(crate) enum OtherSnapshots {
     KeepLast,
     /// Delete all, because they keep deleted data on the disk.
     Delete,
+}
+
+/// The steps of an installation, in order. A test can stop after each step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InstallStep {
+    /// The received files match the manifest.
+    Verified,
+    /// The received files are on disk.
+    Synced,
+    /// The new generation has all files.
+    Linked,
+    /// The new generation was opened and matches the manifest.
+    Opened,
+    /// The new generation is the current one.
+    Switched,
+    /// The received folder has become the current snapshot.
+    Adopted,
+}
+
+impl InstallStep {
+    #[cfg(test)]
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Verified,
+        Self::Synced,
+        Self::Linked,
+        Self::Opened,
+        Self::Switched,
+        Self::Adopted,
+    ];
 }
 
 /// The snapshots of a node.
@@ -112,9 +139,9 @@ impl SnapshotFolder {
     }
 
     /// Create hard links to all files of the state. Nothing may be applied meanwhile.
-    pub(crate) fn checkpoint(&self, db: &StateDb, id: &str) -> io::Result<PathBuf> {
+    pub(crate) fn checkpoint(&self, db: &DB, id: &str) -> io::Result<PathBuf> {
         let path = self.dir.join(format!("{id}{BUILDING_SUFFIX}"));
-        Checkpoint::new(db.raw())
+        Checkpoint::new(db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&path))
             .map_err(rocksdb_error("make a checkpoint of the state"))?;
         Ok(path)

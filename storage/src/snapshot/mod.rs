@@ -12,16 +12,13 @@
 
 mod files;
 mod folder;
-mod install;
 mod manifest;
 
 pub use self::files::{bytes_received, open_at, receive_at};
-pub use self::manifest::{MANIFEST_NAME, SnapshotFile, SnapshotManifest};
-
-pub(crate) use self::files::{hash_file, verify};
-pub(crate) use self::folder::{OtherSnapshots, SnapshotFolder, move_staged, new_id};
-pub(crate) use self::install::{InstallStep, prepare};
+pub(crate) use self::files::{hash_file, link_or_copy, verify};
+pub(crate) use self::folder::{InstallStep, OtherSnapshots, SnapshotFolder, move_staged, new_id};
 pub(crate) use self::manifest::check_id;
+pub use self::manifest::{MANIFEST_NAME, SnapshotFile, SnapshotManifest};
 
 #[cfg(test)]
 mod tests;

@@ -10,12 +10,12 @@ use super::db::StateDb;
 use super::past::{self, PendingPoint};
 use super::rows::UndecodedRows;
 use super::{StateStore, commit};
+use crate::codec::StoredEvent;
 use crate::error::rows_error;
 use crate::fold::{self, Effects};
 use crate::head::StateSummary;
-use crate::job_listener::watched_rows;
+use crate::job_changes::watched_rows;
 use crate::records::ApplyEntry;
-use crate::stored_event::StoredEvent;
 use crate::sync::{lock, try_lock, write};
 
 /// State that is kept from one apply to the next.

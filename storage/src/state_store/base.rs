@@ -12,21 +12,20 @@ use snakepit_machine::{Overlay, RowsExt as _};
 use super::db::{StateDb, decode_or_default};
 use super::dropped::{Directory, recorded_url};
 use super::pins::is_unavailable;
-use super::{RowBytes, RowsDigest, StateStore, StateView, columns, commit, events};
-use crate::codec;
+use super::{StateStore, StateView, columns, commit, events};
 use crate::codec::base::{Header, Record, Writer, invalid};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::meta::{self, ChainMeta};
 use crate::codec::segment_index::DROPPED;
+use crate::codec::{RowBytes, RowsDigest, StoredEvent};
 use crate::error::{rocksdb_error, rows_error};
-use crate::history::History;
 use crate::identity::make_dir;
+use crate::lineage::History;
 use crate::records::AppliedState;
-use crate::replay;
 use crate::segment::Loss;
-use crate::stored_event::StoredEvent;
 use crate::sync::write;
 use crate::tree::{Frontier, STORED_LEVELS, StoredTree as _, Subtree};
+use crate::{codec, replay};
 
 /// The columns of [`Record::Index`], and their first keys. With these, reads of lost events fail instead of finding nothing.
 const INDEXES: [(&str, &[u8]); 3] = [

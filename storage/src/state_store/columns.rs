@@ -13,7 +13,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::codec::keys::RowColumn;
 use crate::error::rocksdb_error;
-use crate::rocksdb_options;
+use crate::rocks;
 
 pub(super) const EVENTS: &str = "events";
 pub(super) const EVENT_BY_SESSION: &str = "event_by_session";
@@ -59,7 +59,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 
 pub(super) fn open(path: &Path, dropped: &Dropped) -> io::Result<DB> {
     let known: Vec<_> = names().collect();
-    let unknown = rocksdb_options::unknown_columns(path, &known);
+    let unknown = rocks::unknown_columns(path, &known);
     let all = known.into_iter().chain(unknown.iter().map(String::as_str));
     DB::open_cf_descriptors(&instance(), path, columns(all, dropped)?).map_err(rocksdb_error(
         &format!("open the state in {}", path.display()),
@@ -100,7 +100,7 @@ fn columns<'a>(
 const EVENT_BLOCK_BYTES: usize = 16 << 10;
 
 fn instance() -> Options {
-    let mut options = rocksdb_options::instance(WAL_BYTES_MAX);
+    let mut options = rocks::instance_options(WAL_BYTES_MAX);
     // Flush all columns together, so that they have the same state after a crash.
     options.set_atomic_flush(true);
     options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES_MAX);
@@ -110,7 +110,7 @@ fn instance() -> Options {
 }
 
 fn column(name: &str, cache: &Cache, dropped: Dropped) -> io::Result<Options> {
-    let mut table = rocksdb_options::table();
+    let mut table = rocks::table_options();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);

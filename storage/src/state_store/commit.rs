@@ -6,13 +6,11 @@ use rocksdb::{Range, ReadOptions, WriteBatch};
 use snakepit_machine::{Changes, RowKey, RowPrefix};
 
 use super::columns;
-use super::db::StateDb;
-use super::deleted_ranges::{DeletedRange, LARGE_BYTES_MIN};
+use super::db::{DeletedRange, LARGE_BYTES_MIN, StateDb};
 use crate::codec::keys::{self, RowColumn};
-use crate::codec::{self, meta, stored_event};
+use crate::codec::{self, StoredEvent, meta, stored_event};
 use crate::error::rocksdb_error;
 use crate::fold::{Effects, NewEvent};
-use crate::stored_event::StoredEvent;
 
 /// Maximum number of keys under a cleared prefix that are deleted one by one. More are deleted with a range
 /// tombstone, which slows down later reads of the column.

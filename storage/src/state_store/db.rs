@@ -1,17 +1,16 @@
 //! One generation of the state: a RocksDB instance in its own folder.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
+use std::{fs, io};
 
 use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use snakepit_machine::RowsExt as _;
 
 use super::cache::RowCache;
 use super::columns::{self, Dropped};
-use super::deleted_ranges::{DeletedRange, DeletedRanges};
+use crate::codec::keys::RowColumn;
 use crate::codec::meta::{self, ChainMeta};
 use crate::codec::segment_index::DROPPED;
 use crate::codec::{self, Framed, keys};
@@ -19,6 +18,7 @@ use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::head::StateSummary;
 use crate::records::AppliedState;
 use crate::segment::SegmentFolder;
+use crate::sync::lock;
 
 /// An open generation. Readers can use it after it was replaced. The last one to be dropped deletes its folder.
 pub(crate) struct StateDb {
@@ -222,5 +222,36 @@ pub(super) fn decode_or_default<T: Framed + Default>(bytes: Option<Vec<u8>>) -> 
     match bytes {
         Some(bytes) => Ok(codec::decode(&bytes)?),
         None => Ok(T::default()),
+    }
+}
+
+/// Size from which the files of deleted rows are worth rewriting, in bytes.
+pub(super) const LARGE_BYTES_MIN: u64 = 1 << 20;
+/// Maximum number of ranges to remember. RocksDB frees the space of the others later.
+const RANGES_MAX: usize = 64;
+
+/// A range of deleted rows.
+pub(super) struct DeletedRange {
+    pub column: RowColumn,
+    pub start: Vec<u8>,
+    /// The first key after the range.
+    pub end: Vec<u8>,
+}
+
+/// Large ranges of deleted rows that still take space. RocksDB frees it only when it compacts their files, so the node
+/// compacts them itself when the disk is nearly full.
+#[derive(Default)]
+pub(super) struct DeletedRanges(Mutex<Vec<DeletedRange>>);
+
+impl DeletedRanges {
+    pub(super) fn add(&self, range: DeletedRange) {
+        let mut ranges = lock(&self.0);
+        if ranges.len() < RANGES_MAX {
+            ranges.push(range);
+        }
+    }
+
+    pub(super) fn take(&self) -> Vec<DeletedRange> {
+        std::mem::take(&mut *lock(&self.0))
     }
 }

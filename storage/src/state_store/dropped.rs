@@ -13,11 +13,10 @@ use super::db::StateDb;
 use crate::codec::segment_index::{
     self as format, FILES, MENTION, POINTS, RemoteFiles, SESSION, SHORT_HASH_BYTES, URL,
 };
-use crate::codec::{self, keys};
+use crate::codec::{self, StoredEvent, keys};
 use crate::error::{damaged, rocksdb_error};
 use crate::file_store::Store;
 use crate::segment::{IndexFile, IndexName, Points, Remote, SegmentId};
-use crate::stored_event::StoredEvent;
 
 /// In place of the hash of a key, this mentions all keys.
 pub(super) const ANY_KEY: [u8; SHORT_HASH_BYTES] = [0; SHORT_HASH_BYTES];

@@ -11,13 +11,12 @@ use super::coverage::{Checked, Listed};
 use super::db::StateDb;
 use super::dropped::{Directory, recorded_url};
 use super::{SegmentStanding, StateStore, columns, commit, events};
-use crate::codec::keys;
 use crate::codec::segment_index::{DROPPED, URL};
+use crate::codec::{StoredEvent, keys};
 use crate::error::rocksdb_error;
 use crate::file_store::{Opener, Store};
 use crate::fold::NewEvent;
 use crate::segment::{IndexFile, IndexName, Loss};
-use crate::stored_event::StoredEvent;
 
 /// The first version of the state machine whose nodes all can read a snapshot with dropped events.
 pub(crate) const DROPS_SINCE: u32 = 11;

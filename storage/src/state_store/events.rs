@@ -10,10 +10,9 @@ use super::db::StateDb;
 use super::{StateStore, columns, dropped};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::meta::{CUT_KEY, ChainMeta};
-use crate::codec::{self, segment_index, stored_event};
+use crate::codec::{self, StoredEvent, segment_index, stored_event};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::segment::SegmentFile;
-use crate::stored_event::StoredEvent;
 
 /// Maximum number and size in bytes of the events that are read at once.
 pub(crate) const READ_EVENTS: usize = 4_096;

@@ -4,21 +4,18 @@ mod apply;
 mod archive;
 mod base;
 mod cache;
-mod chunks;
 mod columns;
 mod commit;
 mod configs;
 mod coverage;
 pub(crate) mod db;
-mod deleted_ranges;
-mod digest;
 mod dropped;
 mod dropping;
 mod due;
 pub(crate) mod events;
 pub(crate) mod generation;
-pub(crate) mod history;
 mod jobs;
+pub(crate) mod lineage;
 mod lists;
 pub(crate) mod past;
 mod pins;
@@ -38,30 +35,15 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use rocksdb::ReadOptions;
 use snakepit_machine::{JobOutcome, NodesRow, Outcome, Row, RowKey, Rows as _};
-use snakepit_proto::history::HistoryRank;
+use snakepit_proto::lineage::HistoryRank;
 
 use self::apply::ApplyContext;
-use self::configs::SessionConfigs;
-use self::db::StateDb;
-use self::generation::Generation;
-use crate::error::rows_error;
-use crate::fold;
-use crate::head::{Head, StateSummary};
-use crate::history::History;
-use crate::identity::{DataDir, DataLock};
-use crate::job_ends::JobEnds;
-use crate::job_listener::ListenerSlot;
-use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
-use crate::segment::SegmentFolder;
-use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
-use crate::sync::{lock, read};
-use crate::traits::{JobListener, StateStorage};
-use crate::write_buffers;
-
 pub use self::archive::{ArchivedSegment, SEGMENT_BYTES_MAX, SEGMENT_EVENTS_MAX, SegmentStanding};
 pub(crate) use self::base::ScratchRows;
-pub use self::digest::{RowBytes, RowsDigest, RowsDigester};
+use self::configs::SessionConfigs;
+use self::db::StateDb;
 pub(crate) use self::dropping::DROPS_SINCE;
+use self::generation::Generation;
 pub use self::lists::{EarlierList, ListCursor};
 pub use self::past::PastSession;
 pub use self::pins::is_unavailable;
@@ -71,7 +53,20 @@ pub(crate) use self::snapshots::OlderSnapshot;
 pub use self::space::{DiskUsage, free_bytes};
 pub use self::tree::LogHead;
 pub use self::view::StateView;
+pub use crate::codec::RowBytes;
+use crate::codec::RowsDigest;
+use crate::error::rows_error;
+use crate::head::{Head, StateSummary};
+use crate::identity::{DataDir, DataLock};
+use crate::job_changes::{JobEnds, ListenerSlot};
+use crate::lineage::History;
+use crate::records::{AppliedState, ApplyEntry, SnapshotRef};
+use crate::segment::SegmentFolder;
 pub use crate::segment::{is_lost, is_unreachable};
+use crate::snapshot::{OtherSnapshots, SnapshotFolder, SnapshotManifest};
+use crate::sync::{lock, read};
+use crate::traits::{JobListener, StateStorage};
+use crate::{fold, rocks};
 
 /// The state of one node. Clones share the same state.
 #[derive(Clone)]
@@ -212,7 +207,7 @@ impl StateStore {
     /// Free the memory that many writes have filled. Caches for reads stay. Returns whether there was much.
     pub fn release_memory(&self) -> io::Result<bool> {
         let db = self.db();
-        write_buffers::release(db.raw(), &db.columns()?)
+        rocks::flush_write_buffers(db.raw(), &db.columns()?)
     }
 
     pub(crate) fn db(&self) -> Arc<StateDb> {

@@ -11,13 +11,12 @@ use snakepit_machine::{
 use super::db::StateDb;
 use super::dropped::{self, Directory};
 use super::{StateStore, columns, events};
-use crate::codec;
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::session_point::{self, POINT_EVENTS};
+use crate::codec::{self, StoredEvent};
 use crate::error::{damaged, rocksdb_error, rows_error};
 use crate::fold::Effects;
 use crate::segment::{Points, is_unreachable};
-use crate::stored_event::StoredEvent;
 
 /// Maximum size of a point, in bytes per event since the previous one. So points are small compared with the events,
 /// and large sessions have few of them.

@@ -11,10 +11,9 @@ use rocksdb::{IteratorMode, WriteBatch};
 use super::db::StateDb;
 use super::{StateStore, StateView, columns, events};
 use crate::codec::meta::{CUT_KEY, ChainMeta};
-use crate::codec::{self, keys, stored_event};
+use crate::codec::{self, StoredEvent, keys, stored_event};
 use crate::error::rocksdb_error;
 use crate::file_store::is_outage;
-use crate::stored_event::StoredEvent;
 use crate::tree::{self, Frontier};
 
 /// Whether a read has failed because its events are elsewhere, and cannot be reached now.

@@ -4,9 +4,9 @@ use std::io;
 
 use super::db::StateDb;
 use super::{StateStore, events};
+use crate::codec::StoredEvent;
 use crate::codec::stored_event::chain;
 use crate::error::{damaged, invalid_input};
-use crate::stored_event::StoredEvent;
 use crate::tree::{Frontier, STORED_LEVELS, StoredTree as _, Subtree, leaf_hash};
 
 /// Number of events below one stored node of the tree: a block.

@@ -1,13 +1,23 @@
 //! Takes snapshots of the state, and replaces the state with a received snapshot.
+//!
+//! Installing is atomic. The new state is created and opened in its own folder, and renaming one small file makes it
+//! current. After a crash before that, the old state is still current, and the received files are kept for a retry.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
+use snakepit_proto::files::{file_error, sync};
+
+use super::db::StateDb;
+use super::generation::Generation;
 use super::{StateStore, read_only};
-use crate::error::invalid_input;
+use crate::error::{damaged, invalid_input};
+use crate::head::StateSummary;
+use crate::identity::make_dir;
 use crate::records::SnapshotRef;
-use crate::snapshot::{self, OtherSnapshots};
+use crate::segment::SegmentFolder;
+use crate::snapshot::{self, InstallStep, OtherSnapshots, SnapshotManifest, link_or_copy, verify};
 use crate::sync::{lock, write};
 
 /// Whether a snapshot may replace a later state.
@@ -37,7 +47,7 @@ impl StateStore {
                 return Ok(current);
             }
             id = snapshot::new_id(summary.applied.last);
-            checkpoint = snapshots.folder.checkpoint(&self.db(), &id)?;
+            checkpoint = snapshots.folder.checkpoint(self.db().raw(), &id)?;
         }
         snapshots.folder.finish(checkpoint, &id, &summary, others)
     }
@@ -62,13 +72,13 @@ impl StateStore {
         &self,
         staged: &Path,
         older_snapshot: OlderSnapshot,
-        on_step: &mut dyn FnMut(snapshot::InstallStep) -> io::Result<()>,
+        on_step: &mut dyn FnMut(InstallStep) -> io::Result<()>,
     ) -> io::Result<SnapshotRef> {
         let mut snapshots = lock(&self.shared.snapshots);
         let snapshots = snapshots.as_mut().ok_or_else(read_only)?;
         let state = self.shared.data.state();
         let segments = self.db().segments().clone();
-        let prepared = snapshot::prepare(staged, &state, &snapshots.generation, segments, on_step)?;
+        let prepared = prepare(staged, &state, &snapshots.generation, segments, on_step)?;
         let mut context = lock(&self.shared.apply);
         context.clear();
         let current = self.summary();
@@ -100,7 +110,71 @@ impl StateStore {
             // Delete the generation that was set aside before.
             snapshots.generation.remove_others(&state)?;
         }
-        on_step(snapshot::InstallStep::Switched)?;
+        on_step(InstallStep::Switched)?;
         snapshots.folder.adopt(staged, prepared.manifest, on_step)
     }
+}
+
+/// A new generation that is not the current one yet.
+struct PreparedState {
+    manifest: SnapshotManifest,
+    generation: Generation,
+    db: StateDb,
+    summary: StateSummary,
+}
+
+/// Check a received folder and create a generation from it.
+fn prepare(
+    staged: &Path,
+    state: &Path,
+    generation: &Generation,
+    segments: Arc<SegmentFolder>,
+    on_step: &mut dyn FnMut(InstallStep) -> io::Result<()>,
+) -> io::Result<PreparedState> {
+    let manifest = SnapshotManifest::read(staged)?;
+    verify(staged, &manifest)?;
+    on_step(InstallStep::Verified)?;
+
+    for entry in &manifest.files {
+        sync(&staged.join(&entry.name))?;
+    }
+    sync(staged)?;
+    on_step(InstallStep::Synced)?;
+
+    let generation = generation.next(&manifest.id);
+    let path = generation.path(state);
+    if path.exists() {
+        fs::remove_dir_all(&path).map_err(file_error("remove", &path))?;
+    }
+    make_dir(&path)?;
+    for entry in &manifest.files {
+        link_or_copy(staged, &path, &entry.name)?;
+    }
+    sync(&path)?;
+    sync(state)?;
+    on_step(InstallStep::Linked)?;
+
+    let db = StateDb::open(&path, segments)?;
+    let summary = db
+        .summary()
+        .and_then(|summary| check_summary(&manifest, summary));
+    let summary = summary.inspect_err(|_| db.mark_replaced())?;
+    on_step(InstallStep::Opened)?;
+    Ok(PreparedState {
+        manifest,
+        generation,
+        db,
+        summary,
+    })
+}
+
+fn check_summary(manifest: &SnapshotManifest, summary: StateSummary) -> io::Result<StateSummary> {
+    let actual = SnapshotManifest::new(&manifest.id, &summary, manifest.files.clone());
+    if actual == *manifest {
+        return Ok(summary);
+    }
+    Err(damaged(format_args!(
+        "snapshot {} is damaged: its manifest has {:?} at event {}, but its rows have {:?} at event {}",
+        manifest.id, manifest.last, manifest.position, actual.last, actual.position
+    )))
 }

@@ -13,10 +13,9 @@ use snakepit_machine::{
 
 use super::columns;
 use super::db::{StateDb, decode_or_default};
-use super::digest::{RowBytes, RowsDigest, RowsDigester};
-use crate::codec;
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::meta::{self, ChainMeta};
+use crate::codec::{self, RowBytes, RowsDigest, RowsDigester};
 use crate::error::{damaged, rocksdb_error};
 use crate::records::AppliedState;
 
@@ -296,6 +295,6 @@ impl Rows for StateView<'_> {
     }
 
     fn list_chunks(&self, key: &RowKey, backwards: bool) -> Option<Chunks<'_>> {
-        super::chunks::read(self.reader(), key, backwards, None)
+        super::rows::read_chunks(self.reader(), key, backwards, None)
     }
 }

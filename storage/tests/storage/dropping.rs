@@ -130,7 +130,8 @@ impl Node {
                 .upload(&local(folder), self, origin, &mut round)
                 .unwrap();
             if !round.is_behind {
-                return round.indexed;
+                let indexes = IndexName::all(&local(folder).list().unwrap());
+                return indexes.iter().map(|index| index.last).max().unwrap_or(0);
             }
         }
     }

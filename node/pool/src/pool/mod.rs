@@ -1,6 +1,7 @@
 //! One pool: its state behind a lock, its children, and the side effects of each change.
 
 pub(crate) mod shared;
+pub(crate) mod standby;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +13,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::shared::Shared;
+use self::standby::{StandbyWorker, Supply};
 use crate::child::{Child, ChildStatus};
+use crate::connection::WorkerKey;
 use crate::error::CallError;
 use crate::events;
 use crate::metrics::Meters;
@@ -20,9 +23,7 @@ use crate::problem::Problem;
 use crate::process::zygote::Zygote;
 use crate::reasons::RetireReason;
 use crate::settings::PoolSettings;
-use crate::standby::{StandbyWorker, Supply};
 use crate::state::{CallKey, State, Worker};
-use crate::stream::connection::WorkerKey;
 use crate::throttle::Throttle;
 
 /// Time after the deadline to kill and reap processes and read their last output.

@@ -12,12 +12,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::Pool;
+use crate::connection::{Connection, Credentials, WorkerKey};
 use crate::process::spawn::Spawner;
 use crate::settings::PoolSettings;
 use crate::state::FIRST_KEY;
-use crate::stop::Stop;
-use crate::stream::connection::{Connection, WorkerKey};
-use crate::stream::credentials::Credentials;
 
 pub(crate) struct Shared {
     pub(crate) node_id: u64,
@@ -56,7 +54,7 @@ impl Shared {
     }
 }
 
-/// The side of a [`Gate`](crate::standby::Gate) that connections see.
+/// The side of a [`Gate`](crate::pool::standby::Gate) that connections see.
 pub(crate) struct GateEntry {
     pub(crate) credentials: Credentials,
     pub(crate) hellos: mpsc::Sender<Hello>,
@@ -74,4 +72,35 @@ pub(crate) struct ExpectedWorker {
     pub(crate) connections: mpsc::Sender<Arc<Connection>>,
     pub(crate) key: WorkerKey,
     pub(crate) has_connected: bool,
+}
+
+/// The request to stop all pools, with its deadline.
+#[derive(Default)]
+pub(crate) struct Stop(watch::Sender<Option<Instant>>);
+
+impl Stop {
+    pub(crate) fn cancel(&self, deadline: Instant) {
+        self.0.send_replace(Some(deadline));
+    }
+
+    /// None if the pools are not stopped.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        *self.0.borrow()
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.deadline().is_some()
+    }
+
+    /// Wait for the request. Returns the deadline.
+    pub(crate) async fn cancelled(&self) -> Instant {
+        let mut requests = self.0.subscribe();
+        loop {
+            if let Some(deadline) = *requests.borrow_and_update() {
+                return deadline;
+            }
+            // Fails only if the sender is dropped, which `self` owns.
+            let _ = requests.changed().await;
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, iter};
+use std::{fs, io, iter};
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, set_child_subreaper};
@@ -17,7 +17,6 @@ use tokio::sync::{mpsc, oneshot};
 use crate::process::descendants::children;
 use crate::process::env_file::{self, Secrets};
 use crate::process::guard::Guard;
-use crate::process::out_of_memory;
 use crate::process::output::Output;
 use crate::process::output_log::OutputLog;
 use crate::process::worker_process::Process;
@@ -172,7 +171,7 @@ impl Spawner {
             .ok_or_else(|| io::Error::other("the process has no valid id"))?;
         // Dropping `child` does not reap the process. `Process` does that.
         drop(child);
-        out_of_memory::offer_first(pid);
+        raise_oom_score(pid);
         Process::new(pid, output, self.guard.clone())
     }
 }
@@ -229,6 +228,35 @@ fn spawn_all(mut queue: mpsc::Receiver<Job>, guard: &Mutex<Guard>) {
     while !guard.lock().groups.is_empty() {
         std::thread::sleep(END_INTERVAL);
     }
+}
+
+/// The OOM killer picks the largest process. With this, a worker counts as larger by half of all memory, so the node is the
+/// first choice only if it has used up the memory itself.
+const OOM_SCORE_RAISE: i32 = 500;
+/// The highest value of `oom_score_adj`.
+const OOM_SCORE_MAX: i32 = 1000;
+
+/// Make the OOM killer prefer a new process and its descendants to the node. A worker is replaced within moments, while a
+/// node that dies loses all its calls.
+fn raise_oom_score(pid: Pid) {
+    let result = fs::read_to_string("/proc/self/oom_score_adj").and_then(|own| {
+        let own: i32 = own.trim().parse().map_err(io::Error::other)?;
+        set_oom_score(pid, (own + OOM_SCORE_RAISE).min(OOM_SCORE_MAX))
+    });
+    // The worker also works without it, and it may have ended already.
+    if let Err(error) = result {
+        tracing::debug!(%error, "cannot raise the oom_score_adj of a worker");
+    }
+}
+
+fn set_oom_score(pid: Pid, score: i32) -> io::Result<()> {
+    let path = format!("/proc/{}/oom_score_adj", pid.as_raw_pid());
+    fs::write(path, score.to_string())?;
+    // A script may have started its program already.
+    for child in children(pid) {
+        let _ = set_oom_score(child, score);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,15 +1,14 @@
 //! A worker's process and its process group.
 
+use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::ExitStatusExt as _;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use parking_lot::Mutex;
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, WaitIdStatus, kill_process, kill_process_group,
-    pidfd_open, waitid,
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, pidfd_open,
+    waitid,
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -17,6 +16,7 @@ use tokio::io::unix::AsyncFd;
 use crate::process::descendants::{is_idle, kill_group, kill_tree};
 use crate::process::guard::Guard;
 use crate::process::output::Output;
+use crate::reasons::ExitStatus;
 
 /// How long Python's resource trackers may take to remove the shared memory of a worker that has ended.
 const TRACKER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,45 +34,6 @@ pub(crate) struct Process {
     output: Output,
     guard: Arc<Mutex<Guard>>,
     exit_status: Option<ExitStatus>,
-}
-
-/// How a process ended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ExitStatus {
-    Code(i32),
-    Signal(i32),
-    Unknown,
-}
-
-impl ExitStatus {
-    /// Whether the exit code is 0.
-    pub(crate) fn success(self) -> bool {
-        matches!(self, Self::Code(0))
-    }
-
-    fn from_wait(status: Option<WaitIdStatus>) -> Self {
-        let code = status.as_ref().and_then(WaitIdStatus::exit_status);
-        let signal = status.as_ref().and_then(WaitIdStatus::terminating_signal);
-        match (code, signal) {
-            (Some(code), _) => Self::Code(code),
-            (None, Some(signal)) => Self::Signal(signal),
-            (None, None) => Self::Unknown,
-        }
-    }
-}
-
-impl fmt::Display for ExitStatus {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Code(code) => write!(formatter, "exited with code {code}"),
-            Self::Signal(signal) => {
-                // The standard library knows the names: `signal: 9 (SIGKILL)`.
-                let status = std::process::ExitStatus::from_raw(*signal).to_string();
-                write!(formatter, "killed by {}", status.replacen(':', "", 1))
-            }
-            Self::Unknown => formatter.write_str("ended for an unknown reason"),
-        }
-    }
 }
 
 impl Process {

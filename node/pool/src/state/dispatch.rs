@@ -6,12 +6,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::assignment::Assigned;
+use crate::call::Assigned;
 use crate::error::CallError;
 use crate::events;
-use crate::state::effects::Dispatched;
 use crate::state::worker::{HeldCall, Worker};
-use crate::state::{CallKey, ResultSender, State, Ticket};
+use crate::state::{CallKey, Dispatched, ResultSender, State, Ticket};
 
 /// Calls of tools that take less on average are prefetched. This is about the cost of a round trip to a worker.
 const QUICK_CALL_US: f32 = 1_000.0;

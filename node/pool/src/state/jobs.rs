@@ -10,12 +10,12 @@ use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Cancel, Progress};
 
+use crate::connection::WorkerKey;
 use crate::error::CallError;
 use crate::job::{JobAttempt, JobCapacity, SLOT_SHARES};
 use crate::state::{
     CallKey, FIRST_KEY, REPLACED_MAX, ResultSender, STALL, State, Ticket, Tool, Worker,
 };
-use crate::stream::connection::WorkerKey;
 
 /// How long after their last result slots are offered to jobs although calls have them. Otherwise, a steady stream of calls
 /// would starve jobs.

@@ -15,10 +15,8 @@
 //! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
-mod cancelled;
 pub(crate) mod circuit;
 mod dispatch;
-mod effects;
 mod jobs;
 #[cfg(any(test, feature = "model"))]
 pub(crate) mod model;
@@ -34,17 +32,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_proto::bridge::ToolSpec;
+use tokio::sync::oneshot;
 
 pub(crate) use self::admission::Timer;
-use self::circuit::Circuits;
-pub(crate) use self::effects::Effects;
+use self::circuit::{Circuit, Circuits};
 use self::jobs::Credit;
 use self::quarantine::Quarantine;
 use self::starvation::Starvation;
 pub(crate) use self::ticket::{ResultSender, Ticket, split_token};
 pub(crate) use self::worker::{ToolSet, Worker};
+use crate::call::{CallContext, CallOutcome, CallResult};
+use crate::connection::{Connection, WorkerKey};
+use crate::error::CallError;
 use crate::settings::{Concurrency, PoolSettings};
-use crate::stream::connection::WorkerKey;
 
 /// The key of a call, unique on this node. Later calls have higher keys.
 pub(crate) type CallKey = u64;
@@ -193,6 +193,44 @@ impl State {
 
     pub(crate) fn specs(&self) -> impl Iterator<Item = &ToolSpec> {
         self.tools.values().map(|tool| &tool.spec)
+    }
+}
+
+/// A call that was assigned to a worker. Only recorded if events have a subscriber.
+pub(crate) struct Dispatched {
+    pub(crate) queue_time: Duration,
+    pub(crate) context: CallContext,
+    pub(crate) correlation_id: String,
+}
+
+/// What must follow a change of the state, without the lock.
+#[derive(Default)]
+pub(crate) struct Effects {
+    pub(crate) answers: Vec<(ResultSender, Result<CallOutcome, CallError>)>,
+    /// Reservations that have got a slot.
+    pub(crate) granted: Vec<oneshot::Sender<()>>,
+    pub(crate) wake: Vec<Arc<Connection>>,
+    pub(crate) queue_times: Vec<Duration>,
+    /// From admission to answer.
+    pub(crate) finished: Vec<(Duration, CallResult)>,
+    pub(crate) calls_moved: u64,
+    /// Tools whose circuit has changed, with the new circuit.
+    pub(crate) circuit_changes: Vec<(String, Circuit)>,
+    pub(crate) dispatched: Vec<Dispatched>,
+}
+
+impl Effects {
+    /// Answer the callers and wake the workers. Call this without the lock.
+    pub(crate) fn apply(self) {
+        for (reply, answer) in self.answers {
+            reply.send(answer);
+        }
+        for granted in self.granted {
+            let _ = granted.send(());
+        }
+        for connection in self.wake {
+            connection.wake();
+        }
     }
 }
 

@@ -8,11 +8,11 @@ use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{ChunkCredits, Heartbeat, HeartbeatAck};
 
 use crate::call::{CallContext, CallOutcome, CallResult};
+use crate::connection::WorkerKey;
 use crate::error::CallError;
 use crate::reasons::RetireReason;
 use crate::state::workers::lost;
 use crate::state::{CallKey, NEWEST_WEIGHT, ResultSender, State, Ticket, Worker};
-use crate::stream::connection::WorkerKey;
 
 /// What a worker did with a call that could not run elsewhere.
 const RETURNED: &str = "returned the call";
@@ -207,6 +207,15 @@ impl State {
         // Compare the whole secret, so that the time reveals no matching prefix.
         let is_valid = running.ticket.secret ^ secret == 0 && !running.cancelled;
         is_valid.then(|| running.ticket.context(|tool| worker.label(tool)))
+    }
+
+    /// The call to which a token belongs, if it was cancelled but still runs.
+    pub(crate) fn cancelled_context(&self, key: CallKey, secret: u128) -> Option<CallContext> {
+        self.workers.iter().find_map(|worker| {
+            let running = worker.running.get(&key)?;
+            let is_match = running.ticket.secret ^ secret == 0 && running.cancelled;
+            is_match.then(|| running.ticket.context(|tool| worker.label(tool)))
+        })
     }
 
     /// The workers that have sent no heartbeat for too long, and how long.

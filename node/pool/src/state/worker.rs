@@ -11,10 +11,10 @@ use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{Calls, Cancel, Hello};
 
+use crate::call::DueValues;
+use crate::connection::{Connection, WorkerKey};
 use crate::reasons::{KillReason, RetireReason};
 use crate::state::{CallKey, STALL, Ticket};
-use crate::stream::connection::{Connection, WorkerKey};
-use crate::values::DueValues;
 
 /// Maximum number and total size of the calls in one message.
 const BATCH_MAX: usize = 64;

@@ -8,13 +8,12 @@ use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::worker::Drain;
 use snakepit_proto::worker::to_worker::Message;
 
-use crate::call::CallResult;
+use crate::call::{CallResult, DueValues};
+use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
 use crate::reasons::KillReason;
 use crate::state::worker::{HeldCall, ToolSet, Worker};
 use crate::state::{AVERAGE_US_DEFAULT, CallKey, JOB_WAIT_MAX, State, Ticket, Tool};
-use crate::stream::connection::{Connection, WorkerKey};
-use crate::values::DueValues;
 
 /// Why a worker lost its calls although it may connect again.
 const CONNECTION_BROKE: &str = "lost its connection during the call";

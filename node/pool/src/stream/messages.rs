@@ -8,10 +8,10 @@ use snakepit_proto::worker::from_worker::Message;
 use snakepit_proto::worker::{FromWorker, Goodbye, Hello};
 use tonic::Status;
 
+use crate::connection::Connection;
 use crate::events;
 use crate::pool::Pool;
 use crate::reasons::KillReason;
-use crate::stream::connection::Connection;
 
 /// The version of the worker protocol.
 pub const PROTOCOL: u32 = 1;

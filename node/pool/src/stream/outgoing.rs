@@ -10,9 +10,9 @@ use snakepit_proto::worker::to_worker::Message;
 use snakepit_proto::worker::{ToWorker, Welcome};
 use tonic::Status;
 
+use crate::call::add_values;
+use crate::connection::Connection;
 use crate::pool::Pool;
-use crate::stream::connection::Connection;
-use crate::values::add_values;
 
 /// The stream of messages to a worker. Each message contains all calls that wait when it is created. While one
 /// message is written, more calls accumulate for the next one, so no timer is needed.

@@ -8,12 +8,11 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::child::Child;
+use crate::connection::{Connection, Credentials};
 use crate::pool::Pool;
 use crate::pool::shared::{ExpectedWorker, Shared};
 use crate::settings::PoolSettings;
 use crate::state::Worker;
-use crate::stream::connection::Connection;
-use crate::stream::credentials::Credentials;
 
 /// Maximum number of new connections of one worker that its supervisor has not processed yet.
 const CONNECTIONS_MAX: usize = 4;

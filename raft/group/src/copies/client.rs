@@ -11,8 +11,8 @@ use snakepit_storage::{EntryId, NodeAddress, StateStore};
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status};
 
-use crate::members::local_node::LocalNode;
-use crate::network::{PeerChannel, new_channel};
+use crate::peers::channels::{PeerChannel, new_channel};
+use crate::peers::local_node::LocalNode;
 use crate::store::convert::{self, wire};
 use crate::store::snapshot_parts;
 

@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;
 use tonic::{Request, Response, Status};
 
-use crate::members::trust::SharedTrust;
+use crate::peers::local_node::SharedTrust;
 use crate::runtime;
 use crate::server::ResponseStream;
 use crate::store::snapshot_parts::{self, PART_BYTES, PARTS_AHEAD, disk_error};

@@ -10,10 +10,10 @@ use snakepit_machine::{
 use tokio_util::sync::CancellationToken;
 
 use super::commands::{self, loss_reason, stop_job};
-use super::index::{Hold, open_job};
 use super::liveness::{Liveness, NOT_BEGUN};
 use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
 use crate::runtime::{self, Instant, planted};
+use crate::store::job_index::{Hold, open_job};
 use crate::{Group, ProposeError};
 
 /// The pause before a command is sent again.

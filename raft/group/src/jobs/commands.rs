@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, Command, JOBS_STOPPED_MAX, JobRow, JobRules, Origin, Outcome, StopJobs, StopOutcome,
-    StoppedJob,
+    Body, Command, JOBS_STOPPED_MAX, JobRow, JobRules, Outcome, StopJobs, StopOutcome, StoppedJob,
 };
 
-use super::index::{OpenAttempt, open_job};
 use crate::runtime::{self, Instant};
+use crate::store::job_index::{OpenAttempt, open_job};
 use crate::{Group, ProposeError, Proposed};
 
 /// How long a command waits for its answer before it is sent again.
@@ -19,11 +18,7 @@ const COMMAND_BYTES: usize = 256;
 
 /// The node itself sends these commands. With the call id of an attempt, they would be fenced.
 fn command(group: &Group, body: Body) -> Command {
-    let origin = Origin {
-        node: group.local().id(),
-        ..Origin::default()
-    };
-    Command { origin, body }
+    Command::from_node(group.local().id(), body)
 }
 
 pub(super) async fn propose(group: &Group, body: Body) -> Result<Proposed, ProposeError> {

@@ -14,10 +14,10 @@ use std::time::Duration;
 use snakepit_machine::{Body, StopJobs, StopOutcome, StoppedJob, attempt_id};
 
 use super::commands;
-use super::index::OpenAttempt;
 use super::sweeper::SWEEP_MAX;
 use crate::Group;
 use crate::runtime::{self, Instant, lock, planted};
+use crate::store::job_index::OpenAttempt;
 
 /// Time between two `KeepAlive`, unless the timeout is short.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);

@@ -12,11 +12,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::attempt::Attempts;
-use super::index::open_job;
 use super::liveness::Liveness;
 use super::workers::{Capacity, PoolOffer, ReadyJob, ToolOffer, Workers};
-use super::{SLOT_SHARES, finder};
+use crate::job_leader::{SLOT_SHARES, finder};
 use crate::runtime::{self, Instant};
+use crate::store::job_index::open_job;
 use crate::{Consistency, Group};
 
 /// Time between two looks at the pools, while there are jobs.

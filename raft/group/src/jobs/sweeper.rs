@@ -9,10 +9,10 @@ use snakepit_machine::{Answer, Body, WakeJob};
 use snakepit_storage::StateStorage;
 
 use super::commands;
-use super::index::{OpenAttempt, Place};
 use crate::Group;
-use crate::members::leadership::Leadership;
+use crate::peers::leadership::Leadership;
 use crate::runtime::{self, StateBackend, planted};
+use crate::store::job_index::{OpenAttempt, Place};
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of timers, and of attempts, in one log entry.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use snakepit_machine::{Body, ChangeNodes, Command, Origin};
+use snakepit_machine::{Body, ChangeNodes, Command};
 use snakepit_storage::{NodeAddress, StateStorage as _};
 
 use crate::group::Group;
@@ -22,13 +22,7 @@ impl Group {
             let Some(change) = self.unknown_addresses() else {
                 continue;
             };
-            let command = Command {
-                origin: Origin {
-                    node: self.local().id(),
-                    ..Origin::default()
-                },
-                body: Body::ChangeNodes(change),
-            };
+            let command = Command::from_node(self.local().id(), Body::ChangeNodes(change));
             match self.propose(command, Instant::now() + TIMEOUT).await {
                 Ok(proposed) => match proposed.outcome {
                     Ok(_) => tracing::info!("the cluster knows the new addresses of this node"),

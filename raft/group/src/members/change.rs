@@ -15,7 +15,7 @@ use crate::ProposeError;
 use crate::group::Group;
 use crate::members::membership::MembershipError;
 use crate::members::next_step::{Step, View, is_majority, next_step, voters};
-use crate::members::reports::is_complete;
+use crate::peers::reports::is_complete;
 use crate::runtime::{self, Instant, lock, planted};
 use crate::status::{GroupStatus, Role, hears_from};
 

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use snakepit_proto::history::HistoryRank;
+use snakepit_proto::lineage::HistoryRank;
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::{headers, peer};
 use snakepit_storage::{LogStorage as _, NodeAddress, StateStorage as _};
 use tonic::Status;
 
 use crate::group::Group;
-use crate::members::introduction::{REMOVED, old_copy};
-use crate::members::local_node::LocalNode;
 use crate::members::next_step::{is_majority, voters};
-use crate::members::reports::is_complete;
-use crate::network::{PeerChannel, new_channel};
+use crate::peers::channels::{PeerChannel, new_channel};
+use crate::peers::introduction::{REMOVED, old_copy};
+use crate::peers::local_node::LocalNode;
+use crate::peers::reports::is_complete;
 use crate::runtime::{self, LogBackend, StateBackend};
 
 /// Maximum time for a node to respond.

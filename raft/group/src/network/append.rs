@@ -109,11 +109,13 @@ mod tests {
     use snakepit_storage::{Identity, NodeAddress, StateStore};
 
     use super::*;
-    use crate::members::addresses::Addresses;
-    use crate::members::local_node::LocalNode;
-    use crate::members::reports::Reports;
-    use crate::network::{Channels, Network, Purpose};
-    use crate::propose::clock::{ClusterClock, SystemClocks};
+    use crate::clock::{ClusterClock, SystemClocks};
+    use crate::network::Network;
+    use crate::peers::addresses::Addresses;
+    use crate::peers::channels::Channels;
+    use crate::peers::channels::Purpose;
+    use crate::peers::local_node::LocalNode;
+    use crate::peers::reports::Reports;
     use crate::read::lease::Leases;
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use snakepit_proto::peer::{self, LeaseUse};
 
 use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
-use crate::network::request_stream::Exchange;
+use crate::peers::channels::Exchange;
 use crate::runtime::Instant;
 use crate::store::convert::wire;
 use crate::types::TypeConfig;

@@ -2,11 +2,10 @@
 //! none of them delays the others.
 
 mod append;
-mod channels;
 mod commit_delay;
 mod heartbeat;
-pub(crate) mod request_stream;
 mod snapshot;
+pub(crate) mod stalled;
 mod vote;
 
 use std::future::Future;
@@ -14,30 +13,24 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-pub use channels::PeerChannel;
-pub(crate) use channels::{Channels, Purpose, new_channel};
 use futures_util::Stream;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
-    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
-    RPCTypes, RaftNetworkFactory,
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, RPCOption, RPCTypes, RaftNetworkFactory,
 };
-use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendResult};
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_storage::{NodeAddress, SnapshotRef};
 use tonic::Code;
 
-use crate::PEER_MESSAGE_BYTES_MAX;
-use crate::members::trust::SharedTrust;
+use crate::peers::channels::{Channels, PeerChannel, Purpose};
+use crate::peers::local_node::SharedTrust;
 use crate::read::lease::Leases;
-use crate::runtime;
 use crate::store::convert::wire;
 use crate::types::{Snapshot, TypeConfig, Vote};
+use crate::{PEER_MESSAGE_BYTES_MAX, runtime};
 
 /// The result of a call to another node.
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -169,34 +162,6 @@ impl NetStreamAppend<TypeConfig> for Connection {
             return Box::pin(std::future::ready(Ok(responses)));
         }
         Box::pin(append::stream(self, input, option))
-    }
-}
-
-impl NetVote<TypeConfig> for Connection {
-    async fn vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> RpcResult<VoteResponse<TypeConfig>> {
-        vote::request(self, &request, option, false).await
-    }
-
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> RpcResult<VoteResponse<TypeConfig>> {
-        vote::request(self, &request, option, true).await
-    }
-}
-
-impl NetTransferLeader<TypeConfig> for Connection {
-    async fn transfer_leader(
-        &mut self,
-        request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        vote::transfer(self, &request, option).await
     }
 }
 

@@ -8,14 +8,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{Body, Command, ExpireProgram, ExpireSession, Origin};
+use snakepit_machine::{Body, Command, ExpireProgram, ExpireSession};
 use snakepit_storage::StateStorage;
 use tokio_util::sync::CancellationToken;
 
 use crate::ProposeError;
-use crate::members::leadership::Leadership;
-use crate::propose::clock::ClusterClock;
-use crate::propose::intake::Intake;
+use crate::clock::ClusterClock;
+use crate::peers::leadership::Leadership;
+use crate::propose::queue::Intake;
 use crate::runtime::{self, StateBackend};
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
@@ -64,14 +64,10 @@ impl Sweeper {
     /// Propose commands, and wait until they are applied.
     async fn propose(&self, bodies: Vec<Body>) -> Result<(), ProposeError> {
         let bytes = bodies.len() * COMMAND_BYTES;
-        let origin = Origin {
-            node: self.leadership.local,
-            ..Origin::default()
-        };
-        let commands = bodies.into_iter().map(|body| Command {
-            origin: origin.clone(),
-            body,
-        });
+        let node = self.leadership.local;
+        let commands = bodies
+            .into_iter()
+            .map(|body| Command::from_node(node, body));
         let (result, _) = self.intake.enqueue(commands.collect(), bytes, true)?;
         match self.stop.run_until_cancelled(result).await {
             Some(Ok(result)) => result.map(drop),

@@ -12,20 +12,20 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::error::{ClientWriteError, RaftError};
 use snakepit_machine::wording::NO_SPACE;
-use snakepit_machine::{Body, Command, EndOutage, Origin, Outcome, Proposal, VERSIONS};
+use snakepit_machine::{Body, Command, EndOutage, Outcome, Proposal, VERSIONS};
 use snakepit_storage::{NodeAddress, StateStorage, codec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::ProposeError;
-use crate::jobs::index::open_job;
-use crate::members::leadership::Leadership;
-use crate::members::reports::Reports;
 use crate::options::RaftOptions;
+use crate::peers::leadership::Leadership;
+use crate::peers::reports::Reports;
 use crate::propose::forward::Forwarder;
 use crate::propose::queue::CommandBatch;
 use crate::runtime::{self, StateBackend, planted};
 use crate::store::Raft;
+use crate::store::job_index::open_job;
 use crate::types::{EncodedProposal, TypeConfig};
 
 /// Upper estimate of the size of a message to another node without its entries.
@@ -202,13 +202,7 @@ impl Proposer {
             }
             return;
         }
-        let command = Command {
-            origin: Origin {
-                node: local,
-                ..Origin::default()
-            },
-            body: Body::EndOutage(EndOutage { time_ms: end_ms }),
-        };
+        let command = Command::from_node(local, Body::EndOutage(EndOutage { time_ms: end_ms }));
         let proposal = Proposal {
             time_ms: clock.now_ms(),
             version,

@@ -1,5 +1,5 @@
 //! The lease of the leader, from which it answers `lease` reads without asking another node. It exists only while such
-//! reads arrive, because it delays the replacement of a dead leader (see [`crate::members::failover`]).
+//! reads arrive, because it delays the replacement of a dead leader (see [`crate::failover`]).
 //!
 //! # Rules
 //!

@@ -1,9 +1,8 @@
-//! What a node checks before it answers a read from its own rows: which entry the read needs (`reads`), and whether the
-//! node has applied it (`applied`). `lease` and `voted_term` let the leader answer without asking other nodes.
+//! What read barriers rely on: the last applied entry (`applied`), and two ways for the leader to confirm a read without a
+//! round trip (`lease` and `voted_term`).
 
 pub(crate) mod applied;
 pub(crate) mod lease;
-pub(crate) mod reads;
 pub(crate) mod voted_term;
 
 /// The log index and the time at which a read is answered.

@@ -10,8 +10,8 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio_util::sync::CancellationToken;
 
-use crate::network::Channels;
 use crate::options::RaftOptions;
+use crate::peers::channels::Channels;
 use crate::runtime;
 use crate::status::hears_from;
 use crate::store::Raft;

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::{Prepared, SHORT_UPDATES_MAX, Time, convert, convert_for, is_long_for};
 use crate::access::{self, Action, Actor};
 use crate::commands::{DecideError, check_actor};
-use crate::types::{ANY, Bounds, sum};
+use crate::types::{ANY, Bounds, number};
 use crate::{
     ChangeAction, Commit, Limits, Origin, Rejection, Rows, RowsExt as _, Value, VariableRow,
 };
@@ -80,7 +80,7 @@ fn check(
         ChangeAction::Add { amount, bounds } => {
             let sent = std::mem::replace(amount, Ok(Value::Null));
             let prepared = allowed.and(sent).and_then(|amount| match row {
-                Some(row) => sum::prepare(row, amount),
+                Some(row) => number::prepare_add(row, amount),
                 None => Ok((amount, Bounds::default())),
             });
             (*amount, *bounds) = match prepared {

@@ -3,7 +3,7 @@
 //! A write that does not choose the type keeps that of the current value, if possible: after 0.0, a 5 becomes 5.0. So a
 //! variable that is free behaves like one whose type was inferred from its first value, but refuses nothing.
 
-use super::{ANY, Constraints, VariableType, boolean, float, integer, string};
+use super::{ANY, Constraints, VariableType, number, plain, text};
 use crate::Value;
 
 /// No longer text can be converted to another type.
@@ -22,7 +22,7 @@ impl VariableType for Any {
 
     fn check(&self, value: &Value, _constraints: &Constraints) -> Result<(), String> {
         match value {
-            Value::Integer(integer) => integer::check_size(integer),
+            Value::Integer(integer) => number::check_size(integer),
             _ => Ok(()),
         }
     }
@@ -32,10 +32,10 @@ impl VariableType for Any {
 /// this when it applies a command, so the result must not depend on the release.
 pub fn like(current: &Value, value: Value) -> Value {
     let kind: &dyn VariableType = match current {
-        Value::Float(_) => &float::Float,
-        Value::Integer(_) => &integer::Integer,
-        Value::String(_) => &string::Text,
-        Value::Boolean(_) => &boolean::Boolean,
+        Value::Float(_) => &number::Float,
+        Value::Integer(_) => &number::Integer,
+        Value::String(_) => &text::Text,
+        Value::Boolean(_) => &plain::Boolean,
         _ => return value,
     };
     let may_fit = match &value {

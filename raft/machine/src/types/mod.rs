@@ -1,22 +1,15 @@
-//! The types of variables, with one file per type. Each converts values and checks constraints.
+//! The types of variables, grouped by their kind of value. Each converts values and checks constraints.
 
 mod any;
-mod boolean;
-mod choice;
+mod array;
 mod constraints;
-mod embedding;
-mod float;
-mod integer;
-mod module;
+pub(crate) mod number;
 mod plain;
-mod string;
-pub(crate) mod sum;
-mod tensor;
-
-pub use any::like;
-pub use constraints::{Bound, Bounds, Constraints};
+mod text;
 
 use crate::{Rejection, Value};
+pub use any::like;
+pub use constraints::{Bound, Bounds, Constraints};
 
 /// The type that accepts every value. Requests call it `free_type`, and name the type of the value.
 pub const ANY: &str = "any";
@@ -32,14 +25,14 @@ pub trait VariableType: Sync {
 }
 
 static TYPES: &[&dyn VariableType] = &[
-    &float::Float,
-    &integer::Integer,
-    &string::Text,
-    &boolean::Boolean,
-    &choice::Choice,
-    &module::Module,
-    &embedding::Embedding,
-    &tensor::Tensor,
+    &number::Float,
+    &number::Integer,
+    &text::Text,
+    &plain::Boolean,
+    &text::Choice,
+    &text::Module,
+    &array::Embedding,
+    &array::Tensor,
     &plain::MAP,
     &plain::LIST,
     &plain::NULL,

@@ -569,7 +569,7 @@ fn free_variables_keep_the_type_of_their_value_if_possible() {
 
 #[test]
 fn integers_become_the_nearest_float() {
-    use super::float::from_integer;
+    use super::number::from_integer;
     let (half, odd) = ((1_i64 << 53) + 1, (1_i64 << 53) + 3);
     assert_eq!(from_integer(&half.into()), Some(9_007_199_254_740_992.0));
     assert_eq!(from_integer(&odd.into()), Some(9_007_199_254_740_996.0));

@@ -55,9 +55,6 @@ pub(super) fn write(
                 written => has_written |= written.map(|()| true)?,
             }
         }
-        if is_own {
-            round.indexed = file.position;
-        }
     }
     Ok(())
 }

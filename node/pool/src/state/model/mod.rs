@@ -33,11 +33,11 @@ use self::job_log::Job;
 use self::workers::Process;
 use super::{CancelResult, FIRST_KEY, ResultSender, STALL, State, Ticket, Timer, Worker};
 use crate::call::{CallOutcome, ToolCall};
+use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
 use crate::job::{JobAttempt, JobTerms};
 use crate::reasons::RetireReason;
 use crate::settings::{Concurrency, PoolSettings};
-use crate::stream::connection::{Connection, WorkerKey};
 
 /// Receives the outcome of a call or an attempt.
 pub type Answer = oneshot::Receiver<Result<CallOutcome, CallError>>;

@@ -1,10 +1,9 @@
 //! The model of one pool, for a caller that owns the clock and the job log.
 
-pub use super::{Answer, FOREVER, TOOLS, Tool, Work};
-
 use super::*;
+pub use super::{Answer, FOREVER, TOOLS, Tool, Work};
+use crate::call::Load;
 use crate::job::JobCapacity;
-use crate::status::Load;
 
 /// How long a reservation waits for its slot.
 pub const RESERVATION_TIMEOUT: Duration = crate::state::JOB_WAIT_MAX;

@@ -4,8 +4,7 @@ use prost::Message as _;
 use snakepit_proto::bridge::Variable;
 
 use super::*;
-use crate::call::{ChainLink, ValueSource};
-use crate::values::add_values;
+use crate::call::{ChainLink, ValueSource, add_values};
 
 fn link(bench: &mut Bench, chain: u64, number: u32) -> (u64, Answer) {
     let call = ToolCall {

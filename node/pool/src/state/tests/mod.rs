@@ -18,6 +18,7 @@ use snakepit_proto::worker::to_worker::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::call::{CallOutcome, ToolCall};
+use crate::connection::{Connection, WorkerKey};
 use crate::error::CallError;
 use crate::reasons::{KillReason, RetireReason};
 use crate::settings::{Affinity, Concurrency, PoolSettings};
@@ -25,7 +26,6 @@ use crate::state::ticket::token;
 use crate::state::{
     CancelResult, FIRST_KEY, ResultSender, STALL, State, Ticket, Timer, Worker, split_token,
 };
-use crate::stream::connection::{Connection, WorkerKey};
 
 /// The secret of all calls.
 const SECRET: u128 = 7;

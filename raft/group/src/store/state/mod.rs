@@ -15,10 +15,10 @@ use snakepit_storage::{EntryPayload, SnapshotRef, StateStorage};
 use tokio::sync::{Mutex, watch};
 
 use self::pending::{Pending, apply_error};
-use crate::jobs::index::JobIndex;
 use crate::read::applied::{AppliedIndex, ApplyDemand};
 use crate::runtime;
 use crate::store::convert;
+use crate::store::job_index::JobIndex;
 use crate::types::{Applied, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Entries up to this total size are applied on the current thread, if the store is ready. They are a few hundred small

@@ -6,7 +6,7 @@ use super::{ChangeAction, VariableChange};
 use crate::commands::checks::{Work, check_rules, rules_changed};
 use crate::commands::seal::Seal;
 use crate::commands::{Context, DecideError, RegisterVariable, delete_variable, set_variables};
-use crate::types::{ANY, sum};
+use crate::types::{ANY, number};
 use crate::{ChangedList, Payload, Rejection, Rows, RowsExt, Value, VariableVersion};
 
 /// What the changes of one commit share, and their results by the names of the variables.
@@ -73,7 +73,7 @@ impl<'a> Changes<'a> {
                     Some(variable) => {
                         check_rules(&variable, change.rules_position)?;
                         let amount = amount.as_ref().map_err(Clone::clone);
-                        amount.and_then(|amount| sum::add(&variable, amount, bounds))
+                        amount.and_then(|amount| number::add(&variable, amount, bounds))
                     }
                     None => amount.clone(),
                 };

@@ -10,7 +10,8 @@ use crate::commands::call::{CALL_BYTES, check_size, check_texts};
 use crate::commands::checks::{check_id, check_metadata, metadata_bytes};
 use crate::commands::commit::Draft;
 use crate::commands::{Context, DecideError, Work};
-use crate::job::{Waiters, stored_digest};
+use crate::job::stored_digest;
+use crate::job_lookup::Waiters;
 use crate::{
     DIGEST_BYTES, EVENT_BYTES, ISOLATION_SINCE, JOB_DEPENDENTS_MAX, JOBS_AWAITED_MAX, JobOptions,
     JobRow, JobRows as _, JobState, Limits, Payload, Reason, Rejection, Rows, check_job_name,

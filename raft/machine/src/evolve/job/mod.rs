@@ -6,16 +6,15 @@ mod steps;
 
 use std::sync::Arc;
 
+pub use self::places::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
 use super::{Fold, invalid_event};
-use crate::job::Waiters;
+use crate::job_lookup::Waiters;
 use crate::rows::wrong_type;
 use crate::{
     AttemptRow, Dependent, Event, JobEnding, JobOutcome, JobPlace, JobRow, JobRows as _,
     OPEN_EPOCH, PaceRow, PausesRow, Postponement, Row, RowKey, RowPrefix, RowsError, RowsMut,
     SERIAL_GUESS, SessionJobsRow, stored,
 };
-
-pub use self::places::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
 
 /// Apply the event of a job, which also counts as a use of its session.
 pub(super) fn change<R: RowsMut>(

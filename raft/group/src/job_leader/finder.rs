@@ -1,0 +1,132 @@
+//! Answers requests for jobs while this node is the leader. A request waits until there are jobs for it.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse};
+use snakepit_storage::StateStorage;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use super::queues::Queues;
+use crate::clock::ClusterClock;
+use crate::peers::leadership::Leadership;
+use crate::runtime::{self, Instant, StateBackend};
+use crate::store::job_index::JobIndex;
+
+/// Time after which a request is answered without jobs. Its sender may be gone, and must not get jobs for long.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of waiting requests. Each pool of each node has one.
+const REQUESTS_MAX: usize = 4_096;
+
+struct Waiting {
+    request: FindJobsRequest,
+    deadline: Instant,
+    reply: oneshot::Sender<FindJobsResponse>,
+}
+
+/// Suggests jobs; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Finder(mpsc::Sender<Waiting>);
+
+impl Finder {
+    pub(crate) fn start(
+        store: Arc<StateBackend>,
+        index: Arc<JobIndex>,
+        leadership: Leadership,
+        clock: Arc<ClusterClock>,
+        stop: CancellationToken,
+    ) -> Self {
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        runtime::spawn(
+            stop.run_until_cancelled_owned(serve(store, index, leadership, clock, requests)),
+        );
+        Self(sender)
+    }
+
+    /// Wait for jobs. Returns `None` if this node does not lead, or cannot search now.
+    pub(crate) async fn find(&self, request: FindJobsRequest) -> Option<FindJobsResponse> {
+        let (reply, response) = oneshot::channel();
+        let waiting = Waiting {
+            request,
+            deadline: Instant::now() + WAIT_MAX,
+            reply,
+        };
+        self.0.try_send(waiting).ok()?;
+        response.await.ok()
+    }
+}
+
+async fn serve(
+    store: Arc<StateBackend>,
+    index: Arc<JobIndex>,
+    mut leadership: Leadership,
+    clock: Arc<ClusterClock>,
+    mut requests: mpsc::Receiver<Waiting>,
+) {
+    let mut changes = index.changes();
+    // `None` until a node asks this leader.
+    let mut known: Option<Queues> = None;
+    let mut waiting: Vec<Waiting> = Vec::new();
+    loop {
+        let wake_at = waiting.iter().map(|it| it.deadline).min().map(|deadline| {
+            let release = known.as_ref().and_then(Queues::next_release);
+            release.map_or(deadline, |release| release.min(deadline))
+        });
+        tokio::select! {
+            biased;
+            request = requests.recv(), if waiting.len() < REQUESTS_MAX => match request {
+                Some(request) => waiting.push(request),
+                None => return,
+            },
+            _ = changes.changed(), if known.is_some() => {}
+            () = leadership.changed(), if known.is_some() => {}
+            () = runtime::sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
+        }
+        changes.mark_unchanged();
+        let is_leader = leadership.leader() == Some(leadership.local);
+        let (mut queues, now) = (known.take().unwrap_or_default(), Instant::now());
+        queues.update(index.take_queue_changes(is_leader), now);
+        waiting.retain(|waiting| is_leader && !waiting.reply.is_closed());
+        if waiting.is_empty() {
+            known = is_leader.then_some(queues);
+            continue;
+        }
+        let (store, asked) = (store.clone(), std::mem::take(&mut waiting));
+        let now_ms = clock.now_ms();
+        let answered = runtime::blocking(move || {
+            let left = answer(&store, &mut queues, asked, now, now_ms)?;
+            Ok((queues, left))
+        });
+        match answered.await {
+            Ok((queues, left)) => (known, waiting) = (Some(queues), left),
+            Err(error) => tracing::error!(%error, "the queues of jobs cannot be read"),
+        }
+    }
+}
+
+/// Answer the requests that get jobs or have waited long enough. Returns the others.
+///
+/// Pools take turns. Otherwise, one that cannot run a job could get it again each time its reservation ends.
+fn answer(
+    store: &StateBackend,
+    queues: &mut Queues,
+    mut asked: Vec<Waiting>,
+    now: Instant,
+    now_ms: u64,
+) -> io::Result<Vec<Waiting>> {
+    let mut left = Vec::new();
+    asked.sort_by_cached_key(|waiting| queues.last_turn_of(&waiting.request));
+    for waiting in asked {
+        let jobs = queues.choose(store, &waiting.request, now, now_ms)?;
+        if jobs.is_empty() && now < waiting.deadline {
+            left.push(waiting);
+            continue;
+        }
+        let index = store.applied()?.last.map_or(0, |id| id.index);
+        // If the sender has gone, the reservations end by themselves.
+        let _ = waiting.reply.send(FindJobsResponse { jobs, index });
+    }
+    Ok(left)
+}

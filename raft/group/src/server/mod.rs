@@ -1,0 +1,249 @@
+//! Serves the Raft requests of other nodes: log entries, votes and snapshots.
+
+pub(crate) mod forward;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt};
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use snakepit_proto::peer::{self, raft_server};
+use snakepit_storage::snapshot::bytes_received;
+use snakepit_storage::{SnapshotManifest, StateStorage};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::failover::Failover;
+use crate::peers::channels::Channels;
+use crate::read::applied::AppliedIndex;
+use crate::runtime::{self, Instant, StateBackend};
+use crate::store::Raft;
+use crate::store::convert::{self, wire};
+use crate::store::snapshot_parts::{self, disk_error, invalid};
+use crate::types::{Snapshot, TypeConfig};
+
+/// A stream of responses to another node.
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// Serves [`peer::raft_server::Raft`].
+pub(crate) struct RaftService {
+    pub(crate) raft: Raft,
+    pub(crate) store: Arc<StateBackend>,
+    pub(crate) applied: AppliedIndex,
+    /// Held while a snapshot is received and installed, even if the sender disconnects. Only one snapshot is received
+    /// at a time.
+    pub(crate) receiving: Arc<Mutex<()>>,
+    /// The time from which this node may vote. Before its restart, it may have granted a lease to a leader, and `lease`
+    /// reads depend on it.
+    pub(crate) votes_from: Instant,
+    pub(crate) channels: Arc<Channels>,
+    pub(crate) failover: Failover,
+    /// Cancelled when raft has stopped and all requests are answered. An idle leader does not close its stream, so this
+    /// node must.
+    pub(crate) stopped: CancellationToken,
+}
+
+impl RaftService {
+    /// Decode a request for a vote, and check that this node may vote.
+    fn check_vote_request(
+        &self,
+        request: Request<peer::VoteRequest>,
+    ) -> Result<VoteRequest<TypeConfig>, Status> {
+        let request = wire::from_vote_request(request.into_inner()).map_err(invalid)?;
+        if request.leadership_transfer || Instant::now() >= self.votes_from {
+            return Ok(request);
+        }
+        Err(Status::unavailable(
+            "this node has just started; it will vote once the last leader's lease has expired",
+        ))
+    }
+
+    fn vote_response(
+        &self,
+        result: Result<VoteResponse<TypeConfig>, impl std::fmt::Display>,
+    ) -> Result<Response<peer::VoteResponse>, Status> {
+        let response = result.map_err(stopped)?;
+        let report = self.channels.reports.own();
+        Ok(Response::new(wire::vote_response(&response, report)))
+    }
+}
+
+fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("raft has stopped: {error}"))
+}
+
+#[tonic::async_trait]
+impl raft_server::Raft for RaftService {
+    type AppendStream = ResponseStream<peer::AppendResponse>;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<peer::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        // An invalid message ends the stream. The leader then opens a new one.
+        let reports = self.channels.reports.clone();
+        let mut stream = self.failover.stream();
+        let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
+            let message = message.ok()?;
+            stream.receive(&message);
+            let term = message.vote.as_ref().map_or(0, |vote| vote.term);
+            let time_ms = message.time_ms;
+            let request = wire::from_append(message)
+                .inspect_err(|error| tracing::error!(%error, "invalid append request"))
+                .ok()?;
+            reports.clock.adopt(term, time_ms);
+            reports.record_call();
+            Some(request)
+        });
+        let requests = requests.take_until(self.stopped.clone().cancelled_owned());
+        let (applied, reports) = (self.applied.clone(), self.channels.reports.clone());
+        let leases = self.failover.leases.clone();
+        let results = self
+            .raft
+            .stream_append(requests)
+            .map(move |result| match result {
+                Ok(result) => {
+                    let (eager, released_term) = (applied.has_demand(), leases.released_term());
+                    Ok(wire::appended(&result, eager, reports.own(), released_term))
+                }
+                Err(fatal) => Err(stopped(fatal)),
+            });
+        let results = results.take_until(self.stopped.clone().cancelled_owned());
+        Ok(Response::new(Box::pin(results)))
+    }
+
+    async fn vote(
+        &self,
+        request: Request<peer::VoteRequest>,
+    ) -> Result<Response<peer::VoteResponse>, Status> {
+        let mut request = self.check_vote_request(request)?;
+        // The mark of a transfer makes openraft skip its wait after the last message of the leader.
+        let term = wire::vote(&request.vote).term;
+        request.leadership_transfer =
+            request.leadership_transfer || self.failover.release_for(term);
+        self.vote_response(self.raft.vote(request).await)
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<peer::VoteRequest>,
+    ) -> Result<Response<peer::VoteResponse>, Status> {
+        let request = self.check_vote_request(request)?;
+        self.vote_response(self.raft.pre_vote(request).await)
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<peer::TransferLeaderRequest>,
+    ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
+        let request = request.into_inner();
+        let from = wire::from_vote(request.from).map_err(invalid)?;
+        let transfer =
+            TransferLeaderRequest::new(from, request.to, request.last.map(wire::from_id));
+        let result = self
+            .raft
+            .handle_transfer_leader(transfer)
+            .await
+            .map_err(stopped)?;
+        let reason = result
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        Ok(Response::new(peer::TransferLeaderResponse {
+            accepted: result.is_ok(),
+            reason,
+        }))
+    }
+
+    async fn check_leader(
+        &self,
+        request: Request<peer::CheckLeaderRequest>,
+    ) -> Result<Response<peer::CheckLeaderResponse>, Status> {
+        let answer = self.failover.answer(request.into_inner().term).await;
+        let answer = answer.ok_or_else(|| stopped("the node is stopping"))?;
+        Ok(Response::new(answer))
+    }
+
+    async fn acknowledged(
+        &self,
+        request: Request<peer::AcknowledgedRequest>,
+    ) -> Result<Response<peer::AcknowledgedResponse>, Status> {
+        let index = self
+            .channels
+            .acknowledged_by(&request.into_inner().incarnation);
+        let report = Some(self.channels.reports.own());
+        Ok(Response::new(peer::AcknowledgedResponse { index, report }))
+    }
+
+    async fn offer_snapshot(
+        &self,
+        request: Request<peer::SnapshotOffer>,
+    ) -> Result<Response<peer::SnapshotWants>, Status> {
+        let _guard = self.receiving.lock().await;
+        let manifest = SnapshotManifest::decode(&request.into_inner().manifest).map_err(invalid)?;
+        let store = self.store.clone();
+        let files = runtime::blocking(move || missing_files(&store, &manifest))
+            .await
+            .map_err(disk_error)?;
+        Ok(Response::new(peer::SnapshotWants { files }))
+    }
+
+    async fn send_snapshot(
+        &self,
+        request: Request<Streaming<peer::SnapshotPart>>,
+    ) -> Result<Response<peer::SnapshotResult>, Status> {
+        let guard = self.receiving.clone().lock_owned().await;
+        let received = snapshot_parts::receive(&*self.store, &mut request.into_inner()).await?;
+        let vote = wire::from_vote(received.vote).map_err(invalid)?;
+        let manifest = received.manifest;
+        let snapshot = Snapshot {
+            meta: convert::snapshot_meta(&manifest.state()).map_err(invalid)?,
+            snapshot: manifest.reference(&received.folder),
+        };
+        tracing::info!(
+            snapshot = manifest.id,
+            bytes = manifest.bytes(),
+            "a snapshot was received"
+        );
+        // If the sender disconnects, this function is dropped, but the installation continues in its own task. Until it
+        // ends, no other snapshot may be received, and this one must not be reported as installed.
+        let raft = self.raft.clone();
+        let installation = runtime::spawn(async move {
+            let _guard = guard;
+            raft.install_full_snapshot(vote, snapshot).await
+        });
+        let response = installation.await.map_err(disk_error)?.map_err(stopped)?;
+        let installed = response.vote <= vote;
+        Ok(Response::new(peer::SnapshotResult {
+            vote: Some(wire::vote(&response.vote)),
+            installed,
+            reason: if installed {
+                String::new()
+            } else {
+                "there is a newer leader".into()
+            },
+        }))
+    }
+}
+
+/// The files of a snapshot that are missing or incomplete, with the offset from which each must be sent.
+fn missing_files(
+    store: &StateBackend,
+    manifest: &SnapshotManifest,
+) -> std::io::Result<Vec<peer::snapshot_wants::Want>> {
+    store.reuse_received(manifest)?;
+    let staging_folder = store.staging(&manifest.id)?;
+    let mut wants = Vec::new();
+    for file in &manifest.files {
+        let offset = bytes_received(&staging_folder, &file.name)?;
+        if offset < file.bytes || file.bytes == 0 {
+            wants.push(peer::snapshot_wants::Want {
+                name: file.name.clone(),
+                offset,
+            });
+        }
+    }
+    Ok(wants)
+}

@@ -1,0 +1,67 @@
+//! What both RocksDB instances share: options for little memory and two background jobs, and flushing on request.
+
+use std::io;
+use std::path::Path;
+
+use rocksdb::{BlockBasedOptions, ColumnFamily, DB, FlushOptions, LogLevel, Options};
+
+use crate::error::rocksdb_error;
+
+const BACKGROUND_JOBS: i32 = 2;
+const INFO_LOGS_KEPT: usize = 2;
+const INFO_LOG_BYTES_MAX: usize = 4 << 20;
+/// The MANIFEST is rewritten once it exceeds this size, and six times its live content. Each flush adds to it, and each
+/// snapshot has a copy, so the default of 1 GiB would let them grow with the history.
+const MANIFEST_BYTES_MIN: usize = 64 << 10;
+/// Format of table files. A newer RocksDB may have a newer default, which the previous release could not read. So raise
+/// this one release after the update of RocksDB.
+const TABLE_FORMAT: i32 = 7;
+
+/// Options of an instance. `wal_bytes_max` is the size of its WAL at which it flushes columns.
+pub(crate) fn instance_options(wal_bytes_max: u64) -> Options {
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_max_total_wal_size(wal_bytes_max);
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MIN);
+    options.set_paranoid_checks(true);
+    options.set_keep_log_file_num(INFO_LOGS_KEPT);
+    options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
+    options.set_log_level(LogLevel::Warn);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    options
+}
+
+/// Options of tables. Every column must use them.
+pub(crate) fn table_options() -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_format_version(TABLE_FORMAT);
+    table
+}
+
+/// Columns of an existing instance that this release does not know. A newer release has created them. RocksDB opens an
+/// instance only with all its columns.
+pub(crate) fn unknown_columns(path: &Path, known: &[&str]) -> Vec<String> {
+    let mut names = DB::list_cf(&Options::default(), path).unwrap_or_default();
+    names.retain(|name| !known.contains(&name.as_str()));
+    names
+}
+
+/// Smaller buffers are not worth new files.
+const FLUSH_BYTES_MIN: u64 = 4 << 20;
+
+/// Start flushing these columns if their write buffers are large, and return whether they were. By itself, RocksDB keeps
+/// a buffer in memory until it is full.
+pub(crate) fn flush_write_buffers(db: &DB, columns: &[&ColumnFamily]) -> io::Result<bool> {
+    let bytes = |column| db.property_int_value_cf(column, "rocksdb.cur-size-active-mem-table");
+    if columns.iter().flat_map(bytes).flatten().sum::<u64>() < FLUSH_BYTES_MIN {
+        return Ok(false);
+    }
+    let mut options = FlushOptions::default();
+    options.set_wait(false);
+    db.flush_cfs_opt(columns, &options)
+        .map_err(rocksdb_error("flush the write buffers"))?;
+    Ok(true)
+}

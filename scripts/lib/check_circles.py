@@ -11,8 +11,7 @@ import re
 import sys
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
-from itertools import pairwise
-from os.path import commonprefix
+from itertools import pairwise, takewhile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,6 +21,10 @@ LAYERS = {
     "node/daemon": """
         run web ops services calls runner transactions dispatch tools jobs retention gate replica
         messages peers listen telemetry system shares failure locks
+    """,
+    "storage": """
+        restore backup base memory state_store log_store fold job_changes traits snapshot segment
+        replay head codec lineage identity tree records file_store rocks sync error
     """,
 }
 # A path from the root of a crate, such as ("calls", "accept").
@@ -56,7 +59,7 @@ def problems(source: Path) -> Iterator[str]:
     uses: dict[Name, dict[Name, str]] = {}
     for module, file in crate.files.items():
         for home, name in crate.dependencies(module).items():
-            depth = len(commonprefix([module, home]))
+            depth = _shared_depth(module, home)
             reason = f"{file.relative_to(source)} uses {name} from {crate.files[home].relative_to(source)}"
             if depth == 0 and module and layers and layers.index(home[0]) < layers.index(module[0]):
                 yield f"in {source}, {reason}, which is in a higher layer"
@@ -133,6 +136,11 @@ def _imported(tree: str) -> Iterator[tuple[str, Name]]:
             yield "*" if "*" in words else alias.strip() or path[-1], path
         if end == "}":
             prefixes.pop()
+
+
+def _shared_depth(one: Name, other: Name) -> int:
+    """Return how many leading parts two paths have in common."""
+    return len(list(takewhile(lambda parts: parts[0] == parts[1], zip(one, other, strict=False))))
 
 
 def _module(file: Path) -> Name:

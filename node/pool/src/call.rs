@@ -1,4 +1,4 @@
-//! Input and result of a call.
+//! Input and result of a call, the session variables that are sent with it, and the load by which it is placed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,12 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ID_BYTES_MAX;
-
 /// A change.
 pub use crate::stored::event::Payload;
 pub use crate::stored::{CallRead, CallRecord, Past};
-use crate::{Answer, Value};
+use crate::{Answer, ID_BYTES_MAX, Value};
 
 /// One change, with its author and cause.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,4 +1,5 @@
-//! Serves the Raft requests of other nodes: log entries, votes and snapshots.
+//! Serves the Raft requests of other nodes: log entries, votes and snapshots. `forward` serves their requests to
+//! the leader.
 
 pub(crate) mod forward;
 

@@ -56,7 +56,6 @@ pub mod tools;
 pub mod transport;
 pub mod values;
 
-pub use lineage as history;
 
 /// All schemas, for gRPC reflection: an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

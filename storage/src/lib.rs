@@ -49,7 +49,6 @@ pub use error::CodecError;
 pub use file_store::file_digest;
 pub use head::Head;
 pub use identity::{DataDir, Identity};
-pub use lineage as history;
 pub use lineage::History;
 pub use log_store::LogStore;
 pub use memory::{MemoryLogStore, MemoryStateStore};

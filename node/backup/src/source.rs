@@ -13,7 +13,7 @@ use snakepit_evidence::source::last_index;
 use snakepit_report::format::time;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::History;
-use snakepit_storage::history::Beginning;
+use snakepit_storage::lineage::Beginning;
 use tokio::time::{Instant, sleep};
 
 /// Time limit for a node to return its status.

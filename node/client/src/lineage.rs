@@ -4,7 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use snakepit_proto::headers;
-use snakepit_proto::history::HistoryRank;
+use snakepit_proto::lineage::HistoryRank;
 use tonic::metadata::MetadataMap;
 
 use crate::response::header;

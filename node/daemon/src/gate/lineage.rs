@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use futures_util::future::{BoxFuture, Either};
 use hyper::header::{HeaderMap, HeaderValue};
 use snakepit_proto::headers;
-use snakepit_proto::history::HistoryRank;
+use snakepit_proto::lineage::HistoryRank;
 use snakepit_storage::{StateStorage as _, StateStore};
 use tonic::Status;
 use tonic::body::Body;

@@ -8,7 +8,7 @@ use snakepit_machine::{Payload, Rejection};
 use snakepit_proto::bridge::{VariableUpdate, WatchVariablesRequest};
 use snakepit_proto::session::{Job, WatchUpdate};
 use snakepit_storage::StateStore;
-use snakepit_storage::history::Beginning;
+use snakepit_storage::lineage::Beginning;
 use snakepit_storage::restore::restores_before;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;

@@ -158,9 +158,9 @@ pub(crate) struct Waiters {
 
 impl Waiters {
     /// The dependents that a job keeps when it gets another one.
-    pub(crate) fn of<R: Rows>(
+    pub(crate) fn of(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         job: &JobRow,
     ) -> Result<Vec<Dependent>, RowsError> {
         if job.dependents.len() < JOB_DEPENDENTS_MAX {

@@ -159,9 +159,9 @@ impl ListKey<'_> {
     }
 
     /// Remove the first items.
-    pub(crate) fn drop_first<R: RowsMut>(
+    pub(crate) fn drop_first(
         &self,
-        rows: &mut R,
+        rows: &mut dyn RowsMut,
         span: &mut ListSpan,
         count: u64,
     ) -> Result<(), RowsError> {
@@ -198,7 +198,7 @@ impl ListKey<'_> {
     }
 
     /// Delete all items.
-    pub(crate) fn clear<R: RowsMut>(&self, rows: &mut R) {
+    pub(crate) fn clear(&self, rows: &mut dyn RowsMut) {
         rows.clear(RowPrefix::List(
             self.session_id.to_owned(),
             self.name.to_owned(),
@@ -206,9 +206,9 @@ impl ListKey<'_> {
     }
 
     /// Keep only the first items.
-    pub(crate) fn truncate<R: RowsMut>(
+    pub(crate) fn truncate(
         &self,
-        rows: &mut R,
+        rows: &mut dyn RowsMut,
         span: &mut ListSpan,
         length: u64,
     ) -> Result<(), RowsError> {
@@ -235,7 +235,7 @@ impl ListKey<'_> {
     }
 
     /// Add items to the end.
-    pub(crate) fn append<R: RowsMut>(&self, rows: &mut R, end: &mut ListEnd, items: ListItems) {
+    pub(crate) fn append(&self, rows: &mut dyn RowsMut, end: &mut ListEnd, items: ListItems) {
         let mut rest = items;
         while !rest.is_empty() {
             let mut bytes = 0;

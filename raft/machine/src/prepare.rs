@@ -43,8 +43,8 @@ pub enum Time {
 /// Rejects a command whose type, constraints and value do not fit together. For [`SetVariables`], errors are stored in
 /// the command, because its other values may still be applied. For [`crate::Commit`] too, because a conflict is more
 /// important.
-pub fn prepare<R: Rows>(
-    rows: &R,
+pub fn prepare(
+    rows: &dyn Rows,
     limits: &Limits,
     command: &mut Command,
     time: Time,
@@ -180,8 +180,8 @@ fn import(
     Ok(())
 }
 
-fn set<R: Rows>(
-    rows: &R,
+fn set(
+    rows: &dyn Rows,
     limits: &Limits,
     origin: &Origin,
     body: &mut SetVariables,
@@ -217,8 +217,8 @@ fn set_one(row: &VariableRow, limits: &Limits, origin: &Origin, update: &mut Set
         .and_then(|value| convert_for(row, value, limits));
 }
 
-fn roll_back<R: Rows>(
-    rows: &R,
+fn roll_back(
+    rows: &dyn Rows,
     limits: &Limits,
     body: &mut RollbackVariable,
     time: Time,

@@ -22,6 +22,8 @@ pub struct RowsError {
 pub type Chunks<'a> = Box<dyn Iterator<Item = Result<(u64, ChunkRow), RowsError>> + 'a>;
 
 /// Read access to rows: in RocksDB on a node, in a map in tests and simulations.
+///
+/// Commands and events take a trait object, so that they are compiled once instead of once per kind of store.
 pub trait Rows {
     /// Read one row.
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError>;

@@ -51,8 +51,8 @@ impl StepResult {
 
 /// Decide a command and apply its events to the rows. A repeated request changes nothing and gets the first answer. If
 /// the rows cannot be read, an error is returned and the node must stop.
-pub fn step<R: RowsMut>(
-    rows: &mut R,
+pub fn step(
+    rows: &mut dyn RowsMut,
     point: LogPoint,
     stamp: Stamp<'_>,
     command: &Command,
@@ -159,7 +159,7 @@ pub fn step<R: RowsMut>(
 }
 
 /// Apply a stored event to the rows, as [`step`] did when it made the event.
-pub fn replay<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> {
+pub fn replay(rows: &mut dyn RowsMut, event: &Event) -> Result<(), RowsError> {
     evolve(rows, event)
 }
 
@@ -172,8 +172,8 @@ fn check_origin(command: &Command) -> Result<(), Rejection> {
 
 /// Whether a session with this id has ended since the first attempt may have taken effect. The answer was deleted with
 /// it.
-fn session_ended_recently<R: Rows>(
-    rows: &R,
+fn session_ended_recently(
+    rows: &dyn Rows,
     cluster_answers: Kept,
     command: &Command,
 ) -> Result<bool, RowsError> {
@@ -188,8 +188,8 @@ fn session_ended_recently<R: Rows>(
     Ok(ended.is_some())
 }
 
-fn find_answer<R: Rows>(
-    rows: &R,
+fn find_answer(
+    rows: &dyn Rows,
     cluster_answers: Kept,
     session: Option<&SessionRow>,
     context: Context<'_>,

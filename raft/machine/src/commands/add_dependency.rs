@@ -28,7 +28,7 @@ pub const DEPENDENCY_KINDS: [&str; 3] = ["derives", "requires", "relates"];
 impl CommandBody for AddDependency {
     const HAS_VALUES: bool = false;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         check_kind(&self.kind)?;
         let from = find_variable(rows, &self.session_id, &self.from)?;
@@ -97,8 +97,8 @@ pub(super) fn cycle(from: &str, path: &[String]) -> Rejection {
 }
 
 /// The names from `from` to `target` along dependencies, or `None` if `from` does not depend on `target`.
-fn path<R: Rows>(
-    rows: &R,
+fn path(
+    rows: &dyn Rows,
     limits: &Limits,
     session_id: &str,
     from: &str,

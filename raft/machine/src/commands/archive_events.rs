@@ -21,7 +21,7 @@ impl CommandBody for ArchiveEvents {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let archived = rows.head()?.archived;
         if self.last <= archived && self.first <= self.last {
             return Ok(Decision::unchanged(Answer::Done { existed: true }));

@@ -22,7 +22,7 @@ pub struct BindWorker {
 impl CommandBody for BindWorker {
     const HAS_VALUES: bool = false;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let session = live_session(rows, context, &self.session_id)?;
         check_id("pool", &self.pool)?;
         check_id("worker", &self.worker)?;

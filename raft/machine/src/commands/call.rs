@@ -26,8 +26,8 @@ pub struct CallReads {
 }
 
 /// Check that the session of the event exists, if it has one.
-pub(super) fn check_scope<R: Rows>(
-    rows: &R,
+pub(super) fn check_scope(
+    rows: &dyn Rows,
     context: Context<'_>,
     session_id: &str,
 ) -> Result<(), DecideError> {

@@ -32,7 +32,7 @@ impl CommandBody for ChangeNodes {
         nodes.flat_map(NodeRow::texts).map(String::len).sum()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, _: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
         let mut events = Vec::new();
         let mut row = match rows.nodes()? {
             Some(row) => (*row).clone(),

@@ -11,8 +11,8 @@ use crate::{
 };
 
 /// A session whose deadline has not passed.
-pub(super) fn live_session<R: Rows>(
-    rows: &R,
+pub(super) fn live_session(
+    rows: &dyn Rows,
     context: Context<'_>,
     session_id: &str,
 ) -> Result<Arc<SessionRow>, DecideError> {
@@ -23,8 +23,8 @@ pub(super) fn live_session<R: Rows>(
 }
 
 /// A variable by id or name. The session must exist.
-pub(super) fn find_variable<R: Rows>(
-    rows: &R,
+pub(super) fn find_variable(
+    rows: &dyn Rows,
     session_id: &str,
     identifier: &str,
 ) -> Result<Arc<VariableRow>, DecideError> {

@@ -31,7 +31,7 @@ impl CommandBody for CreateSession {
         metadata_bytes(&self.metadata)
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         check_id("session_id", &self.session_id)?;
         if context.version >= 2 {

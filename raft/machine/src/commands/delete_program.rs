@@ -17,7 +17,7 @@ impl CommandBody for DeleteProgram {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_scope(rows, context, &self.session_id)?;
         match rows.program(&self.session_id, &self.program_id)? {
             Some(program) if rows.is_alive(&*program, context.time_ms)? => Ok(Decision {

@@ -17,7 +17,7 @@ impl CommandBody for DeleteVariable {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         let variable = find_variable(rows, &self.session_id, &self.identifier)?;
         let mut work = Work::new(context.limits);
@@ -30,8 +30,8 @@ impl CommandBody for DeleteVariable {
 }
 
 /// Delete a variable that no other one requires.
-pub(super) fn deletion<R: Rows>(
-    rows: &R,
+pub(super) fn deletion(
+    rows: &dyn Rows,
     context: Context<'_>,
     session_id: &str,
     variable: &VariableRow,

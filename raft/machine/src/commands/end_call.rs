@@ -54,7 +54,7 @@ impl CommandBody for EndCall {
         self.result.len() + CALL_BYTES
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_scope(rows, context, &self.session_id)?;
         check_names(&self.call_id, &self.tool)?;
         let label = WorkerLabel::parse(&self.worker);

@@ -16,7 +16,7 @@ impl CommandBody for EndOutage {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 3;
 
-    fn decide<R: Rows>(&self, rows: &R, _: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
         let head = rows.head()?;
         let answer = Answer::Done { existed: true };
         if head.sessions == 0 && head.programs == 0 {

@@ -14,7 +14,7 @@ impl CommandBody for EraseSubject {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, _context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.subject(&self.name)? {
             None => Err(Rejection::not_found(format!(
                 "there is no subject {}; hint: list the subjects",

@@ -15,7 +15,7 @@ impl CommandBody for ExpireProgram {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let not_expired = Answer::Done { existed: false };
         match rows.program("", &self.program_id)? {
             Some(program) if context.time_ms < program.listed_deadline_ms() => {

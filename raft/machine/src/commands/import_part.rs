@@ -40,7 +40,7 @@ impl CommandBody for ImportPart {
         self.imported().size_bytes()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let (limits, id) = (context.limits, &self.session_id);
         let session = live_session(rows, context, id)?;
         self.imported().check_work(limits)?;
@@ -72,7 +72,7 @@ impl CommandBody for ImportPart {
 impl ImportPart {
     /// Check that the variables depend on existing ones, and that these may have more dependents. No cycle can include
     /// an existing variable, because none depends on a new one.
-    fn check_links<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<(), DecideError> {
+    fn check_links(&self, rows: &dyn Rows, context: Context<'_>) -> Result<(), DecideError> {
         let check = |count| check_link_count(count, context.limits);
         for variable in self.variables.values() {
             check(variable.depends_on.len())?;

@@ -50,7 +50,7 @@ impl CommandBody for ImportSession {
         self.imported().size_bytes() + metadata_bytes(&self.metadata)
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         check_id("session_id", &self.session_id)?;
         if !self.imported_from.is_empty() {

@@ -16,7 +16,7 @@ impl CommandBody for LogBackup {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 6;
 
-    fn decide<R: Rows>(&self, _: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, _: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let (position, last) = (self.position, context.position - 1);
         if !(1..=last).contains(&position) {
             return Err(Rejection::invalid(format!(

@@ -20,7 +20,7 @@ impl CommandBody for LogWorkerControl {
         self.action.len() + self.workers.iter().map(String::len).sum::<usize>()
     }
 
-    fn decide<R: Rows>(&self, _: &R, _: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, _: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
         let Self { action, workers } = self.clone();
         Ok(Decision {
             answer: Answer::Done { existed: true },

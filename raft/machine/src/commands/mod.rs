@@ -90,7 +90,7 @@ trait CommandBody {
     }
 
     /// Accept the command with an answer and events, or reject it.
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError>;
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError>;
 }
 
 macro_rules! commands {
@@ -171,9 +171,9 @@ macro_rules! commands {
             }
 
             /// Decide the command.
-            pub fn decide<R: Rows>(
+            pub fn decide(
                 &self,
-                rows: &R,
+                rows: &dyn Rows,
                 context: Context<'_>,
             ) -> Result<Decision, DecideError> {
                 match self {

@@ -30,7 +30,7 @@ impl CommandBody for PutChunks {
         self.chunks.iter().map(|chunk| chunk.len() + 8).sum()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_scope(rows, context, &self.session_id)?;
         check_id("call_id", &self.call_id)?;
         check_texts(&[("of_session", &self.of_session)])?;

@@ -26,7 +26,7 @@ impl CommandBody for PutPool {
         self.definition_json.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         check_name(&self.name)?;
         check_definition(self, limits)?;

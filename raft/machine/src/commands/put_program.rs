@@ -34,7 +34,7 @@ impl CommandBody for PutProgram {
         value_bytes(&self.value) + metadata_bytes(&self.metadata)
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         let global = self.session_id.is_empty();
         let mut seal = Seal::Plain;

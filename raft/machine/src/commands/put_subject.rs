@@ -17,7 +17,7 @@ pub struct PutSubject {
 impl CommandBody for PutSubject {
     const HAS_VALUES: bool = false;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_id("subject", &self.name)?;
         let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         if self.key_id.len() != KEY_ID_BYTES || !self.key_id.bytes().all(hex) {

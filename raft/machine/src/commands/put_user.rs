@@ -36,7 +36,7 @@ impl CommandBody for PutUser {
         texts.map(String::len).sum()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         self.check()?;
         let users = rows.users()?;
         let row = match users.get(&self.name) {

@@ -22,7 +22,7 @@ impl CommandBody for RecordCalls {
         self.calls.len() * 2 * CALL_BYTES
     }
 
-    fn decide<R: Rows>(&self, _rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, _rows: &dyn Rows, _context: Context<'_>) -> Result<Decision, DecideError> {
         let answer = Answer::Done { existed: true };
         if self.calls.is_empty() {
             return Ok(Decision::unchanged(answer));

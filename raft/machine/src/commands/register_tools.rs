@@ -28,7 +28,7 @@ impl CommandBody for RegisterTools {
         tools.map(|(name, spec)| name.len() + spec.len()).sum()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let limits = context.limits;
         let session = live_session(rows, context, &self.session_id)?;
         check_length("worker_id", &self.worker_id, WORKER_ID_BYTES_MAX)?;

@@ -42,7 +42,7 @@ impl CommandBody for RegisterVariable {
             + self.access_json.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let event = self.event(rows, context)?;
         Ok(Decision {
             answer: Answer::VariableRegistered {
@@ -62,9 +62,9 @@ impl RegisterVariable {
     }
 
     /// The event of the accepted command.
-    pub(super) fn event<R: Rows>(
+    pub(super) fn event(
         &self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
     ) -> Result<stored::VariableRegistered, DecideError> {
         let limits = context.limits;

@@ -18,7 +18,7 @@ pub struct RemoveDependency {
 impl CommandBody for RemoveDependency {
     const HAS_VALUES: bool = false;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         let from = find_variable(rows, &self.session_id, &self.from)?;
         let to = find_variable(rows, &self.session_id, &self.to)?;

@@ -15,7 +15,7 @@ impl CommandBody for RemovePool {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, _context: Context<'_>) -> Result<Decision, DecideError> {
         let removed = rows.pool(&self.name)?.map(|pool| {
             Payload::PoolRemoved(stored::PoolRemoved {
                 name: pool.name,

@@ -15,7 +15,7 @@ impl CommandBody for RemoveUser {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 5;
 
-    fn decide<R: Rows>(&self, rows: &R, _: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
         let existed = rows.users()?.contains_key(&self.name);
         let removed = || {
             Payload::UserRemoved(stored::UserRemoved {

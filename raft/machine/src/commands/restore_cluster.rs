@@ -18,7 +18,7 @@ impl CommandBody for RestoreCluster {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 6;
 
-    fn decide<R: Rows>(&self, _: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, _: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let restored = stored::ClusterRestored {
             source: self.source.clone(),
             position: context.position - 1,

@@ -36,7 +36,7 @@ impl CommandBody for RollbackVariable {
         value_bytes(&self.value) + metadata_bytes(&self.metadata)
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let session = live_session(rows, context, &self.session_id)?;
         Seal::of_session(rows, &session)?.check(&self.value)?;
         check_metadata(&self.metadata, context.limits)?;

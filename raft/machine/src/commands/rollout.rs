@@ -38,7 +38,7 @@ impl CommandBody for StageRelease {
         self.definition_json.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_id("the rollout", &self.rollout)?;
         check_length("the Git commit", &self.git_commit, ID_BYTES_MAX)?;
         if self.digest.len() != HASH_BYTES {
@@ -101,7 +101,7 @@ impl CommandBody for PutReleasePart {
         self.data.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, _context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, _context: Context<'_>) -> Result<Decision, DecideError> {
         let release = candidate(rows, &self.pool)?;
         let Some(release) = release.filter(|it| it.rollout == self.rollout) else {
             return Ok(Decision::unchanged(Answer::Done { existed: false }));
@@ -145,7 +145,7 @@ impl CommandBody for EndRollout {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = RELEASES_SINCE;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let release = candidate(rows, &self.pool)?;
         let Some(release) = release.filter(|it| it.rollout == self.rollout) else {
             return Ok(Decision::unchanged(Answer::Done { existed: false }));
@@ -170,8 +170,8 @@ impl CommandBody for EndRollout {
 }
 
 /// The event that cancels the rollout of a pool which is being removed, if it has one.
-pub(super) fn cancel_for_removal<R: Rows>(
-    rows: &R,
+pub(super) fn cancel_for_removal(
+    rows: &dyn Rows,
     pool: &str,
 ) -> Result<Option<Payload>, RowsError> {
     let cancel = |release| {
@@ -181,14 +181,14 @@ pub(super) fn cancel_for_removal<R: Rows>(
     candidate(rows, pool)?.map(cancel).transpose()
 }
 
-fn candidate<R: Rows>(rows: &R, pool: &str) -> Result<Option<Release>, RowsError> {
+fn candidate(rows: &dyn Rows, pool: &str) -> Result<Option<Release>, RowsError> {
     let releases = rows.releases()?;
     Ok(releases.pools.get(pool).and_then(|it| it.candidate.clone()))
 }
 
 /// Decide the change of the pool. A rollout never overwrites a pool that no rollout has created.
-fn put_pool<R: Rows>(
-    rows: &R,
+fn put_pool(
+    rows: &dyn Rows,
     context: Context<'_>,
     name: &str,
     definition_json: &str,
@@ -211,8 +211,8 @@ fn put_pool<R: Rows>(
     put.decide(rows, context)
 }
 
-fn ended<R: Rows>(
-    rows: &R,
+fn ended(
+    rows: &dyn Rows,
     pool: &str,
     release: &Release,
     outcome: RolloutOutcome,

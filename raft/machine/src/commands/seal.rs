@@ -13,12 +13,12 @@ pub(super) enum Seal {
 
 impl Seal {
     /// The form for a session.
-    pub(super) fn of_session<R: Rows>(rows: &R, session: &SessionRow) -> Result<Self, DecideError> {
+    pub(super) fn of_session(rows: &dyn Rows, session: &SessionRow) -> Result<Self, DecideError> {
         Self::of_subject(rows, &session.subject)
     }
 
     /// The form for sessions of a subject; not encrypted if the name is empty.
-    pub(super) fn of_subject<R: Rows>(rows: &R, subject: &str) -> Result<Self, DecideError> {
+    pub(super) fn of_subject(rows: &dyn Rows, subject: &str) -> Result<Self, DecideError> {
         if subject.is_empty() {
             return Ok(Self::Plain);
         }

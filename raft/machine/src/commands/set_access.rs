@@ -22,7 +22,7 @@ impl CommandBody for SetAccess {
         self.access_json.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         access::check_document(&self.access_json)?;
         let variable = find_variable(rows, &self.session_id, &self.identifier)?;

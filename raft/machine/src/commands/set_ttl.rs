@@ -19,7 +19,7 @@ impl CommandBody for SetTtl {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 6;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         check_ttl(self.ttl_ms, context.limits)?;
         let ttl_ms = self.ttl_ms;

@@ -50,7 +50,7 @@ impl CommandBody for SetVariables {
         updates.sum::<usize>() + metadata_bytes(&self.metadata)
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let session = live_session(rows, context, &self.session_id)?;
         let seal = Seal::of_session(rows, &session)?;
         check_metadata(&self.metadata, context.limits)?;
@@ -113,8 +113,8 @@ fn rejects_batch(rejection: &Rejection, body: &SetVariables) -> bool {
     }
 }
 
-fn decide_one<R: Rows>(
-    rows: &R,
+fn decide_one(
+    rows: &dyn Rows,
     context: Context<'_>,
     seal: &Seal,
     body: &SetVariables,

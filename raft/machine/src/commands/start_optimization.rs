@@ -30,7 +30,7 @@ impl CommandBody for StartOptimization {
         metadata_bytes(&self.config)
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let session = live_session(rows, context, &self.session_id)?;
         check_id("optimizer_id", &self.optimizer_id)?;
         check_metadata(&self.config, context.limits)?;

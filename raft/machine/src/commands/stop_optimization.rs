@@ -20,7 +20,7 @@ pub struct StopOptimization {
 impl CommandBody for StopOptimization {
     const HAS_VALUES: bool = false;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         live_session(rows, context, &self.session_id)?;
         let variable = find_variable(rows, &self.session_id, &self.identifier)?;
         check_access(context, &variable)?;

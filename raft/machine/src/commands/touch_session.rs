@@ -14,7 +14,7 @@ impl CommandBody for TouchSession {
     const HAS_VALUES: bool = false;
     const ALLOWED_WHEN_FULL: bool = true;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.session(&self.session_id)? {
             Some(session) if rows.is_alive(&*session, context.time_ms)? => Ok(Decision {
                 answer: Answer::SessionTouched { valid: true },

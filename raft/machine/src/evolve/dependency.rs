@@ -1,12 +1,9 @@
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{RowsError, RowsMut, stored};
+use crate::{RowsError, stored};
 
-pub(super) fn added<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::DependencyAdded,
-) -> Result<(), RowsError> {
+pub(super) fn added(fold: &mut Fold<'_>, body: &stored::DependencyAdded) -> Result<(), RowsError> {
     let mut dependent = fold.variable(&body.from)?;
     Arc::make_mut(&mut dependent)
         .depends_on
@@ -20,8 +17,8 @@ pub(super) fn added<R: RowsMut>(
     fold.record_use()
 }
 
-pub(super) fn removed<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn removed(
+    fold: &mut Fold<'_>,
     body: &stored::DependencyRemoved,
 ) -> Result<(), RowsError> {
     let mut dependent = fold.variable(&body.from)?;

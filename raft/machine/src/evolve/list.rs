@@ -2,13 +2,10 @@ use std::sync::Arc;
 
 use super::Fold;
 use super::variable::{find_or_create, set_version};
-use crate::{ListEnd, ListItems, ListKey, ListSpan, RowsError, RowsMut, Value, stored};
+use crate::{ListEnd, ListItems, ListKey, ListSpan, RowsError, Value, stored};
 
 /// Remove items from the end of a list, add others, and drop the oldest ones.
-pub(super) fn changed<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::ListChanged,
-) -> Result<(), RowsError> {
+pub(super) fn changed(fold: &mut Fold<'_>, body: &stored::ListChanged) -> Result<(), RowsError> {
     fold.session()?.updates += 1;
     let mut variable = find_or_create(fold, &body.id, &body.name, &body.r#type)?;
     let row = Arc::make_mut(&mut variable);
@@ -24,8 +21,8 @@ pub(super) fn changed<R: RowsMut>(
     fold.record_use()
 }
 
-fn change_items<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+fn change_items(
+    fold: &mut Fold<'_>,
     current: &Value,
     body: &stored::ListChanged,
 ) -> Result<ListSpan, RowsError> {

@@ -1,8 +1,8 @@
 use super::Fold;
-use crate::{BackupRow, Row, RowKey, RowsError, RowsMut, SegmentRow, stored};
+use crate::{BackupRow, Row, RowKey, RowsError, SegmentRow, stored};
 
-pub(super) fn archived<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn archived(
+    fold: &mut Fold<'_>,
     body: &stored::EventsArchived,
 ) -> Result<(), RowsError> {
     if body.first != fold.head.archived + 1
@@ -24,10 +24,7 @@ pub(super) fn archived<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn backed_up<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    position: u64,
-) -> Result<(), RowsError> {
+pub(super) fn backed_up(fold: &mut Fold<'_>, position: u64) -> Result<(), RowsError> {
     if position >= fold.event.position {
         return Err(fold.invalid_event("it is about later events"));
     }

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Apply one event to the rows.
-pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> {
+pub fn evolve(rows: &mut dyn RowsMut, event: &Event) -> Result<(), RowsError> {
     let mut fold = Fold::begin(rows, event)?;
     match &event.payload {
         Payload::SessionCreated(body) => session::created(&mut fold, body)?,
@@ -113,8 +113,8 @@ pub fn evolve<R: RowsMut>(rows: &mut R, event: &Event) -> Result<(), RowsError> 
 
 /// State while one event is applied. Nearly every event changes the rows of the cluster and of its session, so both are
 /// read once and written once.
-struct Fold<'a, R> {
-    rows: &'a mut R,
+struct Fold<'a> {
+    rows: &'a mut dyn RowsMut,
     event: &'a Event,
     head: HeadRow,
     session: Option<Arc<SessionRow>>,
@@ -122,8 +122,8 @@ struct Fold<'a, R> {
     variable_key: Option<RowKey>,
 }
 
-impl<'a, R: RowsMut> Fold<'a, R> {
-    fn begin(rows: &'a mut R, event: &'a Event) -> Result<Self, RowsError> {
+impl<'a> Fold<'a> {
+    fn begin(rows: &'a mut dyn RowsMut, event: &'a Event) -> Result<Self, RowsError> {
         let mut head = match rows.take(&RowKey::Head)? {
             None => HeadRow::default(),
             Some(Row::Head(head)) => head,

@@ -1,12 +1,9 @@
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{NODES_MAX, NodeRow, Row, RowKey, RowsError, RowsExt, RowsMut, stored};
+use crate::{NODES_MAX, NodeRow, Row, RowKey, RowsError, RowsExt, stored};
 
-pub(super) fn put<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::NodePut,
-) -> Result<(), RowsError> {
+pub(super) fn put(fold: &mut Fold<'_>, body: &stored::NodePut) -> Result<(), RowsError> {
     let mut row = fold.rows.nodes()?.unwrap_or_default();
     let nodes = Arc::make_mut(&mut row);
     nodes.highest = nodes.highest.max(body.node);
@@ -28,7 +25,7 @@ pub(super) fn put<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn removed<R: RowsMut>(fold: &mut Fold<'_, R>, node: u64) -> Result<(), RowsError> {
+pub(super) fn removed(fold: &mut Fold<'_>, node: u64) -> Result<(), RowsError> {
     let mut row = fold.rows.nodes()?.unwrap_or_default();
     let nodes = Arc::make_mut(&mut row);
     let Some(removed) = nodes.nodes.remove(&node) else {

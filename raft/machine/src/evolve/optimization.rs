@@ -1,10 +1,10 @@
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{Lock, RowsError, RowsMut, stored};
+use crate::{Lock, RowsError, stored};
 
-pub(super) fn started<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn started(
+    fold: &mut Fold<'_>,
     body: &stored::OptimizationStarted,
 ) -> Result<(), RowsError> {
     let mut variable = fold.variable(&body.name)?;
@@ -28,7 +28,7 @@ pub(super) fn started<R: RowsMut>(
     fold.record_use()
 }
 
-pub(super) fn stopped<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<(), RowsError> {
+pub(super) fn stopped(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> {
     let mut row = fold.variable(name)?;
     Arc::make_mut(&mut row).lock = None;
     fold.put_variable(row);

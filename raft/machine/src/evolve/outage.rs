@@ -1,7 +1,7 @@
 use super::Fold;
-use crate::{Row, RowKey, RowsMut};
+use crate::{Row, RowKey};
 
-pub(super) fn ended<R: RowsMut>(fold: &mut Fold<'_, R>) {
+pub(super) fn ended(fold: &mut Fold<'_>) {
     fold.rows
         .put(RowKey::OutageEnd, Row::OutageEnd(fold.event.time_ms));
 }

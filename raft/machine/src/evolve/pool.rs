@@ -1,10 +1,7 @@
 use super::Fold;
-use crate::{PoolRow, Row, RowKey, RowsError, RowsExt, RowsMut, stored};
+use crate::{PoolRow, Row, RowKey, RowsError, RowsExt, stored};
 
-pub(super) fn put<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::PoolPut,
-) -> Result<(), RowsError> {
+pub(super) fn put(fold: &mut Fold<'_>, body: &stored::PoolPut) -> Result<(), RowsError> {
     let existing = fold.rows.pool(&body.name)?;
     fold.head.pools += u64::from(existing.is_none());
     fold.head.pools_position = fold.event.position;
@@ -20,7 +17,7 @@ pub(super) fn put<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn removed<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<(), RowsError> {
+pub(super) fn removed(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> {
     fold.rows
         .pool(name)?
         .ok_or_else(|| fold.invalid_event("its pool does not exist"))?;

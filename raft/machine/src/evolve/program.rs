@@ -1,12 +1,9 @@
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{Lifetime as _, ProgramRow, Row, RowKey, RowsError, RowsExt, RowsMut, stored};
+use crate::{Lifetime as _, ProgramRow, Row, RowKey, RowsError, RowsExt, stored};
 
-pub(super) fn put<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::ProgramPut,
-) -> Result<(), RowsError> {
+pub(super) fn put(fold: &mut Fold<'_>, body: &stored::ProgramPut) -> Result<(), RowsError> {
     let existing = fold
         .rows
         .program(&fold.event.session_id, &body.program_id)?;
@@ -45,7 +42,7 @@ pub(super) fn put<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn ended<R: RowsMut>(fold: &mut Fold<'_, R>, program_id: &str) -> Result<(), RowsError> {
+pub(super) fn ended(fold: &mut Fold<'_>, program_id: &str) -> Result<(), RowsError> {
     let existing = fold
         .rows
         .program(&fold.event.session_id, program_id)?
@@ -69,10 +66,7 @@ pub(super) fn ended<R: RowsMut>(fold: &mut Fold<'_, R>, program_id: &str) -> Res
 }
 
 /// After an outage, the time to live began again. List the program under its new deadline.
-pub(super) fn renewed<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    program_id: &str,
-) -> Result<(), RowsError> {
+pub(super) fn renewed(fold: &mut Fold<'_>, program_id: &str) -> Result<(), RowsError> {
     let mut row = fold
         .rows
         .program("", program_id)?

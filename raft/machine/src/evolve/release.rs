@@ -1,14 +1,9 @@
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{
-    PoolReleases, Release, RolloutOutcome, Row, RowKey, RowsError, RowsExt as _, RowsMut, stored,
-};
+use crate::{PoolReleases, Release, RolloutOutcome, Row, RowKey, RowsError, RowsExt as _, stored};
 
-pub(super) fn staged<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::ReleaseStaged,
-) -> Result<(), RowsError> {
+pub(super) fn staged(fold: &mut Fold<'_>, body: &stored::ReleaseStaged) -> Result<(), RowsError> {
     let event = fold.event;
     change(fold, &body.pool, |releases, _| {
         let is_same = |it: &&Release| it.digest == body.digest && it.size == body.size;
@@ -28,8 +23,8 @@ pub(super) fn staged<R: RowsMut>(
     })
 }
 
-pub(super) fn part_put<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn part_put(
+    fold: &mut Fold<'_>,
     body: &stored::ReleasePartPut,
 ) -> Result<(), RowsError> {
     let event = fold.event;
@@ -43,10 +38,7 @@ pub(super) fn part_put<R: RowsMut>(
     })
 }
 
-pub(super) fn ended<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::RolloutEnded,
-) -> Result<(), RowsError> {
+pub(super) fn ended(fold: &mut Fold<'_>, body: &stored::RolloutEnded) -> Result<(), RowsError> {
     let position = fold.event.position;
     change(fold, &body.pool, |releases, last_ended| {
         let candidate = releases.candidate.take()?;
@@ -62,10 +54,7 @@ pub(super) fn ended<R: RowsMut>(
     })
 }
 
-pub(super) fn pool_removed<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    pool: &str,
-) -> Result<(), RowsError> {
+pub(super) fn pool_removed(fold: &mut Fold<'_>, pool: &str) -> Result<(), RowsError> {
     if !fold.rows.releases()?.pools.contains_key(pool) {
         return Ok(());
     }
@@ -76,8 +65,8 @@ pub(super) fn pool_removed<R: RowsMut>(
 }
 
 /// Change the releases of a pool and `last_ended`. Then delete the parts that none of them needs any more.
-fn change<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+fn change(
+    fold: &mut Fold<'_>,
     pool: &str,
     change: impl FnOnce(&mut PoolReleases, &mut u64) -> Option<()>,
 ) -> Result<(), RowsError> {

@@ -18,7 +18,7 @@ pub const REQUESTS_KEPT_MS: u64 = 600_000;
 /// Maximum number of requests whose answers a session stores. Beyond it, the oldest are deleted.
 pub const REQUESTS_KEPT_MAX: u64 = 1_000_000;
 
-pub(super) fn keep<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
+pub(super) fn keep(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let event = fold.event;
     let request_id = &event.cause.request_id;
     let (Some(answer), false) = (&event.answer, request_id.is_empty()) else {
@@ -44,7 +44,7 @@ pub(super) fn keep<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> 
 }
 
 /// Delete the answer to the event's request, so that the request can be made again.
-fn forget<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
+fn forget(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let event = fold.event;
     let request_id = &event.cause.request_id;
     let (answers, request_id) = match event.session_id.as_str() {
@@ -61,7 +61,7 @@ fn forget<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
 
 /// Mark the end of the event's session, because its stored answers are deleted with it. Otherwise a retry of one of its
 /// requests would be treated as a first attempt.
-pub(super) fn session_ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
+pub(super) fn session_ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let event = fold.event;
     let mark = ended_session(&event.session_id);
     let key = RowKey::Request(String::new(), fold.head.answers.epoch, mark.clone());
@@ -92,7 +92,7 @@ fn outlives_session(event: &Event) -> bool {
 }
 
 /// Count one more answer and return its epoch.
-fn count_answer<R: RowsMut>(rows: &mut R, session_id: &str, epochs: &mut Kept, now_ms: u64) -> u64 {
+fn count_answer(rows: &mut dyn RowsMut, session_id: &str, epochs: &mut Kept, now_ms: u64) -> u64 {
     let is_old = now_ms.saturating_sub(epochs.began_ms) > REQUESTS_KEPT_MS;
     if (is_old && epochs.count >= REQUESTS_KEPT_MIN) || epochs.count >= REQUESTS_KEPT_MAX / 2 {
         if let Some(expired) = epochs.epoch.checked_sub(1) {

@@ -3,14 +3,10 @@ use std::sync::Arc;
 
 use super::{Fold, job, requests};
 use crate::{
-    Kept, Lifetime as _, Row, RowKey, RowPrefix, RowsError, RowsMut, SessionConfig, SessionRow,
-    stored,
+    Kept, Lifetime as _, Row, RowKey, RowPrefix, RowsError, SessionConfig, SessionRow, stored,
 };
 
-pub(super) fn created<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::SessionCreated,
-) -> Result<(), RowsError> {
+pub(super) fn created(fold: &mut Fold<'_>, body: &stored::SessionCreated) -> Result<(), RowsError> {
     let session = SessionRow {
         id: fold.event.session_id.clone(),
         metadata: body.metadata.clone(),
@@ -43,12 +39,12 @@ pub(super) fn created<R: RowsMut>(
 }
 
 /// The session gets another time to live, which begins now.
-pub(super) fn ttl_set<R: RowsMut>(fold: &mut Fold<'_, R>, ttl_ms: u64) -> Result<(), RowsError> {
+pub(super) fn ttl_set(fold: &mut Fold<'_>, ttl_ms: u64) -> Result<(), RowsError> {
     fold.session()?.revision = fold.event.revision;
     fold.renew(ttl_ms)
 }
 
-pub(super) fn ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
+pub(super) fn ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let session = fold.take_session()?;
     fold.head.sessions = fold.head.sessions.saturating_sub(1);
     fold.rows.delete(RowKey::Deadline(

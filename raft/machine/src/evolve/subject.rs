@@ -1,10 +1,7 @@
 use super::Fold;
-use crate::{Row, RowKey, RowsError, RowsExt, RowsMut, SubjectRow, stored};
+use crate::{Row, RowKey, RowsError, RowsExt, SubjectRow, stored};
 
-pub(super) fn put<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::SubjectPut,
-) -> Result<(), RowsError> {
+pub(super) fn put(fold: &mut Fold<'_>, body: &stored::SubjectPut) -> Result<(), RowsError> {
     if fold.rows.subject(&body.name)?.is_some() {
         return Err(fold.invalid_event("its subject has a key already"));
     }
@@ -21,7 +18,7 @@ pub(super) fn put<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn erased<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<(), RowsError> {
+pub(super) fn erased(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> {
     let mut row = fold
         .rows
         .subject(name)?

@@ -1,8 +1,8 @@
 use super::Fold;
-use crate::{Row, RowKey, RowsError, RowsExt, RowsMut, ToolRow, stored};
+use crate::{Row, RowKey, RowsError, RowsExt, ToolRow, stored};
 
-pub(super) fn registered<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn registered(
+    fold: &mut Fold<'_>,
     body: &stored::ToolsRegistered,
 ) -> Result<(), RowsError> {
     let session_id = &fold.event.session_id;

@@ -1,12 +1,9 @@
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{Row, RowKey, RowsError, RowsExt, RowsMut, UserRow, stored};
+use crate::{Row, RowKey, RowsError, RowsExt, UserRow, stored};
 
-pub(super) fn put<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::UserPut,
-) -> Result<(), RowsError> {
+pub(super) fn put(fold: &mut Fold<'_>, body: &stored::UserPut) -> Result<(), RowsError> {
     let mut users = fold.rows.users()?;
     let row = UserRow {
         roles: body.roles.clone(),
@@ -18,7 +15,7 @@ pub(super) fn put<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn removed<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<(), RowsError> {
+pub(super) fn removed(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> {
     let mut users = fold.rows.users()?;
     if Arc::make_mut(&mut users).remove(name).is_none() {
         return Err(fold.invalid_event("its user does not exist"));

@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Fold;
-use crate::{ListKey, RowKey, RowsError, RowsExt, RowsMut, Value, VariableRow, stored};
+use crate::{ListKey, RowKey, RowsError, RowsExt, Value, VariableRow, stored};
 
-pub(super) fn registered<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn registered(
+    fold: &mut Fold<'_>,
     body: &stored::VariableRegistered,
 ) -> Result<(), RowsError> {
     let value = fold.value(&body.value)?;
@@ -27,8 +27,8 @@ pub(super) fn registered<R: RowsMut>(
 }
 
 /// The row of a variable. That of a new one has no version yet.
-pub(super) fn find_or_create<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn find_or_create(
+    fold: &mut Fold<'_>,
     id: &str,
     name: &str,
     type_name: &str,
@@ -57,8 +57,8 @@ pub(super) fn find_or_create<R: RowsMut>(
     }))
 }
 
-pub(super) fn set<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn set(
+    fold: &mut Fold<'_>,
     name: &str,
     value: &Option<Value>,
     metadata: &BTreeMap<String, String>,
@@ -77,8 +77,8 @@ pub(super) fn set<R: RowsMut>(
 }
 
 /// Set the row's new version.
-pub(super) fn set_version<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn set_version(
+    fold: &mut Fold<'_>,
     row: &mut VariableRow,
     version: u64,
 ) -> Result<(), RowsError> {
@@ -100,7 +100,7 @@ pub(super) fn set_version<R: RowsMut>(
     Ok(())
 }
 
-pub(super) fn deleted<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<(), RowsError> {
+pub(super) fn deleted(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> {
     let session = fold.session()?;
     session.variables = session.variables.saturating_sub(1);
     session.locked.remove(name);
@@ -124,8 +124,8 @@ pub(super) fn deleted<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str) -> Result<
     fold.record_use()
 }
 
-pub(super) fn access_set<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
+pub(super) fn access_set(
+    fold: &mut Fold<'_>,
     body: &stored::VariableAccessSet,
 ) -> Result<(), RowsError> {
     let mut variable = fold.variable(&body.name)?;
@@ -137,7 +137,7 @@ pub(super) fn access_set<R: RowsMut>(
 }
 
 /// Delete the items of a value that is replaced.
-fn clear_items<R: RowsMut>(fold: &mut Fold<'_, R>, name: &str, value: &Value) {
+fn clear_items(fold: &mut Fold<'_>, name: &str, value: &Value) {
     if value.list_span().is_some() {
         let session_id = &fold.event.session_id;
         ListKey { session_id, name }.clear(fold.rows);

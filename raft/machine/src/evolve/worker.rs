@@ -1,10 +1,7 @@
 use super::Fold;
-use crate::{Binding, RowsError, RowsMut, stored};
+use crate::{Binding, RowsError, stored};
 
-pub(super) fn bound<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::WorkerBound,
-) -> Result<(), RowsError> {
+pub(super) fn bound(fold: &mut Fold<'_>, body: &stored::WorkerBound) -> Result<(), RowsError> {
     let binding = Binding {
         node: body.node,
         worker: body.worker.clone(),
@@ -13,7 +10,7 @@ pub(super) fn bound<R: RowsMut>(
     fold.record_use()
 }
 
-pub(super) fn unbound<R: RowsMut>(fold: &mut Fold<'_, R>, pool: &str) -> Result<(), RowsError> {
+pub(super) fn unbound(fold: &mut Fold<'_>, pool: &str) -> Result<(), RowsError> {
     fold.session()?.bindings.remove(pool);
     fold.record_use()
 }

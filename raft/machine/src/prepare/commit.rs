@@ -10,8 +10,8 @@ use crate::{
 
 /// Check and convert the values of a commit. Errors are stored in the command: if the caller has read old values, it
 /// must get a conflict instead.
-pub(super) fn prepare<R: Rows>(
-    rows: &R,
+pub(super) fn prepare(
+    rows: &dyn Rows,
     limits: &Limits,
     origin: &Origin,
     body: &mut Commit,

@@ -35,9 +35,9 @@ impl<'a> Changes<'a> {
     }
 
     /// Decide one change on rows that have the changes before it. `None` if it changes nothing.
-    pub(super) fn decide<R: Rows>(
+    pub(super) fn decide(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         change: &'a VariableChange,
     ) -> Result<Option<Payload>, DecideError> {
@@ -50,9 +50,9 @@ impl<'a> Changes<'a> {
         Ok(event)
     }
 
-    fn decide_event<R: Rows>(
+    fn decide_event(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         change: &'a VariableChange,
     ) -> Result<Option<Payload>, DecideError> {
@@ -96,9 +96,9 @@ impl<'a> Changes<'a> {
         Ok(Some(event))
     }
 
-    fn set<R: Rows>(
+    fn set(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         change: &VariableChange,
         value: &Result<Value, Rejection>,
@@ -130,9 +130,9 @@ impl<'a> Changes<'a> {
         Ok(Payload::VariableRegistered(new.event(rows, context)?))
     }
 
-    fn delete<R: Rows>(
+    fn delete(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         change: &VariableChange,
     ) -> Result<Payload, DecideError> {

@@ -5,9 +5,9 @@ use crate::commands::DecideError;
 use crate::commands::checks::Work;
 use crate::{Reason, Rejection, Rows, RowsExt, SEEN_MAX, SessionRow, Value};
 
-pub(super) fn check<R: Rows>(
+pub(super) fn check(
     body: &Commit,
-    rows: &R,
+    rows: &dyn Rows,
     session: &SessionRow,
     work: &mut Work,
 ) -> Result<(), DecideError> {
@@ -54,8 +54,8 @@ pub(super) fn check<R: Rows>(
     }
 }
 
-fn check_seen<R: Rows>(
-    rows: &R,
+fn check_seen(
+    rows: &dyn Rows,
     session_id: &str,
     seen: &SeenVariable,
     work: &mut Work,
@@ -80,8 +80,8 @@ fn check_seen<R: Rows>(
     Ok(())
 }
 
-fn check_expected<R: Rows>(
-    rows: &R,
+fn check_expected(
+    rows: &dyn Rows,
     session_id: &str,
     name: &str,
     expected: (u64, &Value),

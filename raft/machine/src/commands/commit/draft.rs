@@ -11,15 +11,15 @@ use crate::{Cause, Event, Overlay, Payload, Principal, Row, RowKey, Rows, RowsEr
 ///
 /// Events are applied to its rows only when a read may depend on them. Most commits only set variables that exist, and
 /// never need this.
-pub(in crate::commands) struct Draft<'a, R> {
-    base: &'a R,
+pub(in crate::commands) struct Draft<'a> {
+    base: &'a dyn Rows,
     context: Context<'a>,
     session_id: &'a str,
-    state: RefCell<State<'a, R>>,
+    state: RefCell<State<'a>>,
 }
 
-struct State<'a, R> {
-    rows: Overlay<&'a R>,
+struct State<'a> {
+    rows: Overlay<&'a dyn Rows>,
     /// The first events, which `rows` have.
     applied: Vec<Payload>,
     /// The later ones.
@@ -28,8 +28,12 @@ struct State<'a, R> {
     only_set: Option<BTreeSet<&'a str>>,
 }
 
-impl<'a, R: Rows> Draft<'a, R> {
-    pub(in crate::commands) fn new(rows: &'a R, context: Context<'a>, session_id: &'a str) -> Self {
+impl<'a> Draft<'a> {
+    pub(in crate::commands) fn new(
+        rows: &'a dyn Rows,
+        context: Context<'a>,
+        session_id: &'a str,
+    ) -> Self {
         Self {
             base: rows,
             context,
@@ -79,7 +83,7 @@ impl<'a, R: Rows> Draft<'a, R> {
         state.applied
     }
 
-    fn apply_pending(&self, state: &mut State<'a, R>) -> Result<(), RowsError> {
+    fn apply_pending(&self, state: &mut State<'a>) -> Result<(), RowsError> {
         for payload in state.pending.drain(..) {
             let event = Event {
                 position: self.context.position + state.applied.len() as u64,
@@ -101,7 +105,7 @@ impl<'a, R: Rows> Draft<'a, R> {
     }
 }
 
-impl<R: Rows> Rows for Draft<'_, R> {
+impl Rows for Draft<'_> {
     fn get(&self, key: &RowKey) -> Result<Option<Row>, RowsError> {
         let mut state = self.state.borrow_mut();
         // To set a variable changes no other variable.

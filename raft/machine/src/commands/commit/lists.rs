@@ -66,9 +66,9 @@ impl Current {
 impl Changes<'_> {
     /// Change the end of a list, and then keep at most `keep_last` items. `None` if nothing changes, because there is
     /// nothing to remove and nothing to add.
-    pub(super) fn change_list<R: Rows>(
+    pub(super) fn change_list(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         change: &VariableChange,
         list: &ListChange,
@@ -151,9 +151,9 @@ impl Changes<'_> {
     }
 
     /// Count the work of removing all items from index `kept` on, and return them if they are needed or were read.
-    fn removed<R: Rows>(
+    fn removed(
         &mut self,
-        rows: &R,
+        rows: &dyn Rows,
         name: &str,
         current: &Current,
         kept: u64,
@@ -179,9 +179,9 @@ impl Changes<'_> {
         }
     }
 
-    fn first_version<R: Rows>(
+    fn first_version(
         &self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         name: &str,
     ) -> Result<stored::ListChanged, DecideError> {
@@ -233,8 +233,8 @@ fn next_version(variable: &VariableRow) -> stored::ListChanged {
 }
 
 /// Read the items after the first `kept` ones, one chunk after the other.
-fn read_end<R: Rows>(
-    rows: &R,
+fn read_end(
+    rows: &dyn Rows,
     key: ListKey<'_>,
     span: ListSpan,
     kept: u64,

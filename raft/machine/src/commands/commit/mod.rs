@@ -154,7 +154,7 @@ pub enum CommittedCall {
 }
 
 impl CommittedCall {
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         match self {
             Self::Record(record) => {
                 let calls = vec![(**record).clone()];
@@ -206,7 +206,7 @@ impl CommandBody for Commit {
         seen.sum::<usize>() + changes.sum::<usize>() + call
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         self.decide_within(rows, context, &mut Work::new(context.limits))
     }
 }
@@ -219,9 +219,9 @@ impl Commit {
     }
 
     /// Decide the commit as a part of this work.
-    pub(super) fn decide_within<R: Rows>(
+    pub(super) fn decide_within(
         &self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         work: &mut Work,
     ) -> Result<Decision, DecideError> {

@@ -71,7 +71,7 @@ impl CommandBody for CommitJobs {
         self.commit.size_bytes() + submit + self.end.as_ref().map_or(0, |end| end.reason.len())
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;
         let session_id = &self.commit.session_id;
         let mut ended = None;

@@ -25,8 +25,8 @@ impl JobRules {
 pub(super) type Running = (Arc<JobRow>, Arc<AttemptRow>);
 
 /// The job of a session that this attempt runs.
-pub(super) fn running_job<R: Rows>(
-    rows: &R,
+pub(super) fn running_job(
+    rows: &dyn Rows,
     session_id: &str,
     call_id: &str,
 ) -> Result<Option<Running>, RowsError> {

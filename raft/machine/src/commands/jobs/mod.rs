@@ -33,8 +33,8 @@ use crate::{
 const LATER: &str = "later";
 
 /// The fence: refuse the command of an attempt that has ended, or of a call that it has made.
-pub(crate) fn check_fence<R: Rows>(
-    rows: &R,
+pub(crate) fn check_fence(
+    rows: &dyn Rows,
     context: Context<'_>,
     body: &Body,
 ) -> Result<(), DecideError> {
@@ -61,8 +61,8 @@ pub(crate) fn check_fence<R: Rows>(
 }
 
 /// Refuse to delete a session with open jobs, which would stay in the indexes.
-pub(super) fn check_no_open_jobs<R: Rows>(
-    rows: &R,
+pub(super) fn check_no_open_jobs(
+    rows: &dyn Rows,
     context: Context<'_>,
     session_id: &str,
 ) -> Result<(), DecideError> {

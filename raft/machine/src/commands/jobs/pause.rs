@@ -31,7 +31,7 @@ impl CommandBody for PauseJobs {
         self.reason.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;
         let pauses = rows.pauses()?;
         let changes = match (self.node, self.paused) {

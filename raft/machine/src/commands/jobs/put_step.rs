@@ -35,7 +35,7 @@ impl CommandBody for PutStep {
         self.result.len()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_id("the name of the step", &self.step)?;
         check_digest("digest", &self.digest)?;
         let bytes = self.result.len() as u64;

@@ -25,7 +25,7 @@ impl CommandBody for ReleaseJob {
     const HAS_VALUES: bool = false;
     const SINCE: u32 = ISOLATION_SINCE;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_id("session_id", &self.session_id)?;
         check_name_length(&self.name)?;
         let job = rows.open_job(&self.session_id, &self.name)?.filter(|job| {

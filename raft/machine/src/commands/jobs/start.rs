@@ -43,7 +43,7 @@ impl CommandBody for StartJob {
     const HAS_VALUES: bool = false;
     const SINCE: u32 = JOBS_SINCE;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;
         let node = self.check_fields()?;
         let answer = |position| Answer::CallStarted {

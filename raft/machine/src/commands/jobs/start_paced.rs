@@ -17,7 +17,7 @@ impl CommandBody for StartPacedJob {
     const HAS_VALUES: bool = false;
     const SINCE: u32 = PACING_SINCE;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let mut decision = self.start.decide(rows, context)?;
         // A copy of an accepted claim has no event, and does not count again.
         if let [Payload::JobStarted(started)] = &mut decision.events[..] {

@@ -87,7 +87,7 @@ impl CommandBody for StopJobs {
         jobs.sum()
     }
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;
         self.check_fields()?;
         if self.term != 0 && self.term != context.term {
@@ -149,9 +149,9 @@ impl StopJobs {
         Ok(())
     }
 
-    fn event<R: Rows>(
+    fn event(
         &self,
-        rows: &R,
+        rows: &dyn Rows,
         context: Context<'_>,
         job: &JobRow,
     ) -> Result<Option<Payload>, RowsError> {

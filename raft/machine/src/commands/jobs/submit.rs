@@ -88,9 +88,9 @@ impl SubmitJob {
     }
 
     /// Add the events of this submit to the draft. `parent` is the job that submits it, if any.
-    pub(super) fn decide<R: Rows>(
+    pub(super) fn decide(
         &self,
-        draft: &mut Draft<'_, R>,
+        draft: &mut Draft<'_>,
         session_id: &str,
         parent: Option<&JobRow>,
         work: &mut Work,
@@ -254,9 +254,9 @@ impl SubmitJob {
     }
 
     /// Check the jobs that this one waits for. Returns each name once.
-    fn check_awaited<R: Rows>(
+    fn check_awaited(
         &self,
-        rows: &R,
+        rows: &dyn Rows,
         session_id: &str,
         is_retry: bool,
         work: &mut Work,

@@ -20,7 +20,7 @@ impl CommandBody for WakeJob {
     const HAS_VALUES: bool = false;
     const SINCE: u32 = JOBS_SINCE;
 
-    fn decide<R: Rows>(&self, rows: &R, context: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         check_version(context)?;
         check_id("session_id", &self.session_id)?;
         check_name_length(&self.name)?;

@@ -1,9 +1,9 @@
 //! The line of a session: its serial jobs that are due, as a linked list. The first one has the turn.
 
 use super::Jobs;
-use crate::{JobPlace, JobRow, JobRows as _, LineLinks, RowKey, RowsError, RowsMut};
+use crate::{JobPlace, JobRow, JobRows as _, LineLinks, RowKey, RowsError};
 
-impl<R: RowsMut> Jobs<'_, R> {
+impl Jobs<'_> {
     /// The job is due. A serial one joins the line, unless it has kept its turn since an attempt.
     pub(super) fn wait_for_turn(&mut self, mut job: JobRow) -> Result<(), RowsError> {
         if job.serial && job.line.is_none() {

@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// Apply the event of a job, which also counts as a use of its session.
-pub(super) fn change<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    apply: impl FnOnce(&mut Jobs<'_, R>) -> Result<(), RowsError>,
+pub(super) fn change(
+    fold: &mut Fold<'_>,
+    apply: impl FnOnce(&mut Jobs<'_>) -> Result<(), RowsError>,
 ) -> Result<(), RowsError> {
     fold.record_use()?;
     if !fold.rows.keeps_jobs() {
@@ -49,7 +49,7 @@ pub(super) fn change<R: RowsMut>(
 }
 
 /// Delete the ended jobs of the event's session, which has no open ones.
-pub(super) fn session_ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), RowsError> {
+pub(super) fn session_ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let session_id = &fold.event.session_id;
     let jobs = fold.rows.session_jobs(session_id)?;
     if jobs.open > 0 {
@@ -67,10 +67,7 @@ pub(super) fn session_ended<R: RowsMut>(fold: &mut Fold<'_, R>) -> Result<(), Ro
     Ok(())
 }
 
-pub(super) fn paused<R: RowsMut>(
-    fold: &mut Fold<'_, R>,
-    body: &stored::JobsPaused,
-) -> Result<(), RowsError> {
+pub(super) fn paused(fold: &mut Fold<'_>, body: &stored::JobsPaused) -> Result<(), RowsError> {
     let mut pauses = fold.rows.pauses()?;
     match (body.node, body.paused) {
         (0, true) => (pauses.all, pauses.reason) = (true, body.reason.clone()),
@@ -86,14 +83,14 @@ pub(super) fn paused<R: RowsMut>(
 }
 
 /// The jobs of the event's session.
-pub(super) struct Jobs<'a, R> {
-    rows: &'a mut R,
+pub(super) struct Jobs<'a> {
+    rows: &'a mut dyn RowsMut,
     event: &'a Event,
     /// Written once, after the event.
     summary: SessionJobsRow,
 }
 
-impl<R: RowsMut> Jobs<'_, R> {
+impl Jobs<'_> {
     pub(super) fn submitted(&mut self, body: &stored::JobSubmitted) -> Result<(), RowsError> {
         let event = self.event;
         let session_id = &event.session_id;

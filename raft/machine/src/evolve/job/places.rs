@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use super::Jobs;
 use crate::{
-    JobPlace, JobRow, JobRows as _, JobState, Row, RowKey, RowPrefix, RowsError, RowsMut,
-    ToolJobsRow,
+    JobPlace, JobRow, JobRows as _, JobState, Row, RowKey, RowPrefix, RowsError, ToolJobsRow,
 };
 
 /// Minimum time for which an ended job is stored, in milliseconds.
@@ -16,7 +15,7 @@ pub const ENDED_JOBS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum number of ended jobs that a session stores. A job may be deleted once half as many have ended after it.
 pub const ENDED_JOBS_KEPT_MAX: u64 = 1_000_000;
 
-impl<R: RowsMut> Jobs<'_, R> {
+impl Jobs<'_> {
     /// Remove a job from the index of its place. [`Self::enter`] must follow.
     pub(super) fn leave(&mut self, job: &JobRow) -> Result<(), RowsError> {
         match &job.place {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Jobs, invalid_event};
-use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, RowsMut, stored};
+use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, stored};
 
-impl<R: RowsMut> Jobs<'_, R> {
+impl Jobs<'_> {
     pub(in crate::evolve) fn step_stored(
         &mut self,
         body: &stored::JobStepStored,

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # RocksDB is built once per machine and shared by all clones: .cargo/config.toml includes the file that `use_rocksdb` links.
-# Development builds use conda-forge's library where micromamba is installed. Everything else compiles it from source.
+# Development builds use conda-forge's library where micromamba is installed. The scripts' optimized builds compile it from source.
 #
 # The crate librocksdb-sys would compile each source file by itself, which takes five times the processor time of compiling
 # a few files that include all others. The flags are those of the crate's build script.
@@ -45,7 +45,8 @@ rocksdb_dir() {
 # use_rocksdb: provide the library for development builds.
 use_rocksdb() {
     local dir compiled
-    dir=$cache/rocksdb-$(crate_version librocksdb-sys)-conda-forge compiled=$(rocksdb_dir)
+    compiled=$(rocksdb_dir)
+    dir=$compiled-conda-forge
     if [ ! -f "$dir/librocksdb.a" ] && { [ -f "$compiled/librocksdb.a" ] || ! locked rocksdb download_rocksdb "$dir"; }; then
         dir=$compiled
         [ -f "$dir/librocksdb.a" ] || locked rocksdb build_rocksdb "$dir"

@@ -174,6 +174,18 @@ impl Remote {
         })
     }
 
+    /// Wait for a request, unless the backup is stopped first.
+    fn block_on<T>(&self, request: impl Future<Output = T>) -> io::Result<T> {
+        let mut abandoned = self.abandoned.clone();
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = abandoned.changed() => Err(io::Error::other("the backup was stopped")),
+                result = request => Ok(result),
+            }
+        })
+    }
+
     /// Wait for a request that reads the event at a position.
     fn wait<T>(
         &self,
@@ -186,15 +198,7 @@ impl Remote {
             let message = format!("the node cannot read event {position} from its archive");
             return Err(io::Error::new(ErrorKind::NotFound, message));
         }
-        let mut abandoned = self.abandoned.clone();
-        let result = self.runtime.block_on(async {
-            tokio::select! {
-                biased;
-                _ = abandoned.changed() => Err(io::Error::other("the backup was stopped")),
-                result = request => Ok(result),
-            }
-        });
-        result?.map_err(|error| match error {
+        self.block_on(request)?.map_err(|error| match error {
             ClientError::Data(cause) => io::Error::new(ErrorKind::NotFound, cause.text),
             ClientError::Unavailable(ref cause) if is_dropped => {
                 // The failed read has made the node check its archive.
@@ -233,8 +237,12 @@ impl backup::Original for Remote {
     }
 
     fn root(&self, size: u64) -> io::Result<Vec<u8>> {
-        let proof = self.wait(size, self.source.client.prove_consistency(size, size))?;
-        Ok(proof.old_root.to_vec())
+        // Unlike a checkpoint, this request reads no event.
+        let proof = self.block_on(self.source.client.prove_consistency(size, size))?;
+        Ok(proof
+            .map_err(|error| as_io(error.into()))?
+            .old_root
+            .to_vec())
     }
 
     fn events(&self, from: u64, to: u64) -> Events<'_> {

@@ -22,7 +22,7 @@ from google import adk
 from google.adk.agents import RunConfig
 from google.adk.models import BaseLlm, LlmRequest, LlmResponse
 from google.adk.sessions.base_session_service import GetSessionConfig
-from google.genai.types import ModelContent, UserContent
+from google.genai.types import ModelContent, Part, UserContent
 from langchain_core.messages import AIMessage, HumanMessage
 from langgraph.graph import START, MessagesState, StateGraph
 
@@ -173,6 +173,36 @@ def test_example(
     assert capsys.readouterr().out == "You began with: My name is Ann.\n" * 2
 
 
+@in_loop
+async def test_the_adk_example_resumes_a_turn(cluster: LocalCluster) -> None:
+    ran: list[str] = []
+
+    def book() -> str:
+        """Book a table."""
+        ran.append("book")
+        return "booked"
+
+    class Flaky(BaseLlm):
+        async def generate_content_async(self, *_: Any, **__: Any) -> AsyncGenerator[LlmResponse, None]:
+            ran.append("model")
+            if ran.count("model") == 2:
+                raise ConnectionError
+            part = Part(text="Done.") if "book" in ran else Part.from_function_call(name="book", args={})
+            yield LlmResponse(content=ModelContent([part]))
+
+    answer = runpy.run_path(str(ROOT / "python/examples/google_adk_chat.py"))["answer"]
+    service = SnakepitSessionService(cluster.endpoints, prefix=new_prefix())
+    agent = adk.Agent(name="assistant", model=Flaky(model="flaky"), tools=[book])
+    runner = adk.Runner(app_name="chat", agent=agent, session_service=service, auto_create_session=True)
+    with pytest.raises(ConnectionError):
+        await answer(runner, "key", "A table?")
+    assert [await answer(runner, "key", "A table?") for _ in range(2)] == ["Done.", "Done."]
+    assert ran == ["model", "book", "model", "model"]
+    session = await service.get_session(app_name="chat", user_id="ann", session_id="first")
+    assert [event.author for event in session.events if event.content] == ["user", *["assistant"] * 3]
+    await service.close()
+
+
 @examples_of("docs/guides/frameworks.md", language="py")
 def test_manual(
     examples: list[Block],
@@ -182,7 +212,7 @@ def test_manual(
 ) -> None:
     """The blocks have the language `py`, so that test_pages.py need not install the frameworks again."""
     monkeypatch.setenv("SNAKEPIT_ENDPOINTS", ",".join(cluster.endpoints))
-    assert len(examples) == 6
+    assert len(examples) == 7
     for block in (example.text for example in examples):
         exec(compile(block, "docs/guides/frameworks.md", "exec"), {"__name__": "manual"})
         assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", block)

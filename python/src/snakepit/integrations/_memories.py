@@ -32,9 +32,10 @@ from snakepit._values import _encoding
 from snakepit._values._variable import Variable
 from snakepit.errors import Invalid
 from snakepit.integrations import _parts
+from snakepit.integrations._sealing import locate, locate_for_write
 from snakepit.integrations._storage import (
     Commit,
-    all_sessions,
+    all_chats,
     create_session,
     despite_conflicts,
     digest,
@@ -86,7 +87,7 @@ class Memories:
 
     def _read(self, op: Op) -> Steps[Result]:
         if isinstance(op, GetOp):
-            scope = self._scope(op.namespace)
+            scope = yield from locate(self._scope(op.namespace))
             _, entries = yield from despite_conflicts(lambda: _read_bucket(scope, _bucket_of(op.key)))
             return _to_item(Item, op.namespace, entries[op.key]) if op.key in entries else None
         if isinstance(op, SearchOp):
@@ -102,7 +103,7 @@ class Memories:
     def _search(self, op: SearchOp) -> Steps[list[SearchItem]]:
         best: list[SearchItem] = []
         for namespace in (yield from self._namespaces(tuple(op.namespace_prefix))):
-            scope = self._scope(namespace)
+            scope = yield from locate(self._scope(namespace))
             for entry in (yield from _read_all(scope)):
                 if all(_matches(entry[3].get(key), wanted) for key, wanted in (op.filter or {}).items()):
                     best.append(_to_item(SearchItem, namespace, entry))  # noqa: PERF401
@@ -113,16 +114,16 @@ class Memories:
     def _namespaces(self, start: Namespace) -> Steps[list[Namespace]]:
         """The namespaces that begin with these labels and have items."""
         found = []
-        for info in (yield from all_sessions(f"{self._scope(start[:_LABELS_MAX]).id}*")):
+        for plain_id, info in (yield from all_chats(f"{self._scope(start[:_LABELS_MAX]).id}*")).items():
             if info.variables and "namespace" in info.metadata:
                 namespace = tuple(json.loads(info.metadata["namespace"]))
                 # The pattern also matches longer labels, and the sessions of a store with a longer prefix.
-                if namespace[: len(start)] == start and info.id == self._scope(namespace).id:
+                if namespace[: len(start)] == start and plain_id == self._scope(namespace).id:
                     found.append(namespace)
         return found
 
     def _write(self, namespace: Namespace, bucket: str, values: Mapping[str, Any]) -> Steps[None]:
-        scope = self._scope(namespace)
+        scope = yield from locate_for_write(self._scope(namespace))
 
         def write() -> Steps[None]:
             variable, entries = yield from _read_bucket(scope, bucket)
@@ -145,7 +146,7 @@ class Memories:
                 scope, build, lambda: create_session(scope, None, {"namespace": namespace})
             )
 
-        return despite_conflicts(write)
+        yield from despite_conflicts(write)
 
     def _scope(self, namespace: Namespace) -> Scope:
         names = [name_for(label) for label in namespace[:_LABELS_MAX]]

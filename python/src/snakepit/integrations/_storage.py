@@ -20,6 +20,7 @@ from snakepit._transport import _methods, _status
 from snakepit._values._variable import Variable
 from snakepit.errors import Conflict, Invalid, SessionNotFoundError, VariableNotFoundError
 from snakepit.integrations._fenced import fence
+from snakepit.integrations._sealing import NO_USE, SEALED, is_erased, subject_of
 
 T = TypeVar("T")
 
@@ -87,7 +88,7 @@ def create_session(scope: Scope, ttl_s: int | None, ids: Mapping[str, Any]) -> S
             enable_caching=False,
             cache_ttl_s=0,
             enable_telemetry=False,
-            subject="",
+            subject=subject_of(scope),
         )
 
     return within_ttl_limits(TTL_MAX_S, create) if ttl_s is None else create(ttl_s)
@@ -110,7 +111,7 @@ def apply_ttl(scope: Scope, ttl_s: int | None) -> Steps[None]:
 
 def without_use(scope: Scope) -> Scope:
     """The same session, for reads that do not extend its life."""
-    return scope.with_metadata((("x-snakepit-use", "no"),))
+    return scope.with_metadata(NO_USE)
 
 
 def despite_conflicts(operation: Callable[[], Steps[T]]) -> Steps[T]:
@@ -143,12 +144,21 @@ def all_sessions(pattern: str) -> Steps[list[sessions.SessionInfo]]:
     return all_items(sessions.list_sessions(pattern))
 
 
+def all_chats(pattern: str) -> Steps[dict[str, sessions.SessionInfo]]:
+    """The matching sessions and their sealed forms, by the id without `sealed:`. Skips erased ones."""
+    found = {info.id: info for info in (yield from all_sessions(pattern))}
+    for info in (yield from all_sessions(SEALED + pattern)):
+        if not (yield from is_erased(info.id)):
+            found[info.id.removeprefix(SEALED)] = info
+    return found
+
+
 def find_sessions(pattern: str, *names: str) -> Steps[list[tuple[str, list[Any]]]]:
     """The id of each matching session that has the metadata `names`, with the ids that they contain."""
-    found = yield from all_sessions(pattern)
+    found = yield from all_chats(pattern)
     return [
-        (info.id, [json.loads(info.metadata[name]) for name in names])
-        for info in found
+        (plain_id, [json.loads(info.metadata[name]) for name in names])
+        for plain_id, info in found.items()
         if all(name in info.metadata for name in names)
     ]
 

@@ -23,12 +23,12 @@ from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 from snakepit import errors
-from snakepit._client._ops import sessions
 from snakepit._client._scope import Scope, Steps
 from snakepit._transport import _connection_string
 from snakepit.integrations import _adk_state, _parts
 from snakepit.integrations._adk_state import HEAD, Layout
 from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._sealing import delete, locate, locate_for_write
 from snakepit.integrations._storage import (
     Cluster,
     Commit,
@@ -151,7 +151,7 @@ class SnakepitSessionService(BaseSessionService):
     async def delete_session(self, *, app_name: str, user_id: str, session_id: str) -> None:
         """Delete a session if it exists. User and app state is kept."""
         session_id = await self._stored_id(app_name, user_id, session_id)
-        await self._connection.send(sessions.close(self._scope(app_name, user_id, session_id), force=False))
+        await self._connection.run(delete(self._scope(app_name, user_id, session_id)))
 
     async def get_user_state(self, *, app_name: str, user_id: str) -> dict[str, Any]:
         """Return a user's state, without the `user:` prefix on its keys."""
@@ -186,13 +186,19 @@ class SnakepitSessionService(BaseSessionService):
     async def _stored_id(self, app_name: str, user_id: str, session_id: str) -> str:
         """ADK's services remove spaces around an id, unless a session is stored with them."""
         if session_id != session_id.strip():
-            layout = await self._connection.run(Layout.read(self._scope(app_name, user_id, session_id)))
+            scope = await self._connection.run(locate(self._scope(app_name, user_id, session_id)))
+            layout = await self._connection.run(Layout.read(scope))
             if layout.head is None:
                 return session_id.strip()
         return session_id
 
     async def _state_of(self, *ids: str) -> dict[str, Any]:
-        _, state = await self._connection.run(despite_conflicts(lambda: _adk_state.read(self._scope(*ids))))
+        try:
+            scope = await self._connection.run(locate(self._scope(*ids)))
+        except errors.Refused:
+            # The user's state was erased, but their unsealed sessions remain.
+            return {}
+        _, state = await self._connection.run(despite_conflicts(lambda: _adk_state.read(scope)))
         return state
 
     async def _shared_state(self, app_name: str, user_id: str) -> dict[str, Any]:
@@ -200,10 +206,11 @@ class SnakepitSessionService(BaseSessionService):
         return of_app | of_user
 
     async def _read(self, scope: Scope, ids: tuple[str, ...], config: GetSessionConfig) -> Session | None:
+        scope = await self._connection.run(locate(scope))
         return await self._connection.run(despite_conflicts(lambda: _read_session(scope, ids, config)))
 
     def _create(self, session: Session, delta: Mapping[str, Any]) -> Steps[None]:
-        scope = self._scope(session.app_name, session.user_id, session.id)
+        scope = yield from locate_for_write(self._scope(session.app_name, session.user_id, session.id))
         ids = {"app_name": session.app_name, "user_id": session.user_id, "session_id": session.id}
 
         def build(upload: _parts.Upload) -> Steps[Commit]:
@@ -222,7 +229,7 @@ class SnakepitSessionService(BaseSessionService):
 
     def _append(self, session: Session, events: list[Event]) -> Steps[float]:
         """Returns the new time of the session."""
-        scope = self._scope(session.app_name, session.user_id, session.id)
+        scope = yield from locate_for_write(self._scope(session.app_name, session.user_id, session.id))
         stored = [_parts.pack(_to_json(event), "an event") for event in events]
         delta: dict[str, Any] = {}
         for event in events:
@@ -257,7 +264,11 @@ class SnakepitSessionService(BaseSessionService):
         for prefix, ids in ((State.APP_PREFIX, app), (State.USER_PREFIX, app | {"user_id": session.user_id})):
             changes = {key: value for key, value in delta.items() if key.startswith(prefix)}
             if changes:
-                yield from _adk_state.write_shared(self._scope(*ids.values()), ids, changes)
+                scope = self._scope(*ids.values())
+                # All users share the state of the app, so it must outlive the erasure of one.
+                if prefix == State.USER_PREFIX:
+                    scope = yield from locate_for_write(scope)
+                yield from _adk_state.write_shared(scope, ids, changes)
 
 
 def _parse_uri(uri: str, prefix: str, ttl_s: int | None) -> tuple[str, str, int | None]:

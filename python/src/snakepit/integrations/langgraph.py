@@ -34,13 +34,13 @@ from snakepit.integrations._checkpoints.records import Query
 from snakepit.integrations._checkpoints.serializer import Serializer
 from snakepit.integrations._checkpoints.threads import Threads, while_in_use
 from snakepit.integrations._memories import Memories
-from snakepit.integrations._turns import aturn_input, turn_input
+from snakepit.integrations._turns import astream_turn, aturn_input, turn_input
 
 if TYPE_CHECKING:
     # Since langgraph-checkpoint 4.1.
     from langgraph.checkpoint.base import DeltaChannelHistory
 
-__all__ = ["SnakepitSaver", "SnakepitStore", "aturn_input", "turn_input"]
+__all__ = ["SnakepitSaver", "SnakepitStore", "astream_turn", "aturn_input", "turn_input"]
 
 
 class _Clients:
@@ -324,6 +324,7 @@ class SnakepitSaver(_Clients, BaseCheckpointSaver[int]):
             return
         copy = yield from self._threads.read(source_id, rewrite.read_all)
         if copy is not None:
+            yield from self._threads.seal_like(target_id, source_id)
             yield from self._threads.write(target_id, lambda lists: rewrite.add(lists, copy))
 
     def _prune(self, thread_ids: Sequence[str], strategy: str) -> Steps[None]:

@@ -7,9 +7,9 @@ import contextlib
 import dataclasses
 import sys
 from collections.abc import Awaitable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
-from snakepit._client._ops import commits, sessions
+from snakepit._client._ops import commits
 from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._transport import _methods
@@ -17,6 +17,7 @@ from snakepit.errors import Conflict, SessionNotFoundError, VariableNotFoundErro
 from snakepit.integrations import _parts
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._parts import Packed, Upload
+from snakepit.integrations._sealing import delete, locate, locate_for_write
 from snakepit.integrations._storage import (
     Cluster,
     Commit,
@@ -26,6 +27,7 @@ from snakepit.integrations._storage import (
     despite_conflicts,
     find_variable,
     name_for,
+    read_list,
     seen,
 )
 
@@ -33,13 +35,17 @@ with needs_extra("openai-agents"):
     from agents import TResponseInputItem
     from agents.memory.session_settings import SessionSettings, resolve_session_limit
 
-__all__ = ["SnakepitSession"]
+from snakepit.integrations._agents_turns import stream_turn
+
+__all__ = ["SnakepitSession", "stream_turn"]
 
 T = TypeVar("T")
 
 _ITEMS: Final = "items"
 # This variable changes whenever the list gets a reference to parts. Most chats do not have it.
 _HAS_PARTS: Final = "has_parts"
+# For each turn of `stream_turn`: its key, and the position of its first entry in the items.
+_TURNS: Final = "turns"
 
 
 class SnakepitSession:
@@ -88,67 +94,84 @@ class SnakepitSession:
 
     async def clear_session(self) -> None:
         """Remove all items. This deletes the session, so it no longer counts toward the session limit."""
-        await _to_completion(self._connection.send(sessions.close(self._scope, force=False)))
+        await _to_completion(self._connection.run(delete(self._scope)))
 
     async def close(self) -> None:
         """Close the client if this object created it. The items remain in the cluster."""
         await self._connection.close()
 
+    def _create(self, scope: Scope) -> Steps[bool]:
+        return create_session(scope, self._ttl_s, {"session_id": self.session_id})
+
+    def _begin_turn(self, key: str) -> Steps[list[Any]]:
+        """Make this turn the last one of the history, and return the items that it already has."""
+        scope = yield from locate_for_write(self._scope)
+        turns = yield from read_list(scope, _TURNS, 0)
+        own = next((index for index in reversed(range(len(turns))) if turns[index][0] == key), None)
+        length = (yield from _read_end(scope)).length
+        if own is None:
+            yield from self._create(scope)
+            yield Commit(scope).extend(_TURNS, [[key, length]]).call()
+            return []
+        (_, start), *later = turns[own:]
+        entries = yield from read_list(scope, _ITEMS, start)
+        if later:
+            # After `pop_item`, a later turn can start before this one.
+            size = max(0, min(len(entries), *(position - start for _, position in later)))
+            turns = [*([other, position - size] for other, position in later), [key, length - size]]
+            commit = Commit(scope).change_list(_TURNS, pb.ListChange(remove_last=len(turns)), turns)
+            change = pb.ListChange(remove_last=len(entries), expected_length=length)
+            yield commit.change_list(_ITEMS, change, entries[size:] + entries[:size]).call()
+            entries = entries[:size]
+        return (yield from _parts.read(scope, entries))
+
     def _last(self, count: int) -> Steps[list[Any]]:
+        scope = yield from locate(self._scope)
         try:
-            entries = yield from commits.last(self._scope, _ITEMS, count)
+            entries = yield from commits.last(scope, _ITEMS, count)
         except SessionNotFoundError:
             return []
-        return (yield from _parts.read_last(self._scope, entries, count))
+        return (yield from _parts.read_last(scope, entries, count))
 
     def _add(self, items: list[Packed]) -> Steps[None]:
-        yield from apply_ttl(self._scope, self._ttl_s)
+        scope = yield from locate_for_write(self._scope)
+        yield from apply_ttl(scope, self._ttl_s)
         yield from _parts.write(
-            self._scope,
-            lambda upload: self._change(upload, pb.ListChange(), items),
-            lambda: create_session(self._scope, self._ttl_s, {"session_id": self.session_id}),
+            scope, lambda upload: _change(scope, upload, pb.ListChange(), items), lambda: self._create(scope)
         )
 
-    def _change(self, upload: Upload, change: pb.ListChange, items: list[Packed]) -> Steps[Commit]:
-        commit = Commit(self._scope).change_list(_ITEMS, change, (yield from upload.fit(items)))
-        return commit.set(_HAS_PARTS, value=True) if upload.has_parts else commit
-
     def _pop(self) -> Steps[Any]:
+        scope = yield from locate(self._scope)
         try:
             try:
-                return (yield from self._pop_plain(seen(_HAS_PARTS, None), None))
+                return (yield from self._pop_plain(scope, seen(_HAS_PARTS, None), None))
             except Conflict:
-                return (yield from despite_conflicts(self._pop_any))
+                return (yield from despite_conflicts(lambda: self._pop_any(scope)))
         except SessionNotFoundError:
             return None
 
-    def _pop_plain(self, has_parts: pb.Seen, length: int | None) -> Steps[Any]:
+    def _pop_plain(self, scope: Scope, has_parts: pb.Seen, length: int | None) -> Steps[Any]:
         """Remove the last entry, which is no reference as long as both conditions hold."""
         change = pb.ListChange(remove_last=1, return_removed=True, expected_length=length)
-        commit = Commit(self._scope, has_parts).change_list(_ITEMS, change)
+        commit = Commit(scope, has_parts).change_list(_ITEMS, change)
         changed: Mapping[str, pb.Changed] = yield commit.call()
         removed = changed[_ITEMS].removed
-        return _parts.unpack(self._scope.decode(removed[0], b"")) if removed else None
+        return _parts.unpack(scope.decode(removed[0], b"")) if removed else None
 
-    def _pop_any(self) -> Steps[Any]:
-        scope = self._scope
+    def _pop_any(self, scope: Scope) -> Steps[Any]:
         has_parts = seen(_HAS_PARTS, (yield from find_variable(scope, _HAS_PARTS)))
-        request = pb.ReadListRequest(
-            session_id=scope.id, variable_identifier=_ITEMS, limit=1, newest_first=True
-        )
-        try:
-            end: pb.ReadListResponse = yield scope.call(_methods.READ_LIST, request, lambda end: end)
-        except VariableNotFoundError:
+        end = yield from _read_end(scope)
+        if not end.length:
             return None
         entries = [scope.decode(item, b"") for item in end.items]
         lists = _parts.lists_of(entries)
         if not lists:
-            return (yield from self._pop_plain(has_parts, end.length))
+            return (yield from self._pop_plain(scope, has_parts, end.length))
         *others, last = yield from _parts.read(scope, entries)
 
         def replace(upload: Upload) -> Steps[Commit]:
             change = pb.ListChange(remove_last=1, expected_length=end.length)
-            commit = yield from self._change(upload, change, [_parts.pack(item) for item in others])
+            commit = yield from _change(scope, upload, change, [_parts.pack(item) for item in others])
             return commit.require(has_parts).delete(*lists)
 
         try:
@@ -158,6 +181,20 @@ class SnakepitSession:
                 f"another process has removed the last item of {scope.id}", hint="retry"
             ) from error
         return last
+
+
+def _change(scope: Scope, upload: Upload, change: pb.ListChange, items: list[Packed]) -> Steps[Commit]:
+    commit = Commit(scope).change_list(_ITEMS, change, (yield from upload.fit(items)))
+    return commit.set(_HAS_PARTS, value=True) if upload.has_parts else commit
+
+
+def _read_end(scope: Scope) -> Steps[pb.ReadListResponse]:
+    """The last entry of the items, and their number."""
+    request = pb.ReadListRequest(session_id=scope.id, variable_identifier=_ITEMS, limit=1, newest_first=True)
+    try:
+        return cast("pb.ReadListResponse", (yield scope.call(_methods.READ_LIST, request, lambda end: end)))
+    except (SessionNotFoundError, VariableNotFoundError):
+        return pb.ReadListResponse()
 
 
 def _as_settings(settings: SessionSettings | dict[str, Any] | None) -> SessionSettings | None:

@@ -7,10 +7,11 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
-from snakepit._client._ops import commits, sessions
+from snakepit._client._ops import commits
 from snakepit._client._scope import Pause, Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit.errors import Conflict, SessionNotFoundError
+from snakepit.integrations import _sealing
 from snakepit.integrations._checkpoints.lists import SIDE, Lists
 from snakepit.integrations._storage import (
     Commit,
@@ -49,13 +50,22 @@ class Threads:
         # The pattern also matches the threads of a checkpointer whose prefix is longer.
         return [thread_id for name, (thread_id,) in found if name == self._scope(thread_id).id]
 
+    def seal_like(self, thread_id: str, source_id: str) -> Steps[None]:
+        """Create a thread with the subject of another one, if that one is sealed."""
+        if subject := _sealing.subject_of((yield from _sealing.locate(self._scope(source_id)))):
+            scope = yield from _sealing.locate_for_write(self._scope(thread_id), subject)
+            yield from create_session(scope, self._ttl_s, {"thread_id": thread_id})
+
     def delete(self, thread_id: str) -> Steps[None]:
         """Delete a thread, if it exists."""
-        yield sessions.close(self._scope(thread_id), force=False)
+        yield from _sealing.delete(self._scope(thread_id))
         self._forget(thread_id)
 
     def write(self, thread_id: str, operation: Callable[[Lists], Steps[None]]) -> Steps[None]:
         """Run an operation that ends with a write. Creates the thread if it does not exist."""
+        if _sealing.sealed_caller():
+            # A cached thread may belong to another subject.
+            yield from _sealing.locate_for_write(self._scope(thread_id))
 
         def write(lists: Lists) -> Steps[None]:
             if not lists.has_ttl:
@@ -99,7 +109,7 @@ class Threads:
             if thread_id in self._cached:
                 self._cached.move_to_end(thread_id)
                 return self._cached[thread_id]
-        scope = self._scope(thread_id)
+        scope = yield from (_sealing.locate_for_write if creates else _sealing.locate)(self._scope(thread_id))
         side = yield from find_variable(scope, SIDE)
         if side is not None:
             lists = Lists(scope, side.value, (seen(SIDE, side),))

@@ -111,8 +111,9 @@ class _Turn:
             await given.on_llm_end(context, agent, response)
 
         async def on_tool_end(context: Any, agent: Any, tool: Any, result: Any) -> None:
-            if call := getattr(context, "tool_call", None):
-                self.round.append(ItemHelpers.tool_call_output_item(call, result))
+            # Only the SDK can encode the output of a tool that has an output schema.
+            if getattr(context, "tool_call", None) and not getattr(tool, "output_json_schema", None):
+                self.round.append(ItemHelpers.tool_call_output_item(context.tool_call, result))
                 if _open_calls(self.round):
                     await self.add_items(self.round)
             await given.on_tool_end(context, agent, tool, result)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import MutableSequence
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -29,13 +30,13 @@ def fields_of(message: Message) -> dict[str, Any]:
 
 def _decode(field: Any, content: Any) -> Any:
     if field.name.endswith(_JSON):
-        if field.is_repeated:
+        if isinstance(content, MutableSequence):
             return [_encoding.decode_json(text.encode()) for text in content]
         return _encoding.decode_json(content.encode()) if content else {}
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         # The other maps contain texts.
         return sorted(content) if field.name == "tools" else dict(content)
-    if field.is_repeated:
+    if isinstance(content, MutableSequence):
         return [_item(item) for item in content]
     return _item(content)
 

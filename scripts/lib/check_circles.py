@@ -21,7 +21,7 @@ FOLDERS = ["proto", "storage", "raft", "node", "cluster-tests"]
 LAYERS = {
     "node/daemon": """
         run web ops services calls runner transactions dispatch tools jobs retention gate replica
-        messages peers listen telemetry system shares failure locks
+        messages request peers listen telemetry system quota failure locks
     """,
 }
 # A path from the root of a crate, such as ("calls", "accept").

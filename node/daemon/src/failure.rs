@@ -1,11 +1,12 @@
-//! Converts all errors to gRPC statuses. The message says what happened and what to do. The metadata contains the kind
-//! of the error, whether the request may have taken effect, and its details: the reason, the missing object and
-//! the limit.
+//! Converts every error to a gRPC status. The message says what happened and what to do about it. The metadata carries
+//! the error's kind, whether the request may have taken effect, and details: the reason, the missing object and the
+//! limit.
 
 use std::error::Error;
 use std::fmt::Display;
 use std::io;
 
+use snakepit_client::JobId;
 use snakepit_machine::{Details, Limits, Reason, Rejection, RejectionKind, wording};
 use snakepit_pool::{CallError, CallErrorKind};
 use snakepit_proto::headers;
@@ -26,8 +27,8 @@ snakepit_machine::text_enum! {
         Refused = "refused",
         Denied = "denied",
         Exhausted = "exhausted",
-        /// A node refuses a call because the call would have to wait there. The node that sent the call then tries a
-        /// different one. Clients never see this kind.
+        /// The call would have to queue on this node, so the forwarding node should try another. Clients never see this
+        /// kind.
         Busy = "busy",
         /// The client of a watch reads too slowly.
         FellBehind = "fell_behind",
@@ -59,7 +60,7 @@ pub enum Failure {
     /// The current state does not allow the request.
     #[error("{0}")]
     Refused(String),
-    /// This node is overloaded. The limit may have a setting.
+    /// This node is overloaded. Names the setting that controls the limit, if there is one.
     #[error("{0}")]
     Exhausted(String, Option<&'static str>),
     /// The client of a watch reads too slowly. It can continue after this position. An export has none.
@@ -98,7 +99,7 @@ fn storage_message(error: &io::Error) -> String {
 }
 
 impl Failure {
-    /// The caller lacks a right.
+    /// The caller lacks a permission.
     pub(crate) fn denied(message: String) -> Self {
         Rejection::new(RejectionKind::Denied, message).into()
     }
@@ -121,30 +122,28 @@ impl Failure {
         Self::Remote(marked_status(Code::Unknown, kind, true, message))
     }
 
-    /// The same failure after an earlier step of the request has taken effect. `message` makes the new text from the old.
+    /// Marks a failure that came after an earlier step of the request took effect. `message` rewrites its text.
     pub(crate) fn partly_done(self, message: impl FnOnce(&str) -> String) -> Self {
         let status = self.into_status();
         Self::Remote(maybe_done_with(&status, message(status.message())))
     }
 
-    /// The same failure for a call that has become the job with this id.
-    pub(crate) fn of_job(self, id: &str) -> Self {
+    /// Adds the id of the job that the request submitted.
+    pub(crate) fn with_job_id(self, id: &JobId) -> Self {
         let mut status = self.into_status();
-        headers::insert_text(status.metadata_mut(), headers::JOB, id);
+        headers::insert_text(status.metadata_mut(), headers::JOB, &id.to_string());
         Self::Remote(status)
     }
 
-    /// The same failure, with the limits of TTLs if this one is outside them.
-    pub(crate) fn of_ttl(self, ttl_ms: u64, limits: &Limits) -> Self {
+    /// Adds the allowed TTL range, if `ttl_ms` is outside it.
+    pub(crate) fn with_ttl_limits(self, ttl_ms: u64, limits: &Limits) -> Self {
         let (min, max) = (limits.ttl_min_ms, limits.ttl_max_ms);
         let is_invalid = matches!(&self, Self::Rejected(it) if it.kind == RejectionKind::Invalid);
         if !is_invalid || ttl_ms == 0 || (min..=max).contains(&ttl_ms) {
             return self;
         }
-        let (mut status, seconds) = (
-            self.into_status(),
-            format!("{},{}", min.div_ceil(1_000), max / 1_000),
-        );
+        let mut status = self.into_status();
+        let seconds = format!("{},{}", min.div_ceil(1_000), max / 1_000);
         headers::insert_text(status.metadata_mut(), headers::TTL_LIMITS_S, &seconds);
         Self::Remote(status)
     }
@@ -169,13 +168,11 @@ impl Failure {
         let mut status = marked_status(code, kind, maybe_done, with_disk_hint(self.to_string()));
         let mut set = |name, value| status.metadata_mut().insert(name, value);
         let details = self.details();
+        let missing = details.missing.map(|object| object.name());
         for (header, name) in [
             (headers::REASON, details.reason.map(Reason::name)),
             (headers::LIMIT, details.limit),
-            (
-                headers::MISSING,
-                details.missing.map(|object| object.name()),
-            ),
+            (headers::MISSING, missing),
         ] {
             if let Some(name) = name {
                 set(header, MetadataValue::from_static(name));
@@ -185,10 +182,8 @@ impl Failure {
             set(headers::AFTER_POSITION, position.into());
         }
         if let Self::Call(CallError::CircuitOpen { retry_after, .. }) = self {
-            set(
-                headers::RETRY_AFTER_MS,
-                (retry_after.as_millis() as u64).into(),
-            );
+            let ms = retry_after.as_millis() as u64;
+            set(headers::RETRY_AFTER_MS, ms.into());
         }
         if let Self::Call(CallError::ToolFailed { error }) = &self
             && error.r#type.len() <= EXCEPTION_BYTES_MAX
@@ -311,7 +306,7 @@ pub(crate) fn call_class(kind: CallErrorKind) -> (ErrorKind, Code) {
     }
 }
 
-/// Nodes of all releases recognise full disks by one text. Clients get it with the remedies that work.
+/// Every release recognizes a full disk by the same text, so its hint is only improved on the way to the client.
 fn with_disk_hint(message: String) -> String {
     if !message.ends_with(wording::NO_SPACE) {
         return message;
@@ -337,7 +332,7 @@ fn encoded_len(character: char) -> usize {
     }
 }
 
-/// The length of the first characters that are together at most `bytes_max` long in the header.
+/// The byte length of the longest prefix that fits in `bytes_max` once it is encoded for the header.
 fn fitting_len(characters: impl Iterator<Item = char>, bytes_max: usize) -> usize {
     let mut encoded = 0;
     let fits = |character: &char| {
@@ -347,7 +342,7 @@ fn fitting_len(characters: impl Iterator<Item = char>, bytes_max: usize) -> usiz
     characters.take_while(fits).map(char::len_utf8).sum()
 }
 
-/// Shorten a message that quotes a long input. The beginning and the end remain, because the hint is at the end.
+/// Shortens a message that quotes a long input. The beginning and the end remain, because the hint is at the end.
 fn shorten(message: String) -> String {
     if fitting_len(message.chars(), MESSAGE_BYTES_MAX) == message.len() {
         return message;
@@ -418,7 +413,7 @@ pub(crate) fn after_lost_attempt(last: &Status) -> Status {
     maybe_done_with(last, message)
 }
 
-/// A status with another message, which says that the request may have taken effect.
+/// Replaces a status's message, and marks the request as possibly having taken effect.
 fn maybe_done_with(old: &Status, message: String) -> Status {
     let mut status = Status::with_metadata(old.code(), message, old.metadata().clone());
     let done = MetadataValue::from_static("maybe");
@@ -426,7 +421,7 @@ fn maybe_done_with(old: &Status, message: String) -> Status {
     status
 }
 
-/// Refuses a text in a request that is too long.
+/// Rejects a text in a request that is too long.
 pub(crate) fn check_length(
     field: impl Display,
     text: &str,

@@ -10,15 +10,16 @@ mod locks;
 mod messages;
 mod ops;
 mod peers;
+mod quota;
 #[cfg(test)]
 #[path = "../../json/src/random_tests.rs"]
 mod random_tests;
 mod replica;
+mod request;
 mod retention;
 pub mod run;
 mod runner;
 mod services;
-mod shares;
 mod system;
 mod telemetry;
 mod tools;

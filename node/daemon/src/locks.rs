@@ -1,9 +1,9 @@
-//! Locks that stay usable after a panic, so that one failed request does not fail all later ones.
+//! Ignores mutex poisoning, so that one panicking request doesn't fail all later ones.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(crate) trait Locked<T> {
-    /// Locks the mutex, also if a thread has panicked while it held it.
+    /// Locks the mutex, even if a thread has panicked while it held it.
     fn locked(&self) -> MutexGuard<'_, T>;
 }
 

@@ -14,7 +14,8 @@ use snakepit_raft::Consistency;
 use super::Router;
 use super::plan::CallMode;
 use crate::failure::{Failure, check_length};
-use crate::replica::{RequestContext, is_sealed};
+use crate::replica::is_sealed;
+use crate::request::RequestContext;
 use crate::telemetry::correlation;
 use crate::telemetry::trace::{self, keys};
 
@@ -55,7 +56,7 @@ impl Router {
                 read_index = index;
             }
         }
-        let timeouts = [timeout_ms(&request)?, context.time_limit];
+        let timeouts = [timeout_ms(&request)?, context.timeout];
         let timeout = timeouts.into_iter().flatten().min();
         let pool = request.metadata.get(POOL).cloned().unwrap_or_default();
         let idempotency_key = match context.idempotency_key.as_str() {

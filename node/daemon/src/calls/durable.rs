@@ -7,27 +7,27 @@
 use std::sync::Arc;
 
 use prost::Message as _;
+use snakepit_client::JobId;
 use snakepit_json::canonical;
 use snakepit_machine::{JobRow, JobRows as _, Rejection, RejectionKind};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::Submit;
-use snakepit_raft::Consistency;
 
 use super::Router;
 use super::idempotency::key_reused;
 use crate::dispatch::journal::start_id;
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
 use crate::jobs::{stable_hash, submit_of};
-use crate::replica::versions::event_at;
-use crate::replica::{JOBS_PREFIX, RequestContext, stores_value_digests};
+use crate::replica::events::event_at;
+use crate::replica::stores_value_digests;
+use crate::request::{JOBS_PREFIX, RequestContext};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 /// The job that runs a call.
 pub(super) struct SubmittedJob {
-    pub(super) session_id: String,
-    pub(super) name: String,
+    pub(super) id: JobId,
     /// The log index of the submit.
     pub(super) index: u64,
     /// Whether an earlier try of the call may have submitted it.
@@ -75,18 +75,16 @@ impl Router {
         context.check_may_wait()?;
         let _permit = self.replica.watch_permit(context)?;
         let job = self.submit_call(&mut call, context).await?;
-        let (session_id, name) = (job.session_id, job.name);
+
         let request_id = start_id(&call.call_id);
         // Release the request's permit, or waiting calls could starve the requests that their jobs need in order to
         // finish.
         context.permit = None;
-        let response = self
-            .jobs
-            .job_response(context, &session_id, &name, call.deadline);
+        let response = self.jobs.job_response(context, &job.id, call.deadline);
         let mut response = response.await?;
         if job.may_exist {
             let is_own = self.replica.read_blocking(move |state| {
-                let job = state.rows().job(&session_id, &name).map_err(invalid_data)?;
+                let job = state.rows().job(&job.id.session, &job.id.name)?;
                 let submit = job.map(|job| event_at(state, job.submitted)).transpose()?;
                 Ok(submit.is_none_or(|event| event.cause.request_id == request_id))
             });
@@ -111,8 +109,7 @@ impl Router {
         let name = stable_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
         if context.resumes_job {
             // If there is no job, the first try may have run as a direct call, so it isn't safe to start one.
-            let (group, deadline) = (&self.replica.group, context.deadline);
-            group.barrier(Consistency::Linearizable, deadline).await?;
+            self.replica.catch_up(context.deadline).await?;
             if !self.has_job(call, &session_id, &name)? {
                 return Err(Rejection::no_job(&session_id, &name).into());
             }
@@ -137,8 +134,7 @@ impl Router {
             submitted => submitted?,
         };
         Ok(SubmittedJob {
-            session_id,
-            name,
+            id: JobId::new(name, session_id),
             index,
             may_exist,
         })
@@ -166,8 +162,7 @@ impl Router {
         let name_of = async |submit: &Submit| {
             let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
             // Job names are never encrypted, so they must not let others test guesses about sealed arguments.
-            let sealer = self.replica.sealer();
-            let digest = sealer.logged_digest(context, session_id, digest);
+            let digest = self.replica.logged_digest(context, session_id, digest);
             let (principal, id) = (&call.principal.name, &call.request_id);
             let digest = digest.await?;
             let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use snakepit_pool::{Journal, ToolCall};
 
 use super::Router;
-use crate::dispatch::journal::{CallRecorder, LoggedOutcome, track_reads};
+use crate::dispatch::journal::{CallRecorder, track_reads};
 use crate::failure::Failure;
-use crate::replica::RequestContext;
+use crate::messages::outcome::LoggedOutcome;
+use crate::request::RequestContext;
 
 /// The kind of response that the client expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use snakepit_pool::{CallError, ToolCall, events};
 
 use super::Dispatcher;
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::RequestContext;
+use crate::request::RequestContext;
 use crate::tools::placement::{Target, preferred_worker};
 
 impl Dispatcher {

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use snakepit_machine::{Event, Payload, Principal};
 use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolRequest;
-use snakepit_proto::events;
 use snakepit_storage::StateStore;
 
 use super::Dispatcher;
 use super::journal::end_of_lost_node;
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
+use crate::replica::events::decode_event;
 
 /// How often to check for an outage.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ impl Search {
         }
         let events = state.events_back(self.next, count as usize, READ_BYTES)?;
         for stored in events.iter().filter(|stored| stored.position > known) {
-            self.add(events::decode(&stored.bytes).map_err(invalid_data)?);
+            self.add(decode_event(&stored)?);
             self.next = stored.position - 1;
             self.events += 1;
             self.bytes += stored.bytes.len();

@@ -136,7 +136,7 @@ impl Dispatcher {
     }
 
     async fn select_target(&self, call: &ToolCall, history: &History) -> Result<Target, Failure> {
-        if self.peers.is_late_with(call.tool(), &call.pool) {
+        if self.peers.recently_had_tool(call.tool(), &call.pool) {
             Box::pin(self.catalog.wait_for_tool_of(call)).await?;
         }
         match place(&*self.catalog, call, history) {

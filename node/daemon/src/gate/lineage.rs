@@ -1,5 +1,5 @@
-//! Keeps clients away from a history that a restore has replaced. A restored cluster names its rank in each response.
-//! Clients send it back, and nodes with a lower one refuse them.
+//! Keeps clients from going back to a cluster that a restore has replaced. A restored cluster sends its rank in each
+//! response. Clients echo it, and nodes with a lower rank reject them.
 
 use std::future::{Ready, ready};
 use std::sync::Arc;

@@ -1,19 +1,19 @@
-//! Decides who may read the metrics on the HTTP port. Health checks are open to all, so they do not come here.
+//! Authorizes access to the metrics on the HTTP port. Health checks are public, and bypass this.
 
 use std::sync::{Arc, OnceLock};
 
 use hyper::HeaderMap;
 use tonic::{Code, Status};
 
-use super::permissions::Permission;
-use super::refusals::Refusals;
 use super::users::Users;
+use super::warnings::Refusals;
 use super::{denied, take_token};
 use crate::failure::unavailable;
 use crate::listen::{Caller, Stranger};
+use crate::request::Permission;
 
-/// The place of refusals in the node's output. The path of a request can be any text.
-const PLACE: &str = "listen.http";
+/// Logged instead of the request's path, which is untrusted text.
+const LISTENER: &str = "listen.http";
 
 /// The gate of the HTTP port; cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct MetricsGate {
 }
 
 impl MetricsGate {
-    /// Accept the tokens of users from now on.
+    /// Accepts the tokens of users from now on.
     pub(crate) fn accept_tokens(&self, users: Arc<Users>) {
         // A node starts only once.
         let _ = self.users.set(users);
@@ -40,20 +40,14 @@ impl MetricsGate {
         caller: Caller,
         headers: &mut HeaderMap,
     ) -> Result<(), Status> {
-        let result = self.decide(caller, headers).await;
-        if let Err(status) = &result {
-            self.refusals.report(PLACE, status);
-        }
-        result
+        let result = self.authenticate(caller, headers).await;
+        result.inspect_err(|status| self.refusals.report(LISTENER, status))
     }
 
-    /// Callers on this machine need no token. But a token decides, whoever sends it.
-    async fn decide(&self, caller: Caller, headers: &mut HeaderMap) -> Result<(), Status> {
+    /// Local callers need no token, but if anyone sends one, it determines their access.
+    async fn authenticate(&self, caller: Caller, headers: &mut HeaderMap) -> Result<(), Status> {
         let token = take_token(headers)?;
-        let stranger = match caller {
-            Caller::Stranger(stranger) => Some(stranger),
-            Caller::Node | Caller::LocalUser | Caller::Anybody => None,
-        };
+        let stranger = caller.stranger();
         match token {
             Some(token) if stranger.is_none_or(Stranger::may_send_token) => {
                 let users = self.users.get().ok_or_else(starting)?;

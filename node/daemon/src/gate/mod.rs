@@ -1,21 +1,33 @@
-//! Decides which requests a server accepts: by the caller, by the permission that a method needs, and by the total size
-//! of requests.
+//! Authenticates and authorizes requests before their bodies are read, and limits the memory that those bodies use.
 //!
-//! A request with a token has the rights of the token's user, whoever has opened the connection.
+//! A request with a token has the permissions of the token's user, whoever opened the connection. This file has the
+//! gate of the gRPC servers.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `permissions` | The permission that each method needs |
+//! | `token`, `users` | Extract tokens, and look up their users |
+//! | `revocation` | Ends streams when their token is revoked |
+//! | `web`, `cross_origin`, `web_body` | The gate of the web port |
+//! | `metrics` | The gate of the metrics endpoint |
+//! | `receive_limit` | Limits the total size of incomplete requests |
+//! | `lineage` | Rejects clients that have used a restored cluster |
+//! | `relay` | Forwards requests to members that the client can't reach |
+//! | `warnings` | Logs rejected and suspicious requests |
 
-mod foreign_pages;
+mod cross_origin;
 mod lineage;
 mod metrics;
-mod odd_names;
+
 mod permissions;
 mod receive_limit;
-mod refusals;
 mod relay;
+mod revocation;
 #[cfg(test)]
 mod tests;
 mod token;
-mod token_end;
 mod users;
+mod warnings;
 mod web;
 mod web_body;
 
@@ -36,26 +48,25 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tower::Layer;
 
-pub(crate) use self::foreign_pages::is_local_host;
+pub(crate) use self::cross_origin::is_local_host;
 pub(crate) use self::lineage::HistoryGate;
 pub(crate) use self::metrics::MetricsGate;
-pub(crate) use self::permissions::{
-    INVITATION, role_names, roles_keep_to_own_jobs, roles_may_audit, roles_may_call,
-};
-use self::permissions::{Permission, is_allowed, is_for_tools, required_permission};
-use self::receive_limit::ReceiveLimit;
-use self::refusals::Refusals;
+use self::permissions::{is_for_tools, required_permission};
 pub(crate) use self::relay::Relay;
-pub(crate) use self::token::is_wrong_form;
+pub(crate) use self::revocation::Revocation;
+use self::revocation::until_revoked;
+pub(crate) use self::token::is_malformed_token;
 use self::token::take_token;
-pub(crate) use self::token_end::TokenEnd;
-use self::token_end::until_end;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
-pub(crate) use self::web::{Admission, Visitor, WebGate};
+use self::warnings::Refusals;
+pub(crate) use self::web::{Admission, WebCaller, WebGate};
 use crate::failure::{ErrorKind, marked_status, unavailable, with_reason};
+use crate::gate::receive_limit::count_body;
+use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Stranger};
-use crate::replica::{RequestOptions, VerifiedUser};
+use crate::quota::Quota;
+use crate::request::{Permission, RequestOptions, VerifiedUser};
 
 /// Methods whose requests are streams. Each message is processed when it arrives, so their total size is not limited.
 const REQUEST_STREAMS: [&str; 3] = [
@@ -64,7 +75,7 @@ const REQUEST_STREAMS: [&str; 3] = [
     "/snakepit.worker.v1.WorkerService/Connect",
 ];
 
-/// Who uses the node key instead of a token. In the event log, the declared name follows after `node-key/`.
+/// The user for callers with the node key. The event log records their declared name after `node-key/`.
 static NODE_KEY_USER: LazyLock<Arc<VerifiedUser>> = LazyLock::new(|| {
     Arc::new(VerifiedUser {
         name: VerifiedUser::NODE_KEY.to_owned(),
@@ -79,7 +90,7 @@ pub(crate) struct Gate {
     /// Accept only requests of running tool calls.
     tools_only: bool,
     /// `None` for other nodes, which are trusted to send requests of a reasonable size.
-    receive_limit: Option<Arc<ReceiveLimit>>,
+    receive_limit: Option<Arc<Quota>>,
     /// The address for clients, if this listener is for other nodes only.
     other_address: Option<Arc<str>>,
     /// Knows the users of tokens. `None` if the server ignores tokens.
@@ -99,7 +110,7 @@ impl Gate {
     /// For clients.
     pub(crate) fn for_clients(settings: &Settings) -> Self {
         Self {
-            receive_limit: Some(ReceiveLimit::new(settings.limits.received_bytes_max)),
+            receive_limit: Some(Quota::new(settings.limits.received_bytes_max)),
             other_address: None,
             ..Self::for_nodes(settings)
         }
@@ -116,7 +127,7 @@ impl Gate {
         }
     }
 
-    /// Accept the tokens of users.
+    /// Accepts the tokens of users.
     pub(crate) fn with_users(self, users: Arc<Users>) -> Self {
         Self {
             users: Some(users),
@@ -124,7 +135,7 @@ impl Gate {
         }
     }
 
-    /// Take the token from a request, and [check](Self::check) the request.
+    /// Takes the token from a request, and [check](Self::check) the request.
     fn admit<B>(
         &self,
         request: &mut Request<B>,
@@ -134,7 +145,7 @@ impl Gate {
         }
         let token = match take_token(request.headers_mut()) {
             _ if self.users.is_none() => None,
-            // Health checks are open to all, also with a wrong token.
+            // Health checks are open to all, even with a wrong token.
             Err(_) if required_permission(request.uri().path()) == Some(Permission::Nothing) => {
                 None
             }
@@ -148,12 +159,12 @@ impl Gate {
         {
             return Err(no_grpc_connection());
         }
-        odd_names::warn_about_principal(request.headers());
+        warn_about_principal(request.headers());
         Ok((token, permission))
     }
 
-    /// Check whether a request is allowed, before its body is read. Returns the permission that it needs. The rights of
-    /// a user are checked later.
+    /// Checks a request before its body is read, and returns the permission that it needs. A user's roles are checked
+    /// later.
     fn check<B>(&self, request: &Request<B>, has_user: bool) -> Result<Permission, Status> {
         let path = request.uri().path();
         let Some(permission) = required_permission(path) else {
@@ -170,12 +181,8 @@ impl Gate {
         {
             let reason =
                 format!("this is the peer port, for other nodes only; hint: clients use {address}");
-            return Err(marked_status(
-                Code::Unimplemented,
-                ErrorKind::Invalid,
-                false,
-                reason,
-            ));
+            let status = marked_status(Code::Unimplemented, ErrorKind::Invalid, false, reason);
+            return Err(status);
         }
         let has_token = request.headers().contains_key(headers::CALL_TOKEN);
         // Workers connect without a call, and have a token of their own in their first message.
@@ -211,24 +218,21 @@ impl Gate {
         Ok(permission)
     }
 
-    /// Why the node does not know who sends a request. `None` if it knows, or serves everybody.
+    /// Why the sender is unauthenticated. `None` if it is known, or if the node serves everybody.
     fn stranger<B>(&self, request: &Request<B>) -> Option<Stranger> {
         match request.extensions().get::<Remote>() {
-            Some(remote) => match remote.caller {
-                Caller::Stranger(stranger) => Some(stranger),
-                Caller::Node | Caller::LocalUser | Caller::Anybody => None,
-            },
+            Some(remote) => remote.caller.stranger(),
             // The socket for workers is open only to the processes of this node.
             None if self.tools_only => None,
             None => Some(Stranger::Unnamed),
         }
     }
 
-    /// Count the body of a request for its user, until it is received.
+    /// Counts the body of a request for its user, until it is received.
     fn count(&self, request: Request<Body>, user: &str) -> Request<Body> {
         match &self.receive_limit {
             Some(limit) if !REQUEST_STREAMS.contains(&request.uri().path()) => {
-                request.map(|body| limit.count(body, user))
+                request.map(|body| count_body(body, limit, user))
             }
             _ => request,
         }
@@ -238,16 +242,6 @@ impl Gate {
         self.refusals.report(path, &status);
         status.into_http()
     }
-}
-
-/// Whether a user may run any program on the nodes.
-pub(crate) fn may_run_programs(user: &VerifiedUser) -> bool {
-    is_allowed(&user.roles, Permission::Run)
-}
-
-/// Whether a user may call tools.
-pub(crate) fn may_call_tools(user: &VerifiedUser) -> bool {
-    roles_may_call(&user.roles)
 }
 
 fn denied(code: Code, reason: impl Into<String>) -> Status {
@@ -339,7 +333,7 @@ type UserResponse<S> = Pin<
     Box<dyn Future<Output = Result<Response<Body>, <S as Service<Request<Body>>>::Error>> + Send>,
 >;
 
-/// Serve a request with a token, until the token ends.
+/// Serves a request with a token, until the token expires or is revoked.
 async fn serve_user<S>(
     gate: Gate,
     users: Arc<Users>,
@@ -350,7 +344,7 @@ async fn serve_user<S>(
 where
     S: Service<Request<Body>, Response = Response<Body>>,
 {
-    // A tool has the rights of its call. On other machines, its worker must also prove that it is a user.
+    // A tool has the permissions of its call. A worker on another machine must also authenticate as some user.
     let is_tool = request.headers().contains_key(headers::CALL_TOKEN);
     if is_tool {
         permission = Permission::Nothing;
@@ -359,20 +353,18 @@ where
         Ok(user) => user,
         Err(status) => return Ok(gate.refuse(request.uri().path(), status)),
     };
+    let revoked = || users.revocation(token, Permission::Nothing, user.clone());
     if let Some(remote) = request.extensions().get::<Remote>()
-        && !remote.keep_connection(
-            &user.name,
-            users.end(token, Permission::Nothing, user.clone()),
-        )
+        && !remote.keep_connection(&user.name, revoked())
     {
         return Ok(no_grpc_connection().into_http());
     }
     request = gate.count(request, &user.name);
-    let mut end = users.end(token, permission, user.clone());
+    let mut end = users.revocation(token, permission, user.clone());
     if REQUEST_STREAMS.contains(&request.uri().path()) {
         // Otherwise, the caller could send more after its response has ended.
-        let end = users.end(token, permission, user.clone());
-        request = request.map(|body| until_end(body, end));
+        let end = users.revocation(token, permission, user.clone());
+        request = request.map(|body| until_revoked(body, end));
     }
     if permission == Permission::Offer {
         verify_principal(request.headers_mut(), &user);
@@ -383,12 +375,12 @@ where
     };
     request.extensions_mut().insert(user);
     tokio::select! {
-        response = inner.call(request) => Ok(response?.map(|body| until_end(body, end))),
+        response = inner.call(request) => Ok(response?.map(|body| until_revoked(body, end))),
         status = &mut end => Ok(status.into_http()),
     }
 }
 
-/// Replace the name that a caller declares by the verified one. The service for offers knows no users, and shows this
+/// Replaces the name that a caller declares by the verified one. The service for offers knows no users, and shows this
 /// name.
 fn verify_principal(headers: &mut HeaderMap, user: &VerifiedUser) {
     let Ok(declared) = headers::text(headers, headers::PRINCIPAL) else {

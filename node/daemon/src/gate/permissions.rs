@@ -1,57 +1,9 @@
-//! The permission that each method of the API needs, and the permissions of each role. Methods that are not in the
-//! table are refused.
+//! The permission that each gRPC method needs. Methods that aren't listed are rejected.
 
-/// What a caller must be allowed to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Permission {
-    /// No permission: health checks, and the schema.
-    Nothing,
-    /// Read sessions, variables and programs.
-    Read,
-    /// Change sessions, variables and programs.
+use crate::request::Permission::{
+    self, Audit, Call, Erase, Grant, Join, List, Node, Nothing, Observe, Offer, Operate, Read, Run,
     Write,
-    /// Call tools, and submit and cancel jobs.
-    Call,
-    /// Offer tools.
-    Offer,
-    /// List the sessions that the caller may use, and their calls.
-    List,
-    /// See the subjects and the activity of all clients.
-    Observe,
-    /// Read all events and rows, regardless of the access rules of variables, and record backups of them.
-    Audit,
-    /// Run programs on the nodes.
-    Run,
-    /// Change members and leadership, take snapshots, archive events, control workers and read their output, pause jobs.
-    Operate,
-    /// Erase the data of a subject permanently.
-    Erase,
-    /// Manage users.
-    Grant,
-    /// Get the node key for a new node.
-    Join,
-    /// Only for other nodes of the cluster.
-    Node,
-}
-
-use Permission::{
-    Audit, Call, Erase, Grant, Join, List, Node, Nothing, Observe, Offer, Operate, Read, Run, Write,
 };
-
-/// The role of invitations.
-pub(crate) const INVITATION: &str = "join";
-
-/// The roles of users, and what each one allows.
-#[rustfmt::skip]
-const ROLES: [(&str, &[Permission]); 6] = [
-    ("client", &[Read, Write, Call, List]),
-    ("auditor", &[Read, List, Observe, Audit]),
-    ("worker", &[Offer]),
-    // Releases and their history are in the event log.
-    ("deployer", &[Read, List, Observe, Audit, Run]),
-    ("admin", &[Read, Write, Call, Offer, List, Observe, Audit, Run, Operate, Erase, Grant, Join]),
-    (INVITATION, &[Join]),
-];
 
 /// The methods of each service, by the permission that they need.
 #[rustfmt::skip]
@@ -117,40 +69,6 @@ pub(super) fn required_permission(path: &str) -> Option<Permission> {
     row.map(|(_, permission, _)| *permission)
 }
 
-/// The names of all roles that users can have.
-pub(crate) fn role_names() -> Vec<&'static str> {
-    let names = ROLES.iter().map(|(name, _)| *name);
-    names.filter(|name| *name != INVITATION).collect()
-}
-
-/// Whether one of these roles has a permission.
-pub(super) fn is_allowed(roles: &[String], permission: Permission) -> bool {
-    permission == Nothing
-        || roles_with(permission).any(|name| roles.iter().any(|role| role == name))
-}
-
-/// Whether one of these roles allows calls of tools.
-pub(crate) fn roles_may_call(roles: &[String]) -> bool {
-    is_allowed(roles, Call)
-}
-
-/// Whether one of these roles allows reading the event log.
-pub(crate) fn roles_may_audit(roles: &[String]) -> bool {
-    is_allowed(roles, Audit)
-}
-
-/// Whether a user with these roles must stay out of the sessions for the jobs of other users. Auditors can only read them.
-pub(crate) fn roles_keep_to_own_jobs(roles: &[String]) -> bool {
-    is_allowed(roles, Write) && !is_allowed(roles, Grant)
-}
-
-/// The roles that have a permission.
-pub(super) fn roles_with(permission: Permission) -> impl Iterator<Item = &'static str> {
-    let roles = ROLES.iter();
-    let with_permission = roles.filter(move |(_, permissions)| permissions.contains(&permission));
-    with_permission.map(|(name, _)| *name)
-}
-
 /// Whether the token of a tool call includes a permission.
 pub(super) fn is_for_tools(permission: Permission) -> bool {
     matches!(permission, Nothing | Read | Write | Call)
@@ -165,6 +83,7 @@ mod tests {
 
     use super::super::REQUEST_STREAMS;
     use super::*;
+    use crate::request::{INVITATION, is_allowed, roles_with};
 
     #[test]
     fn the_table_has_every_method_of_the_schema() {

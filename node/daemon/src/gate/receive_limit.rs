@@ -1,5 +1,5 @@
-//! Limits the total size of request bodies that are not yet received completely. Otherwise, callers that send large
-//! bodies and never finish them could fill the memory.
+//! Limits the total size of partly received request bodies. Otherwise, callers could exhaust memory with large bodies
+//! that they never finish.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,37 +11,17 @@ use tonic::body::Body;
 use tonic::codegen::Bytes;
 
 use crate::failure::Failure;
-use crate::shares::{Share, Shares};
+use crate::quota::{Quota, QuotaPermit};
 
-/// The total size of all bodies that are being received, and its limit.
-#[derive(Debug)]
-pub(super) struct ReceiveLimit {
-    bytes: Arc<Shares>,
-    bytes_max: usize,
-}
-
-impl ReceiveLimit {
-    pub(super) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self {
-            bytes: Shares::new(bytes_max),
-            bytes_max,
-        })
-    }
-
-    /// Count a body until it is dropped: when its message is complete, or when the caller has disconnected.
-    pub(super) fn count(&self, body: Body, user: &str) -> Body {
-        Body::new(CountedBody {
-            body,
-            bytes: self.bytes.empty_share(user),
-            bytes_max: self.bytes_max,
-        })
-    }
+/// Counts a body's bytes against a user's quota until the body is dropped: when it is complete, or the caller disconnects.
+pub(super) fn count_body(body: Body, quota: &Arc<Quota>, user: &str) -> Body {
+    let bytes = quota.empty_permit(user);
+    Body::new(CountedBody { body, bytes })
 }
 
 struct CountedBody {
     body: Body,
-    bytes: Share,
-    bytes_max: usize,
+    bytes: QuotaPermit,
 }
 
 impl http_body::Body for CountedBody {
@@ -55,11 +35,11 @@ impl http_body::Body for CountedBody {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
-            && !self.bytes.grow(data.len())
+            && !self.bytes.try_grow(data.len())
         {
             let message = format!(
                 "incomplete requests exceed limits.received_bytes_max, {} bytes; hint: back off and retry",
-                self.bytes_max
+                self.bytes.limit()
             );
             let failure = Failure::Exhausted(message, Some("received_bytes_max"));
             return Poll::Ready(Some(Err(failure.into_status())));

@@ -1,7 +1,7 @@
-//! Relays a request to the member whose id follows `@` in its path, for clients that can reach only this node.
+//! Relays a request to the member whose id follows `@` in its path, for clients that can only reach this node.
 //!
-//! The gate checks the request first. The member then checks it again, with the caller's own credentials, so it grants
-//! the same rights and records the same principal as on a direct connection.
+//! The gate checks the request first. The member checks it again with the caller's own credentials, so it grants the
+//! same permissions and records the same principal as on a direct connection.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use crate::failure::{ErrorKind, marked_status, unavailable};
-use crate::replica::{Replica, VerifiedUser};
+use crate::replica::Replica;
+use crate::request::VerifiedUser;
 
 /// The package of the services that are wrapped in a [`Relay`].
 const PACKAGE: &str = "/snakepit.cluster.v1.";
@@ -36,7 +37,7 @@ struct Target {
     authorization: Vec<HeaderValue>,
 }
 
-/// Move the target of a request from its path to its extensions.
+/// Moves the target of a request from its path to its extensions.
 pub(super) fn take_target<B>(request: &mut Request<B>) {
     let path = request.uri().path();
     if path.starts_with(PACKAGE)
@@ -56,15 +57,19 @@ pub(super) fn take_target<B>(request: &mut Request<B>) {
 
 /// A service that passes on the requests for other members.
 #[derive(Clone)]
-pub(crate) struct Relay<S>(Arc<Replica>, S, Arc<Semaphore>);
+pub(crate) struct Relay<S> {
+    replica: Arc<Replica>,
+    inner: S,
+    permits: Arc<Semaphore>,
+}
 
 impl<S> Relay<S> {
-    pub(crate) fn new(replica: &Arc<Replica>, service: S) -> Self {
-        Self(
-            replica.clone(),
-            service,
-            Arc::new(Semaphore::new(WAITING_MAX)),
-        )
+    pub(crate) fn new(replica: &Arc<Replica>, inner: S) -> Self {
+        Self {
+            replica: replica.clone(),
+            inner,
+            permits: Arc::new(Semaphore::new(WAITING_MAX)),
+        }
     }
 }
 
@@ -82,16 +87,16 @@ where
     type Future = BoxFuture<Response<Body>, Infallible>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.1.poll_ready(context)
+        self.inner.poll_ready(context)
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let target = request.extensions_mut().remove::<Target>();
-        let Some(target) = target.filter(|target| target.node != self.0.id()) else {
-            return Box::pin(self.1.call(request));
+        let Some(target) = target.filter(|target| target.node != self.replica.id()) else {
+            return Box::pin(self.inner.call(request));
         };
-        let response = relay(self.0.clone(), target, request);
-        let permit = self.2.clone().acquire_owned();
+        let response = relay(self.replica.clone(), target, request);
+        let permit = self.permits.clone().acquire_owned();
         Box::pin(async {
             let _permit = permit.await;
             Ok(response.await.unwrap_or_else(Status::into_http))

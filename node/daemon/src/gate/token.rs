@@ -1,7 +1,7 @@
-//! Finds the token of a user in the headers of a request.
+//! Extracts a user's token from the headers of a request.
 //!
-//! Callers on the node's machine may have all rights without a token. So a token in a wrong form is refused: if it were
-//! ignored, its sender would believe that it has only the rights of the token.
+//! Local callers may have full access without a token, so a malformed token is rejected. If it were ignored, its sender
+//! would wrongly believe that it was limited to the token's permissions.
 
 use std::error::Error;
 use std::ops::RangeInclusive;
@@ -20,13 +20,13 @@ use super::users::TokenHash;
 const PREFIX: &str = "sp_";
 const SECRET_CHARS: usize = 43;
 
-/// The source of the status for a header with a token in a wrong form.
+/// Marks the status for a malformed token.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the header {0} contains a Snakepit token in the wrong format; hint: send exactly `authorization: Bearer TOKEN`, \
      where TOKEN is the part of the connection string between `snakepit://` and `@`"
 )]
-struct WrongForm(HeaderName);
+struct MalformedToken(HeaderName);
 
 /// Take the token of a user from the headers of a request, so that no later code can log it. Other credentials are for a
 /// proxy in front of the node, and are ignored.
@@ -40,9 +40,11 @@ pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<TokenHash>, S
     token
 }
 
-/// Whether a request was refused because of the form of its token.
-pub(crate) fn is_wrong_form(status: &Status) -> bool {
-    status.source().is_some_and(<dyn Error>::is::<WrongForm>)
+/// Whether a request was rejected because its token is malformed.
+pub(crate) fn is_malformed_token(status: &Status) -> bool {
+    status
+        .source()
+        .is_some_and(<dyn Error>::is::<MalformedToken>)
 }
 
 fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
@@ -55,7 +57,7 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
         let has_token = if name == AUTHORIZATION {
             has_token(value, 1..=usize::MAX) || has_basic_token(value) || has_mistyped_token(value)
         } else if name == COOKIE || name == REFERER || name == "mcp-name" {
-            // Browsers send the first two by themselves, also if another program on this host has set them. The last one has
+            // Browsers send the first two by themselves, even if another program on this host has set them. The last one has
             // the name of a tool.
             false
         } else {
@@ -63,7 +65,7 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
             value.len() > SECRET_CHARS && has_token(value, SECRET_CHARS..=SECRET_CHARS)
         };
         if has_token {
-            let error = WrongForm(name.clone());
+            let error = MalformedToken(name.clone());
             let mut status = invalid_token(error.to_string());
             status.set_source(Arc::new(error));
             return Err(status);
@@ -175,7 +177,7 @@ mod tests {
         for header in headers.chain(others) {
             let status = take(&[header]).expect_err(header.1);
             assert_eq!(status.code(), tonic::Code::Unauthenticated);
-            assert!(is_wrong_form(&status) && status.message().contains(header.0));
+            assert!(is_malformed_token(&status) && status.message().contains(header.0));
             assert!(!status.message().contains("ann"), "{status}");
         }
     }

@@ -1,7 +1,8 @@
-//! The users of the cluster, by their tokens.
+//! Looks up users by their tokens.
 //!
-//! A node keeps them in memory. It reads them again each second, and before a request if its log has grown. Before it
-//! refuses a token, it waits for the latest writes and reads them once more, so that a new token works at once on all nodes.
+//! Users are cached in memory, and reloaded every second, or before a request if the log has grown. Before rejecting a
+//! token, the node catches up with the leader and reloads once more, so that a new token works immediately on every
+//! node.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future;
@@ -15,20 +16,20 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use super::permissions::{Permission, is_allowed, roles_with};
-use super::token_end::TokenEnd;
+use super::revocation::Revocation;
 use super::{denied, invalid_token};
-use crate::failure::{ErrorKind, invalid_data, marked_status, unavailable};
-use crate::replica::{Replica, VerifiedUser};
+use crate::failure::{ErrorKind, marked_status, unavailable};
+use crate::replica::Replica;
+use crate::request::{Permission, VerifiedUser, is_allowed, roles_with};
 
-/// Time between two reads of the users.
+/// The time between reads of the users.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum time between two reads that requests cause, so that a busy node does not read for each one.
+/// Minimum time between reads that requests cause, so that a busy node does not read for each one.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
-/// A request runs at least this long before a change of its user's sessions ends it. It may have begun after the change,
-/// on a node that did not have the change yet, and may be allowed.
+/// A request may run this long before a change to its user's sessions ends it. It may have started after the change, on
+/// a node that hadn't applied it yet, and so be allowed.
 const SESSIONS_GRACE: Duration = Duration::from_secs(1);
-/// Minimum time between two waits for the latest writes, so that wrong tokens do not keep the leader busy.
+/// Minimum time between waits for the latest writes, so that wrong tokens do not keep the leader busy.
 const LATEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time to wait for the latest writes.
 const LATEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,14 +51,14 @@ impl TokenHash {
 #[derive(Debug)]
 pub(crate) struct Users {
     replica: Arc<Replica>,
-    known: watch::Sender<Known>,
-    reading: Mutex<Reading>,
+    cache: watch::Sender<UserCache>,
+    last_read: Mutex<LastRead>,
 }
 
 /// What a node knows about the users.
 #[derive(Debug, Default, PartialEq)]
-struct Known {
-    /// The user of each token that has not ended.
+struct UserCache {
+    /// The user of each unexpired token.
     users: HashMap<TokenHash, Arc<VerifiedUser>>,
     /// Whether no leader has confirmed this for [`UNCONFIRMED_MAX`], or the users cannot be read.
     is_outdated: bool,
@@ -65,7 +66,7 @@ struct Known {
 
 /// The last read of the users.
 #[derive(Debug, Default)]
-struct Reading {
+struct LastRead {
     rows: Arc<BTreeMap<String, UserRow>>,
     /// Position of an event that the rows contain.
     position: u64,
@@ -80,8 +81,8 @@ impl Users {
     pub(crate) fn start(replica: Arc<Replica>, stop: CancellationToken) -> Arc<Self> {
         let users = Arc::new(Self {
             replica,
-            known: watch::Sender::default(),
-            reading: Mutex::default(),
+            cache: watch::Sender::default(),
+            last_read: Mutex::default(),
         });
         tokio::spawn(stop.run_until_cancelled_owned(users.clone().follow()));
         users
@@ -89,7 +90,7 @@ impl Users {
 
     async fn follow(self: Arc<Self>) {
         loop {
-            self.read(&mut *self.reading.lock().await).await;
+            self.read(&mut *self.last_read.lock().await).await;
             tokio::time::sleep(READ_INTERVAL).await;
         }
     }
@@ -101,7 +102,7 @@ impl Users {
         permission: Permission,
     ) -> Result<Arc<VerifiedUser>, Status> {
         self.refresh().await;
-        let found = self.known.borrow().find(token, permission);
+        let found = self.cache.borrow().find(token, permission);
         if found.is_ok() {
             return found;
         }
@@ -112,37 +113,37 @@ impl Users {
         if !self.read_latest().await {
             return Err(unconfirmed(false));
         }
-        self.known.borrow().find(token, permission)
+        self.cache.borrow().find(token, permission)
     }
 
-    /// Read the users if they may have changed, so that a request just after a change has the new rights. This never waits
-    /// for another read.
+    /// Reloads the users if they may have changed, so that new permissions apply at once. Never waits for another
+    /// reload.
     async fn refresh(&self) {
-        if let Ok(mut reading) = self.reading.try_lock()
-            && reading
+        if let Ok(mut last_read) = self.last_read.try_lock()
+            && last_read
                 .refreshed
                 .is_none_or(|time| time.elapsed() >= REFRESH_INTERVAL)
-            && reading.position != self.replica.state.head().position
+            && last_read.position != self.replica.state.head().position
         {
-            reading.refreshed = Some(Instant::now());
-            self.read(&mut reading).await;
+            last_read.refreshed = Some(Instant::now());
+            self.read(&mut last_read).await;
         }
     }
 
-    /// Ends when a token no longer gives the permission, or not for all sessions of the user.
-    pub(super) fn end(
+    /// Resolves when a token no longer grants the permission, or no longer covers all of the user's sessions.
+    pub(super) fn revocation(
         &self,
         token: TokenHash,
         permission: Permission,
         user: Arc<VerifiedUser>,
-    ) -> TokenEnd {
-        let mut known = self.known.subscribe();
+    ) -> Revocation {
+        let mut cache = self.cache.subscribe();
         let grace_end = Instant::now() + SESSIONS_GRACE;
         Box::pin(async move {
             loop {
-                let found = known.borrow_and_update().find(token, permission);
+                let found = cache.borrow_and_update().find(token, permission);
                 match found {
-                    Ok(now) if has_sessions_of(&now, &user) => {}
+                    Ok(now) if kept_all_sessions(&now, &user) => {}
                     Ok(_) if Instant::now() < grace_end => {
                         tokio::time::sleep_until(grace_end.into()).await;
                         continue;
@@ -157,7 +158,7 @@ impl Users {
                         );
                     }
                 }
-                if known.changed().await.is_err() {
+                if cache.changed().await.is_err() {
                     // The node stops.
                     future::pending::<()>().await;
                 }
@@ -169,41 +170,32 @@ impl Users {
     /// if no leader responds.
     async fn read_latest(&self) -> bool {
         let arrived = Instant::now();
-        let mut reading = self.reading.lock().await;
-        if let Some((started, is_latest)) = reading.latest
+        let mut last_read = self.last_read.lock().await;
+        if let Some((started, is_latest)) = last_read.latest
             && started >= arrived
         {
             return is_latest;
         }
-        if let Some((started, _)) = reading.latest {
+        if let Some((started, _)) = last_read.latest {
             tokio::time::sleep_until((started + LATEST_INTERVAL).into()).await;
         }
         let started = Instant::now();
-        let deadline = tokio::time::Instant::now() + LATEST_TIMEOUT;
-        let barrier = self
-            .replica
-            .group
-            .barrier(Consistency::Linearizable, deadline);
-        let is_latest = barrier.await.is_ok();
-        if is_latest {
-            self.replica.record_confirmed_read(started);
-        }
-        self.read(&mut reading).await;
-        reading.latest = Some((started, is_latest));
+        let is_latest = self.replica.confirm_leader(LATEST_TIMEOUT).await;
+        self.read(&mut last_read).await;
+        last_read.latest = Some((started, is_latest));
         is_latest
     }
 
     /// Read the users if the log has grown, and forget ended tokens.
-    async fn read(&self, reading: &mut Reading) {
+    async fn read(&self, last_read: &mut LastRead) {
+        let replica = &self.replica;
         // The rows may be newer than this position, but not older.
-        let position = self.replica.state.head().position;
+        let position = replica.state.head().position;
         let mut is_readable = true;
-        if position != reading.position {
-            let rows = self
-                .replica
-                .read_blocking(|state| state.rows().users().map_err(invalid_data));
+        if position != last_read.position {
+            let rows = replica.read_blocking(|state| Ok(state.rows().users()?));
             match rows.await {
-                Ok(rows) => (reading.rows, reading.position) = (rows, position),
+                Ok(rows) => (last_read.rows, last_read.position) = (rows, position),
                 Err(failure) => {
                     tracing::error!(%failure, "cannot read the users");
                     is_readable = false;
@@ -211,26 +203,26 @@ impl Users {
             }
         }
         let deadline = tokio::time::Instant::now() + LATEST_TIMEOUT;
-        let now = self.replica.group.barrier(Consistency::Stale, deadline);
+        let now = replica.group.barrier(Consistency::Stale, deadline);
         let Ok(now) = now.await else {
             return;
         };
-        let confirmed_age = self.replica.confirmed_read_age();
-        let next = Known {
-            users: by_token(&reading.rows, now.time_ms, |user| {
-                user.in_store(&self.replica.state)
+        let confirmed_age = replica.confirmed_read_age();
+        let next = UserCache {
+            users: by_token(&last_read.rows, now.time_ms, |user| {
+                user.with_store(&replica.state)
             }),
             is_outdated: !is_readable || confirmed_age.is_none_or(|age| age > UNCONFIRMED_MAX),
         };
-        self.known.send_if_modified(|known| {
-            let is_new = *known != next;
-            *known = next;
+        self.cache.send_if_modified(|cache| {
+            let is_new = *cache != next;
+            *cache = next;
             is_new
         });
     }
 }
 
-/// The users by their tokens, without those that have ended.
+/// The users by their unexpired tokens.
 fn by_token(
     rows: &BTreeMap<String, UserRow>,
     now_ms: u64,
@@ -238,7 +230,7 @@ fn by_token(
 ) -> HashMap<TokenHash, Arc<VerifiedUser>> {
     let mut users = HashMap::new();
     for (name, row) in rows {
-        let user = Arc::new(complete(VerifiedUser::of_row(name, row)));
+        let user = Arc::new(complete(VerifiedUser::from_row(name, row)));
         for token in &row.tokens {
             if (token.expires_ms == 0 || now_ms < token.expires_ms)
                 && let Ok(hash) = token.hash.as_slice().try_into()
@@ -251,12 +243,12 @@ fn by_token(
 }
 
 /// Whether a user may still use all sessions that it could use before.
-fn has_sessions_of(now: &VerifiedUser, before: &VerifiedUser) -> bool {
+fn kept_all_sessions(now: &VerifiedUser, before: &VerifiedUser) -> bool {
     let (now, before) = (&now.sessions, &before.sessions);
     now.is_empty() || (!before.is_empty() && before.iter().all(|pattern| now.contains(pattern)))
 }
 
-impl Known {
+impl UserCache {
     fn find(&self, token: TokenHash, permission: Permission) -> Result<Arc<VerifiedUser>, Status> {
         if self.is_outdated {
             return Err(unconfirmed(false));
@@ -297,7 +289,7 @@ mod tests {
 
     use super::*;
 
-    fn known(roles: &[&str], expires_ms: u64) -> Known {
+    fn cache(roles: &[&str], expires_ms: u64) -> UserCache {
         let row = UserRow {
             roles: roles.iter().map(|&role| role.to_owned()).collect(),
             sessions: Vec::new(),
@@ -306,14 +298,14 @@ mod tests {
                 expires_ms,
             }],
         };
-        Known {
+        UserCache {
             users: by_token(&[("ann".to_owned(), row)].into(), 1_000, |user| user),
             is_outdated: false,
         }
     }
 
-    fn find(known: &Known, token: &str, permission: Permission) -> Result<String, Code> {
-        let found = known.find(TokenHash::of(token), permission);
+    fn find(cache: &UserCache, token: &str, permission: Permission) -> Result<String, Code> {
+        let found = cache.find(TokenHash::of(token), permission);
         found
             .map(|user| user.name.clone())
             .map_err(|status| status.code())
@@ -327,15 +319,15 @@ mod tests {
             (1_001, Ok("ann".to_owned())),
             (1_000, Err(Code::Unauthenticated)),
         ] {
-            let known = known(&["client"], expires_ms);
-            assert_eq!(find(&known, "sp_ann_1", read), result, "{expires_ms}");
+            let cache = cache(&["client"], expires_ms);
+            assert_eq!(find(&cache, "sp_ann_1", read), result, "{expires_ms}");
         }
-        let mut known = known(&["worker"], 0);
+        let mut cache = cache(&["worker"], 0);
         let denied = Err(Code::PermissionDenied);
-        assert_eq!(find(&known, "sp_ann_1", read), denied);
-        assert_eq!(find(&known, "sp_ann_2", read), Err(Code::Unauthenticated));
-        known.is_outdated = true;
-        assert_eq!(find(&known, "sp_ann_1", read), Err(Code::Unavailable));
+        assert_eq!(find(&cache, "sp_ann_1", read), denied);
+        assert_eq!(find(&cache, "sp_ann_2", read), Err(Code::Unauthenticated));
+        cache.is_outdated = true;
+        assert_eq!(find(&cache, "sp_ann_1", read), Err(Code::Unavailable));
     }
 
     #[test]
@@ -351,7 +343,7 @@ mod tests {
             ("a", "", false),
         ] {
             assert_eq!(
-                has_sessions_of(&user(now), &user(before)),
+                kept_all_sessions(&user(now), &user(before)),
                 expected,
                 "{now:?}"
             );

@@ -1,4 +1,5 @@
-//! Decides what callers of the web port may do. They have the same rights as over gRPC, but foreign web pages have none.
+//! Authenticates and authorizes callers of the web port. They have the same permissions as over gRPC, but cross-origin
+//! pages have none.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -6,21 +7,21 @@ use std::sync::Arc;
 use hyper::header::{HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
 use snakepit_config::{Settings, origins};
-use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::permissions::{Permission, required_permission};
-use super::receive_limit::ReceiveLimit;
-use super::refusals::Refusals;
-use super::token_end::TokenEnd;
+use super::permissions::required_permission;
+use super::revocation::Revocation;
 use super::users::{TokenHash, Users};
-use super::{NODE_KEY_USER, denied, foreign_pages, odd_names, take_token, too_many_connections};
+use super::warnings::Refusals;
+use super::{NODE_KEY_USER, cross_origin, denied, take_token, too_many_connections};
 use crate::failure::Failure;
+use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Stranger};
-use crate::replica::VerifiedUser;
+use crate::quota::Quota;
+use crate::request::{Permission, VerifiedUser};
 
-/// The place of refusals in the node's output. The path of a request can be any text.
-const PLACE: &str = "listen.web";
+/// Logged instead of the request's path, which is untrusted text.
+const LISTENER: &str = "listen.web";
 
 /// The gate of the web port; cheap to clone.
 #[derive(Clone, Debug)]
@@ -31,17 +32,17 @@ pub(crate) struct WebGate {
     address: Arc<str>,
     /// The origins whose pages may use the HTTP API.
     origins: Arc<[String]>,
-    receive_limit: Arc<ReceiveLimit>,
+    pub(super) receive_limit: Arc<Quota>,
     refusals: Arc<Refusals>,
 }
 
 /// The sender of a request that has passed the gate.
 #[derive(Clone, Debug)]
-pub(crate) struct Visitor(Proof);
+pub(crate) struct WebCaller(Credential);
 
 #[derive(Clone, Debug)]
-enum Proof {
-    /// The connection says that the sender may do everything.
+enum Credential {
+    /// The connection itself grants full access.
     Connection(Option<Arc<VerifiedUser>>),
     /// With the name of its user.
     Token(Arc<Users>, TokenHash, String),
@@ -52,7 +53,7 @@ pub(crate) struct Admission {
     /// Who uses it, if the node has verified a user.
     pub(crate) user: Option<Arc<VerifiedUser>>,
     /// Ends when the user loses the permission.
-    pub(crate) end: TokenEnd,
+    pub(crate) end: Revocation,
 }
 
 impl WebGate {
@@ -61,7 +62,7 @@ impl WebGate {
             users,
             address: settings.web_address().into(),
             origins: origins(&settings.listen.web_origins).flatten().collect(),
-            receive_limit: ReceiveLimit::new(settings.limits.received_bytes_max),
+            receive_limit: Quota::new(settings.limits.received_bytes_max),
             refusals: Arc::default(),
         }
     }
@@ -71,69 +72,65 @@ impl WebGate {
     /// # Errors
     ///
     /// The status says why the sender may do nothing, and what to do.
-    pub(crate) async fn check(&self, request: &mut Parts) -> Result<Visitor, Status> {
-        let result = self.decide(request).await;
-        result.inspect_err(|status| self.refusals.report(PLACE, status))
+    pub(crate) async fn check(&self, request: &mut Parts) -> Result<WebCaller, Status> {
+        let result = self.authenticate(request).await;
+        result.inspect_err(|status| self.refusals.report(LISTENER, status))
     }
 
-    /// For the HTTP API, before [`Self::check`]: refuse foreign pages also if they have a token, but accept those in
-    /// `listen.web_origins`. Returns the origin of such a page.
+    /// For the HTTP API, before [`Self::check`]: rejects cross-origin requests even if they have a token, unless their
+    /// origin is in `listen.web_origins`. Returns such an allowed origin.
     pub(crate) fn check_origin(&self, request: &mut Parts) -> Result<Option<HeaderValue>, Status> {
-        let origin = request
-            .headers
-            .get(ORIGIN)
-            .and_then(|origin| origin.to_str().ok());
+        let origin = request.headers.get(ORIGIN);
+        let origin = origin.and_then(|origin| origin.to_str().ok());
         if origin.is_some_and(|origin| self.origins.iter().any(|named| named == origin)) {
             // Without these headers, the request counts as that of a program.
             request.headers.remove("sec-fetch-site");
             return Ok(request.headers.remove(ORIGIN));
         }
-        if !foreign_pages::has_other_origin(request) {
+        if !cross_origin::has_other_origin(request) {
             return Ok(None);
         }
         let reason = "cross-origin request rejected; hint: to allow another origin, add it to listen.web_origins; a reverse proxy must forward the Host header, in nginx with `proxy_set_header Host $http_host;`";
         let status = denied(Code::PermissionDenied, reason);
-        self.refusals.report(PLACE, &status);
+        self.refusals.report(LISTENER, &status);
         Err(status)
     }
 
-    async fn decide(&self, request: &mut Parts) -> Result<Visitor, Status> {
+    async fn authenticate(&self, request: &mut Parts) -> Result<WebCaller, Status> {
         let token = take_token(&mut request.headers)?;
-        odd_names::warn_about_principal(&request.headers);
+        warn_about_principal(&request.headers);
         let remote = request.extensions.get::<Remote>();
         let caller = remote.map_or(Caller::Stranger(Stranger::Unnamed), |remote| remote.caller);
-        let may_send_token = !matches!(caller, Caller::Stranger(who) if !who.may_send_token());
+        let may_send_token = caller.stranger().is_none_or(Stranger::may_send_token);
         if let (Some(token), Some(users), true) = (token, &self.users, may_send_token) {
-            // A foreign page has no token. And behind a proxy, the host can have any name.
+            // A cross-origin page has no token, so skip that check. Behind a proxy, the host can have any name.
             let user = users.find(token, Permission::Nothing).await?;
-            let end = users.end(token, Permission::Nothing, user.clone());
+            let end = users.revocation(token, Permission::Nothing, user.clone());
             keep_connection(remote, &user.name, end)?;
-            return Ok(Visitor(Proof::Token(
-                users.clone(),
-                token,
-                user.name.clone(),
-            )));
+            let name = user.name.clone();
+            return Ok(WebCaller(Credential::Token(users.clone(), token, name)));
         }
-        if let Some(reason) = foreign_pages::sign(request, &self.address) {
+        if let Some(reason) = cross_origin::rejection_reason(request, &self.address) {
             return Err(denied(Code::PermissionDenied, reason));
         }
-        if !matches!(caller, Caller::Stranger(_)) {
+        if caller.stranger().is_none() {
             keep_connection(remote, "", pending::<()>())?;
         }
         let reason = match caller {
-            Caller::Node => return Ok(Visitor(Proof::Connection(Some(NODE_KEY_USER.clone())))),
-            Caller::LocalUser | Caller::Anybody => return Ok(Visitor(Proof::Connection(None))),
+            Caller::Node => {
+                return Ok(WebCaller(Credential::Connection(Some(
+                    NODE_KEY_USER.clone(),
+                ))));
+            }
+            Caller::LocalUser | Caller::Anybody => {
+                return Ok(WebCaller(Credential::Connection(None)));
+            }
             Caller::Stranger(Stranger::Unnamed | Stranger::PlainText) => {
                 "authentication required; hint: send a user's token in the header `authorization: Bearer TOKEN`, and use https from other machines"
             }
             Caller::Stranger(stranger) => stranger.refusal(),
         };
         Err(denied(Code::Unauthenticated, reason))
-    }
-
-    /// Count a body as being received, until it is dropped.
-    pub(super) fn count(&self, body: axum::body::Body, user: &str) -> axum::body::Body {
-        axum::body::Body::new(self.receive_limit.count(Body::new(body), user))
     }
 }
 
@@ -150,18 +147,18 @@ fn keep_connection(
     Err(Failure::Exhausted(too_many_connections(limit), Some(limit)).into_status())
 }
 
-impl Visitor {
+impl WebCaller {
     /// The user whose share of the node's limits the request takes; empty without a token.
     pub(crate) fn name(&self) -> &str {
         match &self.0 {
-            Proof::Token(_, _, name) => name,
-            Proof::Connection(_) => "",
+            Credential::Token(_, _, name) => name,
+            Credential::Connection(_) => "",
         }
     }
 
     /// Whether the sender may do everything without a token.
     pub(crate) fn is_trusted(&self) -> bool {
-        matches!(self.0, Proof::Connection(_))
+        matches!(self.0, Credential::Connection(_))
     }
 
     /// Check that the sender may use a method of a gRPC service.
@@ -171,18 +168,18 @@ impl Visitor {
     /// The status says why not.
     pub(crate) async fn admit(&self, service: &str, method: &str) -> Result<Admission, Status> {
         let (users, token) = match &self.0 {
-            Proof::Connection(user) => {
+            Credential::Connection(user) => {
                 let (user, end) = (user.clone(), Box::pin(pending()));
                 return Ok(Admission { user, end });
             }
-            Proof::Token(users, token, _) => (users, *token),
+            Credential::Token(users, token, _) => (users, *token),
         };
         let path = format!("/{service}/{method}");
         let permission = required_permission(&path);
         let permission = permission.ok_or_else(|| Status::unimplemented(path))?;
         let user = users.find(token, permission).await?;
         Ok(Admission {
-            end: users.end(token, permission, user.clone()),
+            end: users.revocation(token, permission, user.clone()),
             user: Some(user),
         })
     }

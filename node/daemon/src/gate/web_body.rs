@@ -1,4 +1,4 @@
-//! Receives the body of a request to the web port, within the limits of size and speed.
+//! Reads the body of a request to the web port, enforcing a maximum size and a minimum rate.
 
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use tonic::{Code, Status};
 
 use super::web::WebGate;
 use crate::failure::Failure;
+use crate::gate::receive_limit::count_body;
 
-/// Each byte earns its body this much more time, so the minimum rate is 1 kB/s.
+/// Each byte extends the deadline by this much, so the minimum rate is 1 kB/s.
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// The status in HTTP, and the reason.
@@ -32,11 +33,12 @@ impl WebGate {
             return Err(too_large(bytes_max));
         }
         let silence_max = Duration::from_millis(limits.request_timeout_ms);
-        read(self.count(body, user), bytes_max, silence_max).await
+        let body = count_body(tonic::body::Body::new(body), &self.receive_limit, user);
+        read(Body::new(body), bytes_max, silence_max).await
     }
 }
 
-/// Read a body into one piece of memory, without keeping its parts.
+/// Reads a body into one piece of memory, without keeping its parts.
 async fn read(body: Body, bytes_max: usize, silence_max: Duration) -> Result<Bytes, Refusal> {
     let expected = http_body::Body::size_hint(&body).lower() as usize;
     let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());

@@ -1,5 +1,5 @@
-//! Compares the arguments of a submit with the parameters of its tool. Otherwise a misspelt option would become an argument,
-//! and the job would start at once and fail where nobody looks.
+//! Validates a submit's arguments against its tool's parameters. Otherwise a misspelled option would be passed as an
+//! argument, and the job would start immediately and fail unnoticed.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ impl Parameters {
         })
     }
 
-    /// Whether all arguments that fit `earlier` also fit these parameters.
+    /// Whether these parameters accept every call that `earlier` accepts.
     pub(crate) fn include(&self, earlier: &Self) -> bool {
         self.names.is_superset(&earlier.names)
             && self.required.iter().all(|it| earlier.required.contains(it))

@@ -1,25 +1,23 @@
-//! Ends open jobs: single ones, or all before their session is deleted.
-
-use std::io;
+//! Cancels and stops open jobs: by name, or all of a session's before it is deleted.
 
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
     Answer, Body, DeleteSession, JOBS_STOPPED_MAX, JobPlace, JobRows as _, Origin, Rejection,
     RejectionKind, StopJobs, StopOutcome, StoppedJob, check_job_name,
 };
-use snakepit_raft::Consistency;
 
 use super::Jobs;
-use super::read::check_has_session;
+use super::read::live_session;
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::RequestContext;
 use crate::replica::job_effects::id_reused;
+use crate::request::RequestContext;
 
 /// Maximum number of jobs that one request names.
 const NAMES_MAX: usize = 100;
 
 impl Jobs {
-    /// Cancel jobs, or request their stop; unless `submitted` is 0, only the one of this event. Returns the names of those that were open.
+    /// Cancels jobs, or asks them to stop. A nonzero `submitted` restricts this to the job that was submitted at that
+    /// position. Returns the names of the jobs that were open.
     pub(crate) async fn cancel_jobs(
         &self,
         context: &RequestContext,
@@ -36,21 +34,15 @@ impl Jobs {
         }
         names.iter().try_for_each(|name| check_job_name(name))?;
         // The state machine skips unknown jobs, but a wrong name must not look like a job that has ended.
-        let barrier = self
-            .replica
-            .group
-            .barrier(Consistency::Linearizable, context.deadline);
-        let (id, now_ms) = (session_id.to_owned(), barrier.await?.time_ms);
-        let asked = names.clone();
-        let known = self.replica.read_blocking(move |state| {
-            Ok(state.with_view(|rows| {
-                for name in &names {
-                    check_has_session(rows, &id, name, now_ms)?;
-                    rows.job(&id, name)?
-                        .ok_or_else(|| Rejection::no_job(&id, name))?;
-                }
-                Ok::<_, Failure>(())
-            }))
+        let now_ms = self.replica.catch_up(context.deadline).await?.time_ms;
+        let (id, asked) = (session_id.to_owned(), names.clone());
+        let known = self.replica.read_view(move |_, rows| {
+            for name in &names {
+                live_session(rows, &id, name, now_ms)?;
+                rows.job(&id, name)?
+                    .ok_or_else(|| Rejection::no_job(&id, name))?;
+            }
+            Ok(())
         });
         let what = match outcome {
             StopOutcome::Requested => "stopped",
@@ -60,16 +52,14 @@ impl Jobs {
             "" => format!("it was {what}"),
             name => format!("it was {what} by {name}"),
         };
-        if let Err(unknown) = known.await? {
+        if let Err(unknown) = known.await {
             // An earlier attempt of the request may have found the job.
-            self.replica
-                .stored_answer(context, session_id)
-                .await?
-                .ok_or(unknown)?;
+            let stored = self.replica.stored_answer(context, session_id).await?;
+            stored.ok_or(unknown)?;
         }
         let body = Body::StopJobs(StopJobs {
             outcome,
-            ..cancellation(session_id, asked.clone(), submitted, reason)
+            ..cancel_command(session_id, asked.clone(), submitted, reason)
         });
         match self.replica.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => {
@@ -82,7 +72,7 @@ impl Jobs {
         }
     }
 
-    /// Delete a session. If only its open jobs prevent this, they are cancelled first.
+    /// Deletes a session. If only its open jobs prevent this, they are cancelled first.
     pub(crate) async fn delete_session(
         &self,
         context: &RequestContext,
@@ -90,11 +80,8 @@ impl Jobs {
     ) -> Result<(u64, Answer), Failure> {
         let mut has_cancelled = false;
         let failure = loop {
-            match self
-                .replica
-                .propose(context, Body::DeleteSession(body.clone()))
-                .await
-            {
+            let delete = Body::DeleteSession(body.clone());
+            match self.replica.propose(context, delete).await {
                 Err(Failure::Rejected(rejection)) if rejection.kind == RejectionKind::Conflict => {}
                 Err(failure) if has_cancelled => break failure,
                 result => return result,
@@ -113,14 +100,10 @@ impl Jobs {
         }))
     }
 
-    /// Cancel the open jobs of a session, a batch at a time. The deadline of the request limits this.
+    /// Cancels the open jobs of a session, a batch at a time. The deadline of the request limits this.
     async fn cancel_all(&self, context: &RequestContext, session_id: &str) -> Result<(), Failure> {
-        let barrier = self
-            .replica
-            .group
-            .barrier(Consistency::Linearizable, context.deadline);
-        barrier.await?;
-        // The caller's id belongs to the deletion.
+        self.replica.catch_up(context.deadline).await?;
+        // The client's request id is reserved for the deletion.
         let origin = Origin {
             request_id: String::new(),
             is_repeat: false,
@@ -134,7 +117,7 @@ impl Jobs {
                 let Some(last) = names.last().cloned() else {
                     break;
                 };
-                let body = cancellation(session_id, names, 0, "its session was deleted".into());
+                let body = cancel_command(session_id, names, 0, "its session was deleted".into());
                 self.replica
                     .propose_with_origin(context, origin.clone(), Body::StopJobs(body))
                     .await?;
@@ -152,28 +135,30 @@ impl Jobs {
         only_dependents: bool,
     ) -> Result<Vec<String>, Failure> {
         let id = session_id.to_owned();
-        let read = self.replica.read_blocking(move |state| {
-            state.with_view(|rows| {
-                let mut names = Vec::new();
-                for job in rows.open_jobs(Some(&id), Some((&id, &after)))? {
-                    let job = job?;
-                    if !only_dependents
-                        || matches!(job.place, JobPlace::Awaiting { .. } | JobPlace::Line)
-                    {
-                        names.push(job.name.clone());
-                    }
-                    if names.len() == JOBS_STOPPED_MAX {
-                        break;
-                    }
+        let read = self.replica.read_view(move |_, rows| {
+            let mut names = Vec::new();
+            for job in rows.open_jobs(Some(&id), Some((&id, &after)))? {
+                let job = job?;
+                let is_dependent = matches!(job.place, JobPlace::Awaiting { .. } | JobPlace::Line);
+                if !only_dependents || is_dependent {
+                    names.push(job.name.clone());
                 }
-                io::Result::Ok(names)
-            })
+                if names.len() == JOBS_STOPPED_MAX {
+                    break;
+                }
+            }
+            Ok(names)
         });
         read.await
     }
 }
 
-fn cancellation(session_id: &str, names: Vec<String>, submitted: u64, reason: String) -> StopJobs {
+fn cancel_command(
+    session_id: &str,
+    names: Vec<String>,
+    submitted: u64,
+    reason: String,
+) -> StopJobs {
     let job = |name| StoppedJob {
         name,
         submitted,

@@ -1,4 +1,4 @@
-//! The times of cron jobs. Time zones come with the program, so they do not depend on the machine of a node.
+//! Parses cron schedules, and computes their next run. The time zone database is compiled in, so that all nodes agree.
 
 use std::fmt::Display;
 
@@ -41,8 +41,8 @@ const SHORT_FORMS: [(&str, &str); 7] = [
 /// Maximum length of a text, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// Spells out `@daily`, `0/5` and `22-6`. Jobs store this form, because nodes of earlier releases compute their times too,
-/// and know only it. Any other text stays as it is.
+/// Expands `@daily`, `0/5` and `22-6`. Jobs store the expanded form, because older nodes also compute their run times
+/// and understand nothing else. Other schedules are unchanged.
 pub(super) fn standard_form(text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         return text;
@@ -112,7 +112,7 @@ fn number(text: &str) -> Option<usize> {
     number.map(usize::from)
 }
 
-/// The first time of a cron text in its [`standard_form`] after `after_ms`. Both are milliseconds since 1970.
+/// The next run after `after_ms` of a schedule in [`standard_form`]. Times are Unix milliseconds.
 pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     check_length("cron", text, TEXT_BYTES_MAX)?;
     let invalid = |problem: &dyn Display| {
@@ -142,7 +142,8 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     Ok(next.timestamp().as_millisecond().unsigned_abs())
 }
 
-/// Like [`next_ms`], for a new job. A step begins again with each hour, day or month, so `*/90` would mean every 60 minutes.
+/// Like [`next_ms`], but rejects oversized steps. Steps restart every hour, day or month, so `*/90` would mean every 60
+/// minutes.
 pub(super) fn first_ms(text: &str, now_ms: u64) -> Result<u64, Failure> {
     let first = next_ms(text, now_ms)?;
     for ((word, (name, _)), step_max) in text

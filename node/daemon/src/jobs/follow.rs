@@ -1,19 +1,21 @@
-//! The state of a job, for a reader of its items. Each read checks that the reader may see the job's values.
+//! Follows a job's state on behalf of a stream. Every read checks that the client may still see the job's values.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use snakepit_client::JobId;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::session::{GetJobRequest, Job};
-use snakepit_raft::Consistency;
 use tokio::time::{Instant, timeout_at};
 
 use super::Jobs;
-use super::ends::Waiter;
+use super::waiters::Waiter;
 use crate::failure::Failure;
-use crate::replica::RequestContext;
+use crate::jobs::get_job_request;
+use crate::request::RequestContext;
 
-/// Time between two barriers, and the limit for each. Without them, a node that is cut off would keep its readers for ever.
+/// The interval between barriers, and the timeout of each. Without them, a partitioned node would keep its readers
+/// forever.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct FollowedJob {
@@ -24,29 +26,19 @@ pub(crate) struct FollowedJob {
     /// The time of the last barrier.
     now_ms: u64,
     next_barrier: Instant,
-    /// The log index that takes the place of the first barrier.
+    /// The log index of the submit, which replaces the first barrier.
     submit_index: Option<u64>,
 }
 
 impl FollowedJob {
-    pub(crate) fn new(
-        jobs: Arc<Jobs>,
-        mut context: RequestContext,
-        (session_id, name): (String, String),
-    ) -> Self {
-        // Readers must not use up the permits of the requests that would let their jobs end.
+    pub(crate) fn new(jobs: Arc<Jobs>, mut context: RequestContext, id: JobId) -> Self {
+        // Release the permit, or readers could starve the requests that their jobs need in order to finish.
         context.permit = None;
-        let (replica, key) = (&jobs.replica, (session_id.clone(), name.clone()));
-        let waiter = jobs.job_ends.waiter(&replica.state, &replica.group, key);
         Self {
+            request: get_job_request(&id),
+            waiter: jobs.waiters.waiter(&jobs.replica, id),
             jobs,
             context,
-            request: GetJobRequest {
-                session_id,
-                name,
-                ..GetJobRequest::default()
-            },
-            waiter,
             now_ms: 0,
             next_barrier: Instant::now(),
             submit_index: None,
@@ -59,50 +51,51 @@ impl FollowedJob {
         self
     }
 
-    /// `NAME@SESSION`.
-    pub(crate) fn id(&self) -> String {
-        format!("{}@{}", self.request.name, self.request.session_id)
+    /// The id of the job.
+    pub(crate) fn id(&self) -> JobId {
+        JobId::new(&self.request.name, &self.request.session_id)
     }
 
     /// The job, with the result of its last attempt.
     pub(crate) async fn read(&mut self) -> Result<Job, Failure> {
         let (jobs, now) = (&self.jobs, Instant::now());
         self.context.deadline = now + BARRIER_INTERVAL;
-        let elsewhere = |failure: Failure| {
+        let retry_elsewhere = |failure: Failure| {
             let message = failure.to_string();
             let cause = without_hint(&message);
             Failure::Unavailable(format!("{cause}; hint: continue on another node"))
         };
         if let Some(index) = self.submit_index.take() {
             let applied = jobs.replica.wait_until_applied(&self.context, index);
-            applied.await.map_err(elsewhere)?;
-            self.now_ms = jobs.now_ms(&self.context).await.map_err(elsewhere)?;
+            applied.await.map_err(retry_elsewhere)?;
+            self.now_ms = jobs.now_ms(&self.context).await.map_err(retry_elsewhere)?;
             self.next_barrier = self.context.deadline;
         } else if now >= self.next_barrier {
-            let group = &jobs.replica.group;
-            let barrier = group.barrier(Consistency::Linearizable, self.context.deadline);
-            let barrier = barrier.await.map_err(Failure::from).map_err(elsewhere)?;
+            let barrier = jobs.replica.catch_up(self.context.deadline);
+            let barrier = barrier
+                .await
+                .map_err(Failure::from)
+                .map_err(retry_elsewhere)?;
             (self.now_ms, self.next_barrier) = (barrier.time_ms, self.context.deadline);
         }
         let (context, request) = (&self.context, &self.request);
         let read = jobs.read_job(context, request, self.now_ms).await?;
-        jobs.check_sees_values(context, &read.0)?;
-        let sealer = jobs.replica.sealer();
-        let key = sealer.session_key(context, &request.session_id).await?;
-        jobs.add_values_with(Ok(key), request, read).await
+        jobs.check_may_read_values(context, &read.0)?;
+        let key = jobs.replica.session_key(context, &request.session_id);
+        jobs.add_values_with(Ok(key.await?), request, read).await
     }
 
     /// Fails if the subject of a sealed session has been erased.
     pub(crate) async fn check_not_erased(&self) -> Result<(), Failure> {
-        let sealer = self.jobs.replica.sealer();
-        let key = sealer.session_key(&self.context, &self.request.session_id);
+        let (replica, session_id) = (&self.jobs.replica, &self.request.session_id);
+        let key = replica.session_key(&self.context, session_id);
         key.await.map(drop)
     }
 
-    /// Wait until it is time for another read, but not beyond `deadline`.
+    /// Waits until it is time for another read, but not beyond `deadline`.
     pub(crate) async fn changed(&mut self, deadline: Option<Instant>) -> Result<(), Failure> {
         let until = deadline.map_or(self.next_barrier, |end| end.min(self.next_barrier));
-        let changed = timeout_at(until, self.waiter.ended()).await;
+        let changed = timeout_at(until, self.waiter.changed()).await;
         changed.unwrap_or(Ok(()))
     }
 }

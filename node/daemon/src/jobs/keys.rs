@@ -1,18 +1,17 @@
-//! The idempotency keys of the jobs that a job submits. They are derived from its own key, so they are the same if it runs
-//! again after a restore. Different work must never share a key, so a job that nothing identifies keeps its random one.
+//! Derives the idempotency keys of child jobs from their parent's key, so that they stay the same if the parent reruns
+//! after a restore. Different work must never share a key, so a job with no stable identity keeps its random one.
 
 use std::collections::BTreeMap;
 
 use snakepit_keys::Key;
 use snakepit_machine::{JobRows as _, Replace, SubmitJob, attempt_of};
-use snakepit_raft::Consistency;
 
 use super::Jobs;
 use crate::failure::Failure;
-use crate::replica::RequestContext;
+use crate::request::RequestContext;
 
 impl Jobs {
-    /// Replace the random keys of new jobs, if an attempt submits them.
+    /// Replaces the random keys of new jobs, if an attempt submits them.
     pub(super) async fn derive_keys(
         &self,
         context: &RequestContext,
@@ -25,34 +24,22 @@ impl Jobs {
         };
         if self.replica.state.rows().attempt(attempt)?.is_none() {
             // Another node may have begun it a moment ago.
-            let barrier = self
-                .replica
-                .group
-                .barrier(Consistency::Linearizable, context.deadline);
-            barrier.await?;
+            self.replica.catch_up(context.deadline).await?;
         }
-        // Without it, the request is fenced.
+        // If the attempt is over, the state machine will fence the request.
         let Some(parent) = self.replica.state.rows().job_of_call(call_id)? else {
             return Ok(());
         };
         // The node itself commits the end of an atomic tool.
         let ends_parent = context.call.is_none() && attempt == call_id;
-        let sealing_key = self
-            .replica
-            .sealer()
-            .session_key(context, session_id)
-            .await?;
-        derive(
-            &parent.idempotency_key(),
-            ends_parent,
-            sealing_key.as_deref(),
-            jobs,
-        );
+        let sealing_key = self.replica.session_key(context, session_id).await?;
+        let parent_key = parent.idempotency_key();
+        derive(&parent_key, ends_parent, sealing_key.as_deref(), jobs);
         Ok(())
     }
 }
 
-/// `ends_parent` says that these jobs are committed with the success of their parent, which happens only once.
+/// `ends_parent` means that the jobs are committed together with their parent's success, which happens only once.
 fn derive(parent_key: &str, ends_parent: bool, sealing_key: Option<&Key>, jobs: &mut [SubmitJob]) {
     let mut numbers = BTreeMap::new();
     for job in jobs {
@@ -72,7 +59,7 @@ fn derive(parent_key: &str, ends_parent: bool, sealing_key: Option<&Key>, jobs: 
     }
 }
 
-/// Whether a name looks like those that clients make for jobs without one.
+/// Whether a name looks like one that clients generate for unnamed jobs.
 fn may_be_random(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -1,63 +1,111 @@
-//! Writes and reads jobs, for all protocols and for the router.
+//! Submits, reads and cancels jobs, for every protocol. Running them is up to `runner`.
 //!
-//! | Module | |
+//! Inside the daemon, a job is identified by a [`JobId`], and its state is a [`JobState`]. [`JobExt`] reads both from
+//! messages.
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | `rights` | whose a job is, and who sees its values |
-//! | `submit` | checks new jobs, and proposes them |
-//! | `arguments` | compares the arguments of a job with the parameters of its tool |
-//! | `keys` | the idempotency keys of the jobs that a job submits |
-//! | `cron` | the times of cron jobs |
-//! | `cancel` | ends open jobs |
-//! | `read` | reads a job from its row and its events |
-//! | `past` | rebuilds the row that a job had after one of its events |
-//! | `expired` | reads the jobs of expired sessions from the event log |
-//! | `needed` | reads the deleted jobs on which open jobs depend from the event log |
-//! | `ends` | tells waiting requests when a job has ended |
-//! | `follow` | the state of a job, for the reader of its items |
-//! | `retry` | submits an ended job again |
-//! | `steps` | stores and reads the results of steps |
-//! | `wait` | waits for the end of a job, and makes the response of a call from it |
+//! | `submit` | Validates and proposes new jobs |
+//! | `arguments` | Checks arguments against a tool's parameters |
+//! | `keys` | Derives the idempotency keys of child jobs |
+//! | `cron` | Computes run times |
+//! | `permissions` | Decides who owns a job, and who may read its values |
+//! | `read`, `list` | Read jobs from their rows and events |
+//! | `past` | Rebuilds jobs from the event log when their rows are gone |
+//! | `wait`, `follow`, `waiters` | Wait for a job to finish or change |
+//! | `cancel` | Cancels and stops jobs |
+//! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
+//! | `steps` | Stores and reads the results of steps |
 
 pub(crate) mod arguments;
 mod cancel;
 pub(crate) mod cron;
-mod ends;
-mod expired;
 mod follow;
 mod keys;
-mod needed;
+mod list;
 mod past;
 mod permissions;
 mod read;
-mod retry;
+mod resubmit;
 mod steps;
 mod submit;
 mod wait;
+mod waiters;
 
 use std::sync::Arc;
 
+use snakepit_client::JobId;
+use snakepit_machine::JobState;
+use snakepit_proto::session::{GetJobRequest, Job};
+
 pub(crate) use self::arguments::Parameters;
-use self::ends::JobEnds;
 pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::keys::hash as stable_hash;
-pub(crate) use self::past::job_after;
-pub(crate) use self::read::{explained_job, job_state};
-pub(crate) use self::submit::{MarkedSubmit, Serial, check_arguments_size, submit_of};
+pub(crate) use self::past::{job_events, row_after_event};
+pub(crate) use self::read::explained_job;
+pub(crate) use self::submit::{
+    MarkedSubmit, Serial, check_arguments_size, name_job_in_error, submit_of,
+};
 pub(crate) use self::wait::response_of;
+use self::waiters::Waiters;
+use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
 
 /// The jobs in the replicated data.
 #[derive(Debug)]
 pub(crate) struct Jobs {
     replica: Arc<Replica>,
-    job_ends: Arc<JobEnds>,
+    waiters: Arc<Waiters>,
 }
 
 impl Jobs {
     pub(crate) fn new(replica: Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica,
-            job_ends: Arc::default(),
+            waiters: Arc::default(),
         })
+    }
+}
+
+/// Splits `NAME@SESSION`. Either part may be empty; what that means is up to the caller.
+pub(crate) fn split_job_id(text: &str) -> Option<JobId> {
+    let (name, session) = text.split_once('@')?;
+    Some(JobId::new(name, session))
+}
+
+/// A request for a job's state and result that doesn't wait.
+pub(crate) fn get_job_request(id: &JobId) -> GetJobRequest {
+    GetJobRequest {
+        session_id: id.session.clone(),
+        name: id.name.clone(),
+        ..GetJobRequest::default()
+    }
+}
+
+/// Typed access to the text fields of a [`Job`] message.
+pub(crate) trait JobExt {
+    fn id(&self) -> JobId;
+    fn is_in(&self, state: JobState) -> bool;
+    /// Whether the job is waiting, ready or running.
+    fn is_open(&self) -> bool;
+    /// How the last finished attempt ended.
+    fn last_outcome(&self) -> Option<LoggedOutcome>;
+}
+
+impl JobExt for Job {
+    fn id(&self) -> JobId {
+        JobId::new(&self.name, &self.session_id)
+    }
+
+    fn is_in(&self, state: JobState) -> bool {
+        self.state == state.name()
+    }
+
+    fn is_open(&self) -> bool {
+        JobState::from_name(&self.state).is_some_and(JobState::is_open)
+    }
+
+    fn last_outcome(&self) -> Option<LoggedOutcome> {
+        LoggedOutcome::from_name(&self.outcome)
     }
 }

@@ -1,16 +1,29 @@
-//! Rebuilds the row that a job had after one of its events, for watches and for the jobs of expired sessions.
+//! Rebuilds a job's row from the event log: for watches, for jobs whose session has expired, and for finished jobs
+//! whose row was pruned while an open job still depends on them.
 
 use std::io;
+use std::sync::Arc;
 
-use snakepit_machine::{Event, JobEnding, JobOutcome, JobPlace, JobRow, Payload, Postponement};
-use snakepit_storage::StateStore;
+use snakepit_machine::wording::without_hint;
+use snakepit_machine::{
+    Event, JobEnding, JobOutcome, JobPlace, JobRow, JobRows as _, Payload, Postponement,
+    RowsExt as _,
+};
+use snakepit_proto::session::{GetJobRequest, Job};
+use snakepit_storage::state_store::is_unreachable;
+use snakepit_storage::{StateStore, StateView};
 
-use crate::failure::invalid_data;
-use crate::replica::versions::event_at;
+use crate::failure::{Failure, invalid_data};
+use crate::jobs::Jobs;
+use crate::jobs::read::job_message;
+use crate::replica::events::{event_at, find_last_event};
+use crate::replica::sealing::is_sealed;
+use crate::request::{JOBS_PREFIX, RequestContext};
 
-/// The parts of a row that responses show; `None` if the event does not say where its job is. The events of a job do not
-/// tell when it has got its turn, so a job that was due counts as ready.
-pub(crate) fn job_after(state: &StateStore, event: &Event) -> io::Result<Option<JobRow>> {
+/// A job's row just after one of its events, as far as responses show it. `None` if the event doesn't determine the
+/// job's state. No event records when a serial job reaches the front of its queue, so any job that was due counts as
+/// ready.
+pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<Option<JobRow>> {
     let time_ms = event.time_ms;
     let queued = |wake_ms| match wake_ms > time_ms {
         true => JobPlace::Timer { wake_ms },
@@ -74,12 +87,25 @@ pub(crate) fn job_after(state: &StateStore, event: &Event) -> io::Result<Option<
     Ok(Some(row))
 }
 
-/// Read the events of a job backwards, up to the start of its last attempt.
+/// A job's events, newest first: from the one at `position` back to `after`, which is excluded. Ends after an error.
+pub(crate) fn job_events(
+    state: &StateStore,
+    mut position: u64,
+    after: u64,
+) -> impl Iterator<Item = io::Result<Event>> {
+    std::iter::from_fn(move || {
+        let event = (position > after).then(|| event_at(state, position))?;
+        let previous = event.as_ref().map(|event| event.payload.previous_of_job());
+        position = previous.ok().flatten().unwrap_or(0);
+        Some(event)
+    })
+}
+
+/// Fills in the last attempt, from the events since it started.
 fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
-    let (mut position, mut why) = (row.last_event, None);
-    while position > row.submitted {
-        let event = event_at(state, position)?;
-        position = event.payload.previous_of_job().unwrap_or(0);
+    let mut why = None;
+    for event in job_events(state, row.last_event, row.submitted) {
+        let event = event?;
         match event.payload {
             Payload::JobStopRequested(_) => row.order = JobRow::STOPPED,
             Payload::JobPostponed(postponed) => {
@@ -104,4 +130,223 @@ fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// How many events of a session are searched for the end of a job.
+const SEARCHED_EVENTS_MAX: usize = 100_000;
+
+impl Jobs {
+    /// A job that had this name when its session expired, with the values that the caller may see.
+    pub(super) async fn expired_job(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        now_ms: u64,
+    ) -> Result<Option<Job>, Failure> {
+        let (id, name) = (request.session_id.clone(), request.name.clone());
+        let read = self.replica.read_blocking(move |state| {
+            let Some(row) = last_row_before_expiry(state, &id, &name, now_ms)? else {
+                return Ok(None);
+            };
+            let subject = subject_of(state, &row)?;
+            Ok(Some((row, subject)))
+        });
+        let (row, subject) = match read.await {
+            Ok(Some(found)) => found,
+            // This node may lack the segment, and the job may never have existed. An unreachable archive is only
+            // temporary, so that error is passed on.
+            Err(Failure::Storage(error))
+                if error.kind() == io::ErrorKind::NotFound && !is_unreachable(&error) =>
+            {
+                return Ok(None);
+            }
+            other => return other.map(|_| None),
+        };
+        let visible = self.check_may_read_values(context, &row);
+        // With the session gone, nothing else would keep other users from seeing its jobs.
+        if visible.is_err() && row.session_id.starts_with(JOBS_PREFIX) {
+            return Ok(None);
+        }
+        let key = self.key_if_visible(visible, subject.as_deref()).await;
+        let mut job = job_message(&self.replica.state.rows(), &row)?;
+        // Drop the stored hint, which may suggest a retry.
+        job.reason = match without_hint(&job.reason) {
+            "" => "its session has expired".to_owned(),
+            why => format!(
+                "{why}; its session has expired, so it cannot be retried; hint: submit a new job"
+            ),
+        };
+        let read = self.add_values_with(key, request, (Arc::new(row), job));
+        read.await.map(Some)
+    }
+}
+
+/// The last row of a job. `None` unless the last job with this name has ended in a session that has expired since.
+fn last_row_before_expiry(
+    state: &StateStore,
+    id: &str,
+    name: &str,
+    now_ms: u64,
+) -> Result<Option<JobRow>, Failure> {
+    let rows = state.rows();
+    let (from, mut has_expired) = match rows.session(id)? {
+        // A new session has taken the id. Its own events need no search.
+        Some(session) if rows.is_alive(&*session, now_ms)? => {
+            (state.position_at(session.created_ms)?, false)
+        }
+        // If the session still has a row, it has expired but that isn't logged yet.
+        session => (u64::MAX, session.is_some()),
+    };
+    let (mut searched, mut is_found) = (0, false);
+    let last = find_last_event(state, id, from, |event| {
+        match &event.payload {
+            Payload::SessionExpired(_) => has_expired = true,
+            Payload::SessionDeleted(_) => return true,
+            Payload::JobEnded(end) => is_found = end.name == name,
+            _ => {}
+        }
+        searched += 1;
+        is_found || searched == SEARCHED_EVENTS_MAX
+    })?;
+    let end = last.filter(|_| is_found && has_expired);
+    Ok(end.map_or(Ok(None), |end| row_after_event(state, &end))?)
+}
+
+/// The subject whose key sealed the values of a job. A later session with the same id can have another one.
+fn subject_of(state: &StateStore, job: &JobRow) -> Result<Option<String>, Failure> {
+    if !is_sealed(&job.session_id) {
+        return Ok(None);
+    }
+    let past = state.session_at(&job.session_id, job.submitted)?;
+    let session = past.rows.session(&job.session_id)?;
+    Ok(session.map(|session| session.subject.clone()))
+}
+
+/// The last row of a pruned job. `None` unless an open job names it in `when_ended`.
+pub(super) fn pruned_dependency(
+    state: &StateStore,
+    rows: &StateView<'_>,
+    session_id: &str,
+    name: &str,
+) -> Result<Option<JobRow>, Failure> {
+    // Rows are deleted only at the start of an epoch, from the third one on.
+    let epochs = rows.session_jobs(session_id)?.ended;
+    if epochs.epoch < 2 {
+        return Ok(None);
+    }
+    for open in rows.open_jobs(Some(session_id), None)? {
+        let open = open?;
+        // A submit can only name jobs that are stored.
+        if open.submitted_ms <= epochs.began_ms
+            && let Payload::JobSubmitted(job) = event_at(state, open.submitted)?.payload
+            && job.when_ended.iter().any(|needed| needed == name)
+        {
+            let from = state.position_after(open.submitted, epochs.began_ms)?;
+            let is_end = |event: &Event| matches!(&event.payload, Payload::JobEnded(end) if end.name == name);
+            let end = find_last_event(state, session_id, from, is_end)?;
+            return Ok(end.map_or(Ok(None), |end| row_after_event(state, &end))?);
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use snakepit_machine::evolve::ENDED_JOBS_KEPT_MS;
+    use snakepit_machine::{
+        Body, Command, Commit, CommitJobs, CreateSession, DIGEST_BYTES, JobState, Limits, Origin,
+        Proposal, StopJobs, StoppedJob, SubmitJob, VERSIONS,
+    };
+    use snakepit_storage::{ApplyEntry, EntryId, EntryPayload, StateStorage as _};
+
+    use super::*;
+
+    fn submit(name: &str, when_ended: &[&str]) -> Body {
+        let job = SubmitJob {
+            name: name.into(),
+            tool: "tool".into(),
+            key: name.into(),
+            digest: vec![0; DIGEST_BYTES],
+            when_ended: when_ended.iter().map(|name| (*name).into()).collect(),
+            ..SubmitJob::default()
+        };
+        Body::CommitJobs(CommitJobs {
+            commit: Commit {
+                session_id: "s".into(),
+                ..Commit::default()
+            },
+            submit: vec![job],
+            end: None,
+        })
+    }
+
+    fn cancel(name: &str) -> Body {
+        Body::StopJobs(StopJobs {
+            session_id: "s".into(),
+            jobs: vec![StoppedJob {
+                name: name.into(),
+                ..StoppedJob::default()
+            }],
+            ..StopJobs::default()
+        })
+    }
+
+    #[test]
+    fn a_finished_job_stays_readable_while_an_open_one_depends_on_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateStore::open(dir.path()).unwrap();
+        let mut index = 0;
+        let mut apply = |weeks: u64, bodies: Vec<Body>| {
+            let commands = bodies.into_iter().map(|body| Command {
+                origin: Origin::default(),
+                body,
+            });
+            let payload = EntryPayload::Proposal(Proposal {
+                time_ms: 1_000 + weeks * (ENDED_JOBS_KEPT_MS + 1),
+                version: *VERSIONS.end(),
+                limits: Limits::default(),
+                commands: commands.collect(),
+            });
+            index += 1;
+            let id = EntryId { term: 1, index };
+            state.apply(vec![ApplyEntry { id, payload }]).unwrap();
+        };
+        let session = Body::CreateSession(CreateSession {
+            session_id: "s".into(),
+            metadata: Default::default(),
+            ttl_ms: 3_600_000,
+            config: Default::default(),
+            subject: String::new(),
+        });
+        apply(0, vec![session]);
+        apply(
+            0,
+            ["before", "after", "late", "other"]
+                .map(|name| submit(name, &[]))
+                .into(),
+        );
+        apply(
+            0,
+            vec![
+                cancel("before"),
+                submit("sum", &["before", "after", "late"]),
+            ],
+        );
+        apply(0, vec![cancel("after"), cancel("other")]);
+        for (weeks, name) in [(1, "a"), (2, "b")] {
+            apply(weeks, vec![submit(name, &[]), cancel(name)]);
+        }
+        let read = |name| {
+            state.with_view(|rows| {
+                assert!(rows.job("s", name).unwrap().is_none(), "{name} is stored");
+                pruned_dependency(&state, rows, "s", name)
+                    .unwrap()
+                    .map(|job| job.state())
+            })
+        };
+        let ended = Some(JobState::Cancelled);
+        assert_eq!(["before", "after", "other"].map(read), [ended, ended, None]);
+        apply(2, vec![cancel("sum")]);
+        assert_eq!(read("before"), None);
+    }
 }

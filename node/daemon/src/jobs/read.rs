@@ -1,4 +1,5 @@
-//! Reads a job: its state from its row, and its arguments, result and attempts from its events.
+//! Reads a job: its state from its row, and its arguments, result and attempts from its events. Values are only decoded
+//! for callers that may read them.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use prost::Message as _;
 use snakepit_keys::Key;
 use snakepit_machine::wording::split_hint;
 use snakepit_machine::{
-    JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection,
+    JobEnding, JobPlace, JobRow, JobRows as _, JobState, JobWait, Payload, Postponement, Rejection,
     RejectionKind, Rows, RowsError, RowsExt as _, SERIAL_GUESS, SessionRow, attempt_node, stored,
 };
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
@@ -15,13 +16,13 @@ use snakepit_proto::session::{GetJobRequest, Job, JobAttempt, Submit};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::is_unavailable;
 
-use super::Jobs;
-use super::needed::needed_job;
+use super::past::pruned_dependency;
+use super::{Jobs, job_events};
 use crate::failure::{Failure, invalid_data};
-use crate::replica::RequestContext;
-use crate::replica::options::JOBS_PREFIX;
-use crate::replica::sealing::{arguments_place, open_with};
-use crate::replica::versions::{cached_event_at, event_at};
+use crate::messages::outcome::LoggedOutcome;
+use crate::replica::events::{cached_event_at, event_at};
+use crate::replica::sealing::{arguments_aad, open_with};
+use crate::request::{JOBS_PREFIX, RequestContext};
 
 /// Limits of a job's history: attempts, events that are read for them, and bytes of results that are read.
 const ATTEMPTS_MAX: usize = 100;
@@ -31,7 +32,7 @@ const RESULTS_BYTES_MAX: usize = 32 << 20;
 const MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// A job without its values.
-pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
+pub(super) fn job_message(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
     let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
     let last_reason = ending.map_or("", |ending| &ending.reason);
     let reason = match rows.job_wait(row)? {
@@ -77,14 +78,14 @@ pub(crate) fn job_state(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError
     })
 }
 
-/// Like [`job_state`], with a reason that may take reads of events.
+/// Like [`job_message`], with a reason that may take reads of events.
 pub(crate) fn explained_job(
     state: &StateStore,
     rows: &impl Rows,
     row: &JobRow,
 ) -> Result<Job, RowsError> {
-    let mut job = job_state(rows, row)?;
-    // The state is known also if these events are in a segment that this node lacks.
+    let mut job = job_message(rows, row)?;
+    // The state is known even if these events are in a segment that this node lacks.
     if let Ok(Some(reason)) = reason_from_events(state, rows, row) {
         job.reason = reason;
     }
@@ -95,7 +96,7 @@ pub(crate) fn explained_job(
 fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
     let is_between_runs = !row.cron.is_empty() && row.attempts == 0;
     let last = row.ending.as_ref().filter(|_| is_between_runs);
-    let Some(failed) = last.filter(|ending| ending.call_outcome != "ok") else {
+    let Some(failed) = last.filter(|ending| !ended_as(ending, LoggedOutcome::Ok)) else {
         return wait.to_string();
     };
     let (why, hint) = match failed.reason.as_str() {
@@ -104,6 +105,10 @@ fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
     };
     let hint = hint.map_or_else(String::new, |hint| format!("; hint: {hint}"));
     format!("its last run has failed: {why}; {wait}{hint}")
+}
+
+fn ended_as(ending: &JobEnding, outcome: LoggedOutcome) -> bool {
+    ending.call_outcome == outcome.as_str()
 }
 
 /// What the row of a waiting job does not say: why a node has returned it, or which job it awaits.
@@ -137,8 +142,8 @@ fn reason_from_events(
     Ok(None)
 }
 
-/// The session of a job. Callers do not create the sessions for jobs without one, so then the error names the job.
-pub(super) fn check_has_session(
+/// A job's session. Jobs sessions are an implementation detail, so if one is missing, the error names the job instead.
+pub(super) fn live_session(
     rows: &impl Rows,
     session_id: &str,
     name: &str,
@@ -151,7 +156,7 @@ pub(super) fn check_has_session(
     }
 }
 
-/// The event that has submitted a job.
+/// The event that submitted a job.
 pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stored::JobSubmitted> {
     match event_at(state, position)?.payload {
         Payload::JobSubmitted(submitted) => Ok(submitted),
@@ -159,24 +164,22 @@ pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stor
     }
 }
 
-/// A job that is in memory, and whose row says all about its state. These reads have no common view, so only a job that
-/// is found counts.
+/// The fast path: a cached job whose state needs no events. These reads share no snapshot, so only a hit can be
+/// trusted.
 fn cached_job(
     state: &StateStore,
     request: &GetJobRequest,
     now_ms: u64,
 ) -> Option<(Arc<SessionRow>, Job, Arc<JobRow>)> {
     let (rows, id, name) = (state.cached_rows(), &request.session_id, &request.name);
-    let session = check_has_session(&rows, id, name, now_ms).ok()?;
-    let row = rows
-        .job(id, name)
-        .ok()?
-        .filter(|row| row.state() != JobState::Waiting)?;
-    Some((session, job_state(&rows, &row).ok()?, row))
+    let session = live_session(&rows, id, name, now_ms).ok()?;
+    let row = rows.job(id, name).ok()?;
+    let row = row.filter(|row| row.state() != JobState::Waiting)?;
+    Some((session, job_message(&rows, &row).ok()?, row))
 }
 
 impl Jobs {
-    /// The row of a job on this node, and its state. This is a use of its session.
+    /// Reads a job's local row and state. This extends its session's TTL.
     pub(super) async fn read_job(
         &self,
         context: &RequestContext,
@@ -188,56 +191,44 @@ impl Jobs {
             return Ok((row, job));
         }
         let (id, name) = (request.session_id.clone(), request.name.clone());
-        let read = self.replica.read_blocking(move |state| {
-            Ok(state.with_view(|rows| {
-                let session = check_has_session(rows, &id, &name, now_ms)?;
-                let row = match rows.job(&id, &name)? {
-                    None => needed_job(state, rows, &id, &name)?.map(Arc::new),
-                    stored => stored,
-                };
-                let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
-                Ok::<_, Failure>((session, explained_job(state, rows, &row)?, row))
-            }))
+        let read = self.replica.read_view(move |state, rows| {
+            let session = live_session(rows, &id, &name, now_ms)?;
+            let row = match rows.job(&id, &name)? {
+                None => pruned_dependency(state, rows, &id, &name)?.map(Arc::new),
+                stored => stored,
+            };
+            let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
+            Ok((session, explained_job(state, rows, &row)?, row))
         });
-        let (session, job, row) = read.await??;
+        let (session, job, row) = read.await?;
         self.replica.record_use(context, &session, now_ms);
         Ok((row, job))
     }
 
-    /// Add the result of a job and what the request asks for, as far as the caller may see it.
+    /// Adds the result of a job and what the request asks for, as far as the caller may see it.
     pub(super) async fn add_values(
         &self,
         context: &RequestContext,
         request: &GetJobRequest,
         (row, job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
-        let key = async {
-            self.check_sees_values(context, &row)?;
-            self.replica
-                .sealer()
-                .session_key(context, &row.session_id)
-                .await
+        let key = match self.check_may_read_values(context, &row) {
+            Ok(()) => self.replica.session_key(context, &row.session_id).await,
+            Err(failure) => Err(failure),
         };
-        let key = key.await;
         self.add_values_with(key, request, (row, job)).await
     }
 
-    /// Add the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty.
+    /// Adds the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty.
     pub(crate) async fn add_submit_and_result(
         &self,
         context: &RequestContext,
         subject: &str,
         (row, job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
-        let key = match self.check_sees_values(context, &row) {
-            Ok(()) if !subject.is_empty() => self
-                .replica
-                .sealer()
-                .key_of_subject(subject)
-                .await
-                .map(Some),
-            visible => visible.map(|()| None),
-        };
+        let subject = Some(subject).filter(|subject| !subject.is_empty());
+        let visible = self.check_may_read_values(context, &row);
+        let key = self.key_if_visible(visible, subject).await;
         let request = GetJobRequest {
             with_submit: true,
             ..GetJobRequest::default()
@@ -245,8 +236,21 @@ impl Jobs {
         self.add_values_with(key, &request, (row, job)).await
     }
 
-    /// Like [`Self::add_values`], with the key of a sealed session, or with the reason why the caller sees no values. If a
-    /// request for details needs events that are out of reach, it gets the rest, and a `refusal`.
+    /// The key of a subject, unless the check whether the caller may read the job's values has failed.
+    pub(super) async fn key_if_visible(
+        &self,
+        visible: Result<(), Failure>,
+        subject: Option<&str>,
+    ) -> Result<Option<Arc<Key>>, Failure> {
+        visible?;
+        match subject {
+            Some(subject) => self.replica.key_of_subject(subject).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Self::add_values`], given the session's key or the reason why the caller may not read values. If a
+    /// request for details needs events that are unavailable, it gets the rest along with a `refusal`.
     pub(super) async fn add_values_with(
         &self,
         key: Result<Option<Arc<Key>>, Failure>,
@@ -263,8 +267,8 @@ impl Jobs {
             Err(failure) => return Err(failure),
         };
         let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
-        // The output of a lost attempt is a detail. Clients that wait for a result must not take it for one.
-        let ending = ending.filter(|ending| request.with_history || ending.call_outcome != "lost");
+        // Only show a lost attempt's output in the details. Clients that wait for a result must not mistake it for one.
+        let ending = ending.filter(|it| request.with_history || !ended_as(it, LoggedOutcome::Lost));
         let result_at = ending.map_or(0, |ending| ending.call_position);
         let (with_submit, with_history) = (request.with_submit, request.with_history);
         if !with_submit && !with_history {
@@ -277,7 +281,7 @@ impl Jobs {
                 return Ok(job);
             }
         }
-        let shows_rest = (with_submit || with_history) && request.wait_ms == 0;
+        let allows_partial = (with_submit || with_history) && request.wait_ms == 0;
         let add = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
             if let Some(values) = values.as_ref().filter(|_| result_at > 0) {
                 job.result = values.response(&call_ended_at(state, result_at)?)?;
@@ -295,7 +299,7 @@ impl Jobs {
         let read = move |state: &StateStore| {
             let mut part = "result and arguments";
             match add(state, &mut job, &mut part) {
-                Err(Failure::Storage(error)) if shows_rest && is_unavailable(&error) => {
+                Err(Failure::Storage(error)) if allows_partial && is_unavailable(&error) => {
                     if job.refusal.is_empty() {
                         job.refusal = format!("its {part} are unavailable: {error}");
                         job.refusal_kind = match job.submit {
@@ -306,17 +310,15 @@ impl Jobs {
                 }
                 result => result?,
             }
-            Ok::<_, Failure>(job)
+            Ok(job)
         };
-        self.replica
-            .read_blocking(move |state| Ok(read(state)))
-            .await?
+        self.replica.read_blocking(read).await
     }
 
     /// The arguments of a stored job.
     pub(crate) async fn arguments_of(&self, row: &JobRow) -> Result<Submit, Failure> {
         let position = row.submitted;
-        let read = move |state: &StateStore| submitted_at(state, position);
+        let read = move |state: &StateStore| Ok(submitted_at(state, position)?);
         let submitted = self.replica.read_blocking(read).await?;
         let request = self.job_request(&row.session_id, &row.name, &submitted);
         Ok(super::submit_of(request.await?, &*row.name))
@@ -330,11 +332,7 @@ impl Jobs {
         submitted: &stored::JobSubmitted,
     ) -> Result<ExecuteToolRequest, Failure> {
         let context = self.replica.context_in_any_state(Default::default());
-        let key = self
-            .replica
-            .sealer()
-            .session_key(&context, session_id)
-            .await?;
+        let key = self.replica.session_key(&context, session_id).await?;
         let mut request = Values { key }.arguments(session_id, name, submitted)?;
         request.tool_name.clone_from(&submitted.tool);
         let metadata = submitted.metadata.clone().into_iter();
@@ -361,8 +359,8 @@ impl Values {
         name: &str,
         submitted: &stored::JobSubmitted,
     ) -> Result<ExecuteToolRequest, Failure> {
-        let place = arguments_place(session_id, name);
-        let bytes = open_with(self.key.as_deref(), &place, &submitted.arguments)?;
+        let aad = arguments_aad(session_id, name);
+        let bytes = open_with(self.key.as_deref(), &aad, &submitted.arguments)?;
         Ok(ExecuteToolRequest::decode(&*bytes)?)
     }
 
@@ -409,7 +407,7 @@ fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<S
     })
 }
 
-/// Add the latest attempts, the oldest one first. Those whose tool has certainly not begun are left out.
+/// Adds the most recent attempts, oldest first. Attempts whose tool certainly never started are omitted.
 fn add_history(
     state: &StateStore,
     row: &JobRow,
@@ -419,14 +417,11 @@ fn add_history(
     let mut bytes = 0;
     // The events are read backwards, so the end of an attempt comes before its start.
     let (mut attempt, mut call_position) = (Some(JobAttempt::default()), 0);
-    let mut position = row.last_event;
-    for _ in 0..EVENTS_MAX {
-        if position <= row.submitted || attempts.len() == ATTEMPTS_MAX || bytes > RESULTS_BYTES_MAX
-        {
-            break;
-        }
-        let event = event_at(state, position)?;
-        position = event.payload.previous_of_job().unwrap_or(0);
+    let mut events = job_events(state, row.last_event, row.submitted).take(EVENTS_MAX);
+    while attempts.len() < ATTEMPTS_MAX
+        && bytes <= RESULTS_BYTES_MAX
+        && let Some(event) = events.next().transpose()?
+    {
         let ended = |outcome, reason| JobAttempt {
             ended_ms: event.time_ms,
             outcome,
@@ -461,17 +456,15 @@ fn add_history(
             (attempt.worker, attempt.error_type) = (call.worker, call.error_type);
             (attempt.code, attempt.tool_version) = (call.code, call.tool_version);
         }
-        attempts.insert(
-            0,
-            JobAttempt {
-                number: started.attempt,
-                call_id: started.call_id,
-                node: started.node,
-                pool: started.pool,
-                started_ms: event.time_ms,
-                ..attempt
-            },
-        );
+        let attempt = JobAttempt {
+            number: started.attempt,
+            call_id: started.call_id,
+            node: started.node,
+            pool: started.pool,
+            started_ms: event.time_ms,
+            ..attempt
+        };
+        attempts.insert(0, attempt);
     }
     Ok(())
 }
@@ -485,7 +478,6 @@ fn shortened(message: String) -> String {
 
 #[cfg(test)]
 mod tests {
-    use snakepit_machine::JobEnding;
 
     use super::*;
 

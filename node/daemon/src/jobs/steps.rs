@@ -1,4 +1,5 @@
-//! Stores and reads the steps of a job. Requests name no job, so only its own running attempt can reach them.
+//! Stores and reads the results of a job's steps. Requests don't name a job, so only its own running attempt can access
+//! them.
 
 use std::sync::Arc;
 
@@ -11,9 +12,9 @@ use snakepit_proto::session::{PutStepRequest, StepResult};
 
 use super::Jobs;
 use crate::failure::{Failure, invalid_data};
-use crate::replica::RequestContext;
-use crate::replica::sealing::{open_with, step_place};
-use crate::replica::versions::event_at;
+use crate::replica::events::event_at;
+use crate::replica::sealing::{open_with, step_aad};
+use crate::request::RequestContext;
 
 impl Jobs {
     /// The stored result of a step. This needs no barrier: the node has applied the claim, and the steps of this attempt.
@@ -22,42 +23,41 @@ impl Jobs {
         context: &RequestContext,
         digest: Vec<u8>,
     ) -> Result<Option<StepResult>, Failure> {
+        let replica = &self.replica;
         let attempt = self.own_attempt(context)?;
-        let sealer = self.replica.sealer();
-        let key = sealer.session_key(context, &attempt.session_id).await?;
+        let key = replica.session_key(context, &attempt.session_id).await?;
         let digest = match &key {
             Some(key) => key.digest(&digest),
             None => digest,
         };
-        let place = step_place(&attempt.session_id, &digest);
-        let read = self.replica.read_blocking(move |state| {
-            let steps = state
-                .rows()
-                .job_steps(&attempt.session_id, OPEN_EPOCH, &attempt.name);
-            let steps = steps.map_err(invalid_data)?.unwrap_or_default();
+        let aad = step_aad(&attempt.session_id, &digest);
+        let read = replica.read_blocking(move |state| {
+            let rows = state.rows();
+            let steps = rows.job_steps(&attempt.session_id, OPEN_EPOCH, &attempt.name)?;
+            let steps = steps.unwrap_or_default();
             let Some(&position) = steps.get(&digest) else {
                 return Ok(None);
             };
             match event_at(state, position)?.payload {
                 Payload::JobStepStored(step) => Ok(Some(step.result)),
-                _ => Err(invalid_data(format!("event {position} stores no step"))),
+                _ => Err(invalid_data(format!("event {position} stores no step")).into()),
             }
         });
         let Some(bytes) = read.await? else {
             return Ok(None);
         };
-        let bytes = open_with(key.as_deref(), &place, &bytes)?;
+        let bytes = open_with(key.as_deref(), &aad, &bytes)?;
         Ok(Some(StepResult::decode(&*bytes)?))
     }
 
-    /// Store the result of a step. Returns the log index, and whether an earlier result was kept.
+    /// Stores the result of a step. Returns the log index, and whether an earlier result was kept.
     pub(crate) async fn put_step(
         &self,
         context: &RequestContext,
         request: PutStepRequest,
     ) -> Result<(u64, bool), Failure> {
         let session_id = self.own_attempt(context)?.session_id.clone();
-        // The call of a job without a session does not name the one that keeps the job.
+        // A job without a session is stored in a jobs session, which its call doesn't name.
         context.own_jobs.get_or_init(|| session_id.clone());
         let body = Body::PutStep(PutStep {
             session_id,
@@ -77,7 +77,7 @@ impl Jobs {
                 "only a running job has steps; hint: send this request from its tool".into(),
             ));
         }
-        // This comes before the step runs, so that nobody pays for a result that cannot be stored.
+        // Check this before the step runs, so that nobody pays for a result that can't be stored.
         if self.replica.machine_version() < PACING_SINCE {
             return Err(Failure::Refused(format!(
                 "steps need version {PACING_SINCE} of the state machine; hint: upgrade all nodes"

@@ -1,51 +1,54 @@
-//! Checks new jobs, and proposes them.
+//! Validates and proposes new jobs. Each job carries a digest of its arguments and options, so that submitting an
+//! identical job again changes nothing.
 
 use std::collections::BTreeMap;
 use std::mem::take;
 
 use prost::Message as _;
+use snakepit_client::JobId;
 use snakepit_json::{READS_JSON, canonical};
+use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
-    Answer, Body, CALL_EXTRA_BYTES_MAX, Command, Commit, CommitJobs, CreateSession,
-    ISOLATION_SINCE, JOBS_SINCE, JobOptions, JobRows as _, Origin, Reason, Rejection, Replace,
-    RowsExt as _, SERIAL_GUESS, SubmitJob, TouchSession, attempt_of, check_job_name, submit_digest,
+    Answer, Body, CALL_EXTRA_BYTES_MAX, Commit, CommitJobs, CreateSession, ISOLATION_SINCE,
+    JobOptions, JobRows as _, Origin, Reason, Rejection, Replace, RowsExt as _, SERIAL_GUESS,
+    SubmitJob, attempt_of, check_job_name, submit_digest,
 };
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
-use snakepit_raft::{Consistency, ProposeError};
+use snakepit_raft::Consistency;
 
-use super::permissions::id_is_taken;
+use super::permissions::session_id_taken;
 use super::{Jobs, cron};
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::options::{JOBS_CONFIG, has_jobs_mark};
-use crate::replica::{Replica, RequestContext, stores_value_digests};
+use crate::replica::stores_value_digests;
+use crate::request::{JOBS_CONFIG, RequestContext, has_jobs_config};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 /// Maximum number of jobs in one request.
 const SUBMITS_MAX: usize = 2_000;
-/// Time to live of the sessions for jobs without one, within the limits. Ended jobs go with their session.
+/// The TTL of jobs sessions, clamped to the limits. Finished jobs expire with their session.
 const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
 /// `snakepit call replay` puts this key into the metadata of its forks.
 const REPLAY_MARK: &str = "snakepit.replay";
 
-/// A submit, with what its tool says about it.
+/// A submit, and whether its tool is serial.
 #[derive(Debug)]
 pub(crate) struct MarkedSubmit {
     pub submit: Submit,
     pub serial: Serial,
 }
 
-/// Whether a job waits for its turn in its session.
+/// Whether a job must wait for the earlier serial jobs of its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Serial {
     No,
     Yes,
     /// Its tool is not known yet. It is serial until the tool turns out not to be.
-    Guessed,
+    Provisional,
 }
 
-/// The job for the call of a durable tool. It lacks what can differ if the call is repeated.
+/// The submit for a call that runs as a job. It omits everything that can differ between retries of the call.
 pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) -> Submit {
     let mut metadata = request.metadata;
     metadata.remove(READS_JSON);
@@ -68,7 +71,7 @@ pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) ->
 }
 
 impl Jobs {
-    /// Submit jobs. If the id of the session is empty, they have none. Returns the session that keeps them.
+    /// Submits jobs. An empty session id means that they have no session. Returns the session that stores them.
     pub(crate) async fn submit_jobs(
         &self,
         context: &RequestContext,
@@ -76,42 +79,36 @@ impl Jobs {
         submits: Vec<MarkedSubmit>,
     ) -> Result<(u64, String), Failure> {
         let submit = self.new_jobs(context, session_id, submits).await?;
-        let first = submit.first().map(|job| job.name.clone());
-        let keeper = self.enter_jobs(context, session_id).await?;
-        if session_id.is_empty() && has_jobs_mark(&self.replica.state, &keeper)?.is_none() {
-            self.create_jobs_session(context, &keeper).await?;
+
+        let stored_in = self.resolve_session(context, session_id).await?;
+        if session_id.is_empty() && has_jobs_config(&self.replica.state, &stored_in)?.is_none() {
+            self.create_jobs_session(context, &stored_in).await?;
         }
-        let body = CommitJobs {
-            commit: Commit {
-                session_id: keeper.clone(),
-                ..Commit::default()
-            },
-            submit,
-            end: None,
-        };
+        let first = submit.first().map(|job| JobId::new(&job.name, &stored_in));
+        let body = submit_command(&stored_in, submit);
         let copy = session_id.is_empty().then(|| body.clone());
         let committed = match (self.replica.commit_jobs(context, body).await, copy) {
             (Err(Failure::Rejected(rejection)), Some(body))
                 if rejection.missing_session().is_some() =>
             {
-                self.create_jobs_session(context, &keeper).await?;
+                self.create_jobs_session(context, &stored_in).await?;
                 self.replica.commit_jobs(context, body).await
             }
             (committed, _) => committed,
         };
-        match committed.map_err(|failure| failure.of_submit(first.as_deref(), &keeper))? {
-            (index, Answer::Committed { .. }) => Ok((index, keeper)),
+        match committed.map_err(|failure| name_job_in_error(failure, first))? {
+            (index, Answer::Committed { .. }) => Ok((index, stored_in)),
             _ => Err(request_id_reused()),
         }
     }
 
-    /// Create the session for the caller's jobs without one.
+    /// Creates the caller's jobs session.
     async fn create_jobs_session(
         &self,
         context: &RequestContext,
         session_id: &str,
     ) -> Result<(), Failure> {
-        self.replica.check_knows_jobs(context).await?;
+        self.replica.check_supports_jobs(context).await?;
         let limits = &self.replica.settings.limits;
         let body = Body::CreateSession(CreateSession {
             session_id: session_id.to_owned(),
@@ -120,20 +117,18 @@ impl Jobs {
             config: JOBS_CONFIG,
             subject: String::new(),
         });
-        // The caller's id belongs to the submit. With an id of its own, the node can send the command again.
+        // The client's request id is reserved for the submit. A fresh one lets the node resend this command safely.
         let origin = Origin {
             request_id: format!("jobs:{}", uuid::Uuid::now_v7()),
             is_repeat: false,
             ..(*context.origin).clone()
         };
-        let (index, _) = self
-            .replica
-            .propose_with_origin(context, origin, body)
-            .await?;
+        let proposed = self.replica.propose_with_origin(context, origin, body);
+        let (index, _) = proposed.await?;
         self.replica.wait_until_applied(context, index).await?;
         match self.is_free_for_jobs(session_id)? {
             true => Ok(()),
-            false => Err(id_is_taken(session_id)),
+            false => Err(session_id_taken(session_id)),
         }
     }
 
@@ -158,17 +153,14 @@ impl Jobs {
         let common = self.common_fields(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
         let new_job = |marked| self.new_job(context, marked, common.clone(), now_ms);
-        let jobs = submits
-            .into_iter()
-            .map(new_job)
-            .collect::<Result<Vec<_>, _>>()?;
+        let jobs = submits.into_iter().map(new_job).collect::<Result<_, _>>()?;
         let mut jobs = choose_digests(self, context, session_id, jobs).await?;
         self.derive_keys(context, session_id, &mut jobs).await?;
         Ok(jobs)
     }
 
-    /// Fails if a job submits its own name, which would add no job, or would cancel it before its remaining writes. Only
-    /// the commit that also ends the job can pass the name on.
+    /// Fails if a job submits its own name, which would either do nothing or cancel it before its remaining writes.
+    /// Only the commit that finishes the job can reuse the name.
     pub(crate) fn check_own_name(
         &self,
         context: &RequestContext,
@@ -186,10 +178,10 @@ impl Jobs {
         };
         let ends_job = is_of_atomic_tool && id == call_id;
         // A cron job may repeat its own submit, because it goes on anyway.
-        let is_fine = |submit: &Submit| {
+        let is_allowed = |submit: &Submit| {
             submit.name != own.name || !submit.cron.is_empty() || (submit.replace && ends_job)
         };
-        if submits.iter().all(is_fine) {
+        if submits.iter().all(is_allowed) {
             return Ok(());
         }
         Err(Failure::Invalid(format!(
@@ -234,11 +226,7 @@ impl Jobs {
         }
         if self.replica.state.rows().session(session_id)?.is_none() {
             // Another node may have made the fork a moment ago.
-            let barrier = self
-                .replica
-                .group
-                .barrier(Consistency::Linearizable, context.deadline);
-            barrier.await?;
+            self.replica.catch_up(context.deadline).await?;
         }
         let session = self.replica.state.rows().session(session_id)?;
         Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_MARK)))
@@ -246,15 +234,13 @@ impl Jobs {
 
     /// The cluster's time, as far as this node knows it.
     pub(super) async fn now_ms(&self, context: &RequestContext) -> Result<u64, Failure> {
-        let barrier = self
-            .replica
-            .group
-            .barrier(Consistency::Stale, context.deadline);
+        let group = &self.replica.group;
+        let barrier = group.barrier(Consistency::Stale, context.deadline);
         Ok(barrier.await?.time_ms)
     }
 
-    /// Check a submit, and add it to the common fields. The job has the digest of its text, and beside it that of its
-    /// values.
+    /// Validates a submit, and combines it with the common fields. The job gets the digest of its text; the
+    /// alternatives are returned with it.
     fn new_job(
         &self,
         context: &RequestContext,
@@ -270,8 +256,8 @@ impl Jobs {
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
-        // Earlier versions would make other rows of this.
-        if serial == Serial::Guessed && self.replica.machine_version() >= ISOLATION_SINCE {
+        // Older versions of the state machine would derive different rows from this.
+        if serial == Serial::Provisional && self.replica.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
         let mut request = ExecuteToolRequest {
@@ -291,7 +277,11 @@ impl Jobs {
         };
         let bytes = request.encoded_len() + optional.encoded_len();
         check_arguments_size(&submit.name, bytes, limits.value_bytes_max)?;
-        let (name, replace) = (take(&mut submit.name), take(&mut submit.replace));
+        let name = take(&mut submit.name);
+        let replace = match take(&mut submit.replace) {
+            true => Replace::Always,
+            false => Replace::Never,
+        };
         let mut arguments = request.encode_to_vec();
         // Earlier clients send no dtypes of nested arrays, and their submits must stay equal to those of later ones.
         request
@@ -307,15 +297,11 @@ impl Jobs {
                 false => digest_for(&digest, &job.user, &context.origin.principal.name),
             }
         });
-        // Two encoded messages in a row are read as one.
+        // Concatenated protobuf messages decode as one.
         arguments.extend(optional.encode_to_vec());
         let job = SubmitJob {
             name,
-            replace: if replace {
-                Replace::Always
-            } else {
-                Replace::Never
-            },
+            replace,
             key: uuid::Uuid::new_v4().simple().to_string(),
             digest,
             arguments,
@@ -337,38 +323,39 @@ impl Jobs {
             cron: submit.cron,
             ..job
         };
-        Ok((
-            job,
-            OtherDigests {
-                without_dtypes,
-                by_value,
-            },
-        ))
+        let others = OtherDigests {
+            without_dtypes,
+            by_value,
+        };
+        Ok((job, others))
     }
 }
 
-impl Replica {
-    /// Fails while a member knows no jobs. If it is the leader, it could not even read their commands.
-    pub(crate) async fn check_knows_jobs(&self, context: &RequestContext) -> Result<(), Failure> {
-        if self.machine_version() >= JOBS_SINCE {
-            return Ok(());
-        }
-        // The version rises only with an entry of the log. All releases know this command, and refuse it.
-        let command = Command {
-            origin: Origin::default(),
-            body: Body::TouchSession(TouchSession {
-                session_id: String::new(),
-            }),
-        };
-        let proposed = self.group.propose(command, context.deadline).await?;
-        self.wait_until_applied(context, proposed.index).await?;
-        match self.machine_version() {
-            JOBS_SINCE.. => Ok(()),
-            version => Err(ProposeError::Unsupported(format!(
-                "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
-            ))
-            .into()),
-        }
+/// Adds a job's id to the error of a submit that may have taken effect. The caller may not know the job's name, and
+/// submitting again would create a second job.
+pub(crate) fn name_job_in_error(failure: Failure, id: Option<JobId>) -> Failure {
+    let Some(id) = id.filter(|_| failure.maybe_done()) else {
+        return failure;
+    };
+    let message = |message: &str| {
+        format!(
+            "{}; job {id} may exist; hint: check with `snakepit job show {id}` before you submit it again",
+            without_hint(message)
+        )
+    };
+    failure.partly_done(message).with_job_id(&id)
+}
+
+/// A commit that only submits jobs.
+pub(super) fn submit_command(session_id: &str, submit: Vec<SubmitJob>) -> CommitJobs {
+    let commit = Commit {
+        session_id: session_id.to_owned(),
+        ..Commit::default()
+    };
+    CommitJobs {
+        commit,
+        submit,
+        end: None,
     }
 }
 
@@ -378,28 +365,31 @@ struct OtherDigests {
     by_value: Vec<u8>,
 }
 
-/// Give jobs the digests of their values, unless an earlier release has stored the same job with that of its text.
+/// Switches jobs to the digests of their values, unless an older release has stored the same job under the digest of
+/// its text.
 async fn choose_digests(
     owner: &Jobs,
     context: &RequestContext,
     session_id: &str,
     mut jobs: Vec<(SubmitJob, OtherDigests)>,
 ) -> Result<Vec<SubmitJob>, Failure> {
-    let (replica, sealer) = (&*owner.replica, owner.replica.sealer());
+    let replica = &*owner.replica;
     let differs = |(job, other): &(SubmitJob, OtherDigests)| job.digest != other.by_value;
     if jobs.iter().any(differs) && stores_value_digests(replica, context).await {
-        let keeper = match session_id {
-            "" => owner.enter_jobs(context, "").await?,
+        let stored_in = match session_id {
+            "" => owner.resolve_session(context, "").await?,
             id => id.to_owned(),
         };
         for (job, other) in &mut jobs {
             let texts = [take(&mut job.digest), take(&mut other.without_dtypes)];
             job.digest = take(&mut other.by_value);
-            let Some(stored) = replica.state.rows().job(&keeper, &job.name)? else {
+            let Some(stored) = replica.state.rows().job(&stored_in, &job.name)? else {
                 continue;
             };
             for text in texts {
-                let logged = sealer.logged_digest(context, &keeper, text.clone()).await?;
+                let logged = replica
+                    .logged_digest(context, &stored_in, text.clone())
+                    .await?;
                 if submit_digest(&stored.digest) == logged {
                     job.digest = text;
                 }
@@ -451,7 +441,7 @@ fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
     }
 }
 
-/// What makes two submits equal. The log keeps it, so it must stay the same in all releases.
+/// Identifies equal submits. The log stores it, so it must never change between releases.
 fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&options.encode_length_delimited_to_vec());
@@ -459,8 +449,8 @@ fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
     hasher.finalize().as_bytes().to_vec()
 }
 
-/// Cron jobs are equal only if they act for the same caller. Otherwise, the submit of a service with a new user would leave
-/// the job of its old user, which ends with that user.
+/// Cron jobs are only equal if they run as the same caller. Otherwise, a service that switches users would keep the old
+/// user's job, which stops working when that user is removed.
 pub(super) fn digest_for(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(digest);

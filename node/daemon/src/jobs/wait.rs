@@ -1,21 +1,24 @@
-//! Waits for the end of a job, and makes the response of a call from it.
+//! Waits for a job to finish, and converts its outcome to the response of a call.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use snakepit_client::JobId;
 use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_machine::{JobRow, JobState, RejectionKind, check_job_name};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
-use snakepit_raft::Consistency;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
-use super::Jobs;
+use super::{JobExt as _, Jobs};
 use crate::failure::{ErrorKind, Failure, marked_status};
-use crate::replica::RequestContext;
+use crate::jobs::get_job_request;
+use crate::messages::outcome::LoggedOutcome::{Deadline, Lost};
+use crate::replica::events::Subscriber as _;
+use crate::request::RequestContext;
 
-/// Maximum time of one wait. The next one begins with a barrier, so a node that is cut off does not wait for ever.
+/// The longest single wait. Each one starts with a barrier, so a partitioned node doesn't wait forever.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Jobs {
@@ -39,20 +42,19 @@ impl Jobs {
         };
         if request.wait_ms > 0 && read.0.state().is_open() {
             context.check_may_wait()?;
-            // Waiting requests must not use up the permits of those that would let their jobs end.
+            // Swap permits, or waiting requests could starve those that their jobs need in order to finish.
             let _permit = self.replica.watch_permit(context)?;
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
             let until = context.deadline.min(Instant::now() + wait);
-            read = self
-                .await_end(context, request, barrier.time_ms, until)
-                .await?;
+            let end = self.await_end(context, request, barrier.time_ms, until);
+            read = end.await?;
         }
         let index = barrier.index.max(self.replica.group.applied_index().get());
         Ok((index, self.add_values(context, request, read).await?))
     }
 
-    /// Read a job when it has ended, or at `until`.
+    /// Reads a job when it has ended, or at `until`.
     async fn await_end(
         &self,
         context: &RequestContext,
@@ -60,97 +62,68 @@ impl Jobs {
         now_ms: u64,
         until: Instant,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
-        let key = (request.session_id.clone(), request.name.clone());
-        let mut waiter = self
-            .job_ends
-            .waiter(&self.replica.state, &self.replica.group, key);
+        let id = JobId::new(&request.name, &request.session_id);
+        let mut waiter = self.waiters.waiter(&self.replica, id);
         loop {
             let read = self.read_job(context, request, now_ms).await?;
             if !read.0.state().is_open() || Instant::now() >= until {
                 return Ok(read);
             }
-            timeout_at(until, waiter.ended()).await.unwrap_or(Ok(()))?;
+            timeout_at(until, waiter.changed())
+                .await
+                .unwrap_or(Ok(()))?;
         }
     }
 
-    /// Wait for the job that a call has submitted, and return its response. Errors name the job.
+    /// Waits for the job that a call has submitted, and return its response. Errors name the job.
     pub(crate) async fn job_response(
         &self,
         context: &RequestContext,
-        session_id: &str,
-        name: &str,
+        id: &JobId,
         deadline: Option<std::time::Instant>,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let request = GetJobRequest {
-            session_id: session_id.to_owned(),
-            name: name.to_owned(),
-            ..GetJobRequest::default()
-        };
+        let request = get_job_request(id);
         let deadline = deadline.map(Instant::from_std);
         let ended = async {
             loop {
                 let latest = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(latest, |deadline| deadline.min(latest));
-                let barrier = self
-                    .replica
-                    .group
-                    .barrier(Consistency::Linearizable, until)
-                    .await?;
-                let read = self
-                    .await_end(context, &request, barrier.time_ms, until)
-                    .await?;
+                let now_ms = self.replica.catch_up(until).await?.time_ms;
+                let read = self.await_end(context, &request, now_ms, until).await?;
                 if !read.0.state().is_open() || until < latest {
                     return self.add_values(context, &request, read).await;
                 }
             }
         };
         let job = ended.await.map_err(|failure: Failure| {
-            let id = format!("{name}@{session_id}");
+            
             let message = |message: &str| {
                 format!(
                     "{}; the call was submitted as job {id}; hint: `snakepit job wait {id}` gets its result",
                     without_hint(message)
                 )
             };
-            failure.partly_done(message).of_job(&id)
-        });
+            failure.partly_done(message).with_job_id(id)
+});
         response_of(job?)
     }
 
-    /// End the requests that wait for jobs, because the node stops.
+    /// Ends the requests that wait for jobs, because the node stops.
     pub(crate) fn end_job_waits(&self) {
-        self.job_ends.stop();
-    }
-}
-
-impl Failure {
-    /// The same failure of a submit. If it may have taken effect, it names the job: the caller may not know the name, and
-    /// another submit would be a second job.
-    pub(crate) fn of_submit(self, name: Option<&str>, session_id: &str) -> Self {
-        let Some(name) = name.filter(|_| self.maybe_done()) else {
-            return self;
-        };
-        let id = format!("{name}@{session_id}");
-        let message = |message: &str| {
-            format!(
-                "{}; job {id} may exist; hint: check with `snakepit job show {id}` before you submit it again",
-                without_hint(message)
-            )
-        };
-        self.partly_done(message).of_job(&id)
+        self.waiters.stop();
     }
 }
 
 /// What the caller of a durable tool gets for its job.
 pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
-    let id = format!("{}@{}", job.name, job.session_id);
+    let id = job.id();
     let (reason, hint) = split_hint(&job.reason);
     let ended = |how: &str| {
         let hint = hint.unwrap_or("`snakepit job retry` runs it again");
         format!("job {id} {how}: {reason}; hint: {hint}")
     };
-    let state = JobState::from_name(&job.state);
-    let is_open = state.is_some_and(JobState::is_open);
+    let (is_open, outcome) = (job.is_open(), job.last_outcome());
+    let is_cancelled = job.is_in(JobState::Cancelled);
     let (code, kind, message) = match job.result {
         _ if is_open => (
             Code::DeadlineExceeded,
@@ -161,14 +134,14 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
                 if reason.is_empty() { "" } else { ": " }
             ),
         ),
-        _ if state == Some(JobState::Cancelled) => (
+        _ if is_cancelled => (
             Code::Cancelled,
             ErrorKind::Cancelled,
             ended("has no result"),
         ),
         // After a timeout or a crash, the response only says where the tool was.
-        Some(mut response) if !["deadline", "lost"].contains(&job.outcome.as_str()) => {
-            response.metadata.insert("job_id".into(), id);
+        Some(mut response) if !matches!(outcome, Some(Deadline | Lost)) => {
+            response.metadata.insert("job_id".into(), id.to_string());
             return Ok(response);
         }
         None if job.refusal_kind == RejectionKind::Denied.name() => {
@@ -177,22 +150,20 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
         None if !job.refusal.is_empty() => {
             (Code::FailedPrecondition, ErrorKind::Refused, job.refusal)
         }
-        _ => match job.outcome.as_str() {
-            "lost" => (Code::Unknown, ErrorKind::Lost, ended("was lost")),
-            "deadline" => (
-                Code::DeadlineExceeded,
-                ErrorKind::Deadline,
-                ended("has failed"),
-            ),
-            _ => (
-                Code::FailedPrecondition,
-                ErrorKind::Refused,
-                ended("has no result"),
-            ),
-        },
+        _ if outcome == Some(Lost) => (Code::Unknown, ErrorKind::Lost, ended("was lost")),
+        _ if outcome == Some(Deadline) => (
+            Code::DeadlineExceeded,
+            ErrorKind::Deadline,
+            ended("has failed"),
+        ),
+        _ => (
+            Code::FailedPrecondition,
+            ErrorKind::Refused,
+            ended("has no result"),
+        ),
     };
     let status = marked_status(code, kind, is_open || job.attempt > 0, message);
-    Err(Failure::Remote(status).of_job(&id))
+    Err(Failure::Remote(status).with_job_id(&id))
 }
 
 #[cfg(test)]

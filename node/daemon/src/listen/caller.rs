@@ -41,6 +41,16 @@ pub(crate) enum Caller {
     Stranger(Stranger),
 }
 
+impl Caller {
+    /// Why the caller isn't trusted without a token. `None` if it is.
+    pub(crate) fn stranger(self) -> Option<Stranger> {
+        match self {
+            Self::Stranger(stranger) => Some(stranger),
+            Self::Node | Self::LocalUser | Self::Anybody => None,
+        }
+    }
+}
+
 /// Why the node does not know a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stranger {

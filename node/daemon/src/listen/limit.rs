@@ -1,4 +1,4 @@
-//! The maximum number of connections of a listener. Known callers divide them as [`Shares`]. A few more connections may
+//! The maximum number of connections of a listener. Known callers divide them as [`Quota`]. A few more connections may
 //! wait to say who their caller is, and then the oldest of those closes. So neither a stranger nor a user can lock
 //! others out.
 
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::locks::Locked as _;
-use crate::shares::{Share, Shares};
+use crate::quota::{Quota, QuotaPermit};
 
 /// A listener can exceed its limit by an eighth, but at most by this, for other users, and again for unknown callers.
 const RESERVE_MAX: usize = 64;
@@ -20,7 +20,7 @@ pub(super) struct Limit {
     connections_max: usize,
     /// This many connections of unknown callers are always allowed.
     reserve: usize,
-    known: Arc<Shares>,
+    known: Arc<Quota>,
     /// Number of times that a known caller got no place.
     refused: AtomicU64,
     places: Mutex<Places>,
@@ -42,7 +42,7 @@ impl Limit {
         Arc::new(Self {
             connections_max,
             reserve,
-            known: Shares::with_reserve(connections_max, reserve),
+            known: Quota::with_reserve(connections_max, reserve),
             refused: AtomicU64::new(0),
             places: Mutex::default(),
         })
@@ -86,7 +86,7 @@ pub(super) struct Place {
     number: u64,
     closed: CancellationToken,
     /// `None` while the place can be taken over.
-    share: Mutex<Option<Share>>,
+    share: Mutex<Option<QuotaPermit>>,
     /// Is cancelled when the connection has ended.
     ended: DropGuard,
 }
@@ -101,7 +101,7 @@ impl Place {
         }
         // The place must not count twice.
         *share = None;
-        *share = self.limit.known.take(user);
+        *share = self.limit.known.try_acquire(user);
         self.set_replaceable(share.is_none());
         share.is_some().then_some(true)
     }

@@ -7,14 +7,14 @@ use std::time::Instant;
 use futures_util::Stream;
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Lifetime as _, Lock, Payload, ProgramRow, Rejection, Rows, RowsError, RowsExt as _, SessionRow,
-    SessionState, Value, VariableRow,
+    Lifetime as _, ListKey, Lock, Payload, ProgramRow, Reason, Rejection, Rows, RowsError,
+    RowsExt as _, SessionRow, SessionState, Value, VariableRow,
 };
 use snakepit_proto::{bridge, session, times};
 use tonic::Status;
 
 pub(crate) use super::readable::ViewContext;
-use super::readable::{Readable, Shown};
+use super::readable::{EncodedValue, Readable};
 use crate::failure::Failure;
 
 /// The messages of a streaming response.
@@ -26,7 +26,7 @@ pub(crate) fn variable(
     row: &VariableRow,
     value: &Value,
 ) -> Result<bridge::Variable, Failure> {
-    readable.note_shown(row.version);
+    readable.note_read(row.version);
     let mut variable = without_value(row, readable.view().now_ms);
     match value.list_span() {
         Some(span) => put_unsent(&mut variable, span.length(), row.position()),
@@ -60,14 +60,14 @@ pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable 
     }
 }
 
-/// Give a variable its value.
-pub(crate) fn put_value(variable: &mut bridge::Variable, shown: Shown) {
-    variable.value = Some(shown.any);
-    variable.binary_value = shown.payload.into();
-    variable.r#type = shown.type_name;
+/// Gives a variable its value.
+pub(crate) fn put_value(variable: &mut bridge::Variable, encoded: EncodedValue) {
+    variable.value = Some(encoded.any);
+    variable.binary_value = encoded.payload.into();
+    variable.r#type = encoded.type_name;
 }
 
-/// Say that a variable is a list with so many items, which `ReadList` has at this position.
+/// Marks a variable as a list whose items were omitted. Clients fetch them with `ReadList` at `position`.
 pub(crate) fn put_unsent(variable: &mut bridge::Variable, length: u64, position: u64) {
     (variable.unsent_items, variable.unsent_position) = (length, position);
     "list".clone_into(&mut variable.r#type);
@@ -237,4 +237,49 @@ pub(crate) fn version(version: u64) -> i32 {
 /// Milliseconds since a moment.
 pub(crate) fn elapsed_ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A variable with its whole value. A list above `bytes_max` is left out, and has `unsent_items` instead.
+pub(crate) fn whole_variable(
+    readable: Readable<'_>,
+    rows: &(impl Rows + ?Sized),
+    row: &VariableRow,
+    bytes_max: u64,
+) -> Result<bridge::Variable, Failure> {
+    let bytes_max = bytes_max.min(readable.view().value_bytes_max);
+    let span = row.value.list_span();
+    if let Some(span) = span.filter(|span| !span.is_larger_than(bytes_max)) {
+        let key = ListKey {
+            session_id: readable.session_id(),
+            name: &row.name,
+        };
+        let items = key.items(rows, span, 0, u64::MAX, bytes_max.saturating_add(1))?;
+        if items.bytes() <= bytes_max {
+            return variable(readable, row, &readable.list(items)?);
+        }
+    }
+    variable(readable, row, &row.value)
+}
+
+/// Rejects a list that was left out, for a reader that cannot ask for its parts.
+pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Result<(), Failure> {
+    let hint = "read it in parts with ReadList";
+    match variable.unsent_items {
+        0 => Ok(()),
+        length => Err(list_too_long(
+            &variable.name,
+            length,
+            view.value_bytes_max,
+            hint,
+        )),
+    }
+}
+
+/// The refusal to treat a long list as one value.
+pub(crate) fn list_too_long(name: &str, length: u64, value_bytes_max: u64, hint: &str) -> Failure {
+    Failure::Rejected(Rejection::exhausted(format!(
+        "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: {hint}"
+    ))
+    .because(Reason::TooLarge)
+    .with_limit("value_bytes_max"))
 }

@@ -1,4 +1,5 @@
-//! Decrypts the values of sealed sessions. A value can be decrypted only in the place for which it was encrypted.
+//! Decrypts the values of sealed sessions. Each ciphertext is bound to its session and name, so it can't be moved
+//! elsewhere.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -16,7 +17,7 @@ use crate::failure::{Failure, invalid_data};
 pub(crate) struct Decryptor(pub Arc<KeyStore>);
 
 impl Decryptor {
-    /// Decrypt a value. A value that is not sealed is returned as it is. `aad` is from [`variable_aad`] or
+    /// Decrypts a value. A value that is not sealed is returned as it is. `aad` is from [`variable_aad`] or
     /// [`program_aad`].
     pub(crate) fn open<'a>(&self, aad: &[u8], value: &'a Value) -> Result<Cow<'a, Value>, Failure> {
         let Value::Sealed(sealed) = value else {
@@ -43,7 +44,7 @@ impl Decryptor {
         Ok(texts)
     }
 
-    /// Decrypt bytes.
+    /// Decrypts bytes.
     fn open_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
         let plain = self.key(&sealed.key_id)?.open(aad, &sealed.data);
         plain.map_err(damaged)

@@ -1,8 +1,17 @@
-//! Translates between the messages of clients and the commands and rows of the state machine.
+//! Converts between client messages and the state machine's commands and rows.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `requests` | Requests to commands |
+//! | `convert` | Rows to responses |
+//! | `readable` | Checks access rules; the only way to encode a variable's value |
+//! | `decryptor` | Decrypts sealed values |
+//! | `pages` | Size budgets and pagination |
+//! | `outcome` | Classifies how a call ended |
 
 pub(crate) mod convert;
 pub(crate) mod decryptor;
-pub(crate) mod lists;
+pub(crate) mod outcome;
+pub(crate) mod pages;
 pub(crate) mod readable;
 pub(crate) mod requests;
-pub(crate) mod shown;

@@ -1,4 +1,4 @@
-//! The only way in which the value of a variable leaves a node. A [`Readable`] exists only after a check of the access
+//! The only way for a variable's value to leave a node. A [`Readable`] can only be obtained by passing the access
 //! rules, and nothing else can decrypt or encode a value for a response.
 
 use std::borrow::Cow;
@@ -10,14 +10,14 @@ use snakepit_machine::types::ANY;
 use snakepit_machine::{ListItems, Origin, Rejection, Rows, RowsExt as _, Value, VariableRow};
 use snakepit_proto::values::{self, Arrays};
 
-use super::shown::ShownVariables;
 use crate::failure::Failure;
 use crate::messages::decryptor::{Decryptor, program_aad, variable_aad};
+use crate::request::{RequestContext, ResponseReads};
 
-/// How rows are shown, and to whom.
+/// Who is reading, and how values are encoded for them.
 #[derive(Clone, Debug)]
 pub(crate) struct ViewContext {
-    /// The time for checks of locks and sessions, milliseconds since 1970.
+    /// The time for checks of locks and sessions, Unix milliseconds.
     pub now_ms: u64,
     /// Maximum size of a list that is sent as one value, in bytes.
     pub value_bytes_max: u64,
@@ -26,13 +26,13 @@ pub(crate) struct ViewContext {
     arrays: Arrays,
     origin: Arc<Origin>,
     decryptor: Decryptor,
-    /// Remembers the variables that are shown, if a tool gets them.
-    shown: Option<ShownVariables>,
+    /// Tracks the variables in the response, if it goes to a tool.
+    response_reads: Option<ResponseReads>,
 }
 
 /// A value as clients receive it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shown {
+pub(crate) struct EncodedValue {
     /// The value.
     pub any: Any,
     /// Its binary payload, or empty.
@@ -41,8 +41,8 @@ pub(crate) struct Shown {
     pub type_name: String,
 }
 
-impl crate::replica::RequestContext {
-    /// How to show rows to the caller. `now_ms` is the cluster's time, in milliseconds since 1970.
+impl RequestContext {
+    /// The view for this request. `now_ms` is the cluster time, in Unix milliseconds.
     pub(crate) fn view(&self, now_ms: u64) -> ViewContext {
         ViewContext {
             now_ms,
@@ -50,8 +50,8 @@ impl crate::replica::RequestContext {
             message_bytes_max: self.message_bytes_max,
             arrays: self.arrays,
             origin: self.origin.clone(),
-            decryptor: self.decryptor.clone(),
-            shown: self.shown.clone(),
+            decryptor: Decryptor(self.keys.clone()),
+            response_reads: self.response_reads.clone(),
         }
     }
 }
@@ -62,7 +62,7 @@ impl ViewContext {
         self.arrays
     }
 
-    /// Check whether the access rules of a variable allow an action.
+    /// Checks whether the access rules of a variable allow an action.
     pub fn check(&self, action: Action, row: &VariableRow) -> Result<(), Rejection> {
         self.check_all(action, &row.name, &[&row.access_json])
     }
@@ -159,10 +159,10 @@ impl<'a> Readable<'a> {
         self.session_id
     }
 
-    /// The response shows this version. The journal of a tool call lists it.
-    pub fn note_shown(&self, version: u64) {
-        if let Some(shown) = &self.view.shown {
-            shown.note(self.session_id, self.name, version);
+    /// Records that the response contains this version, for the call journal.
+    pub fn note_read(&self, version: u64) {
+        if let Some(response_reads) = &self.view.response_reads {
+            response_reads.note(self.session_id, self.name, version);
         }
     }
 
@@ -178,14 +178,14 @@ impl<'a> Readable<'a> {
     }
 
     /// One of its values as clients receive it.
-    pub fn value(&self, value: &Value, type_name: &str) -> Result<Shown, Failure> {
+    pub fn value(&self, value: &Value, type_name: &str) -> Result<EncodedValue, Failure> {
         let value = self.open(value)?;
         let type_name = match type_name {
             ANY => value.type_name(),
             fixed => fixed,
         };
         let (any, payload) = values::encode(&value, type_name, self.view.arrays);
-        Ok(Shown {
+        Ok(EncodedValue {
             any,
             payload,
             type_name: type_name.to_owned(),
@@ -242,10 +242,11 @@ mod tests {
         let parts = [
             "services",
             "replica",
-            "health",
-            "subject_keys",
+            "jobs",
+            "retention",
+            "request",
+            "ops/health",
             "messages/convert.rs",
-            "messages/lists.rs",
         ];
         for file in parts.iter().flat_map(|part| sources(&source.join(part))) {
             let text = std::fs::read_to_string(&file).unwrap();

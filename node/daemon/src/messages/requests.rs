@@ -17,10 +17,10 @@ use crate::failure::Failure;
 
 /// Larger arrays in JSON are converted in batches.
 const TREE_BYTES_MAX: usize = 256 << 10;
-/// Maximum length of the line of a program that errors name, in bytes. Longer ones keep their end, which has the number.
+/// The byte limit for the source location that errors quote. Longer ones keep their end, which has the line number.
 const WRITTEN_AT_BYTES_MAX: usize = 512;
 
-/// Decode a value from a request.
+/// Decodes a value from a request.
 pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
     let missing = || Rejection::invalid("the value is missing; hint: send it as an Any with JSON");
     let any = any.ok_or_else(missing)?;
@@ -42,7 +42,7 @@ fn large_array(any: &Any) -> Option<Text<'_>> {
     is_large.then(|| Text::parse(&any.value).ok())?
 }
 
-/// Check that a number in a request is not negative.
+/// Checks that a number in a request is not negative.
 pub(crate) fn unsigned(
     field: &str,
     number: impl Into<i64>,
@@ -63,7 +63,7 @@ pub(crate) fn or_default(
     unsigned(field, number, hint).map(|number| if number == 0 { default } else { number })
 }
 
-/// Check an expected version from a request. 0 accepts any version.
+/// Checks an expected version from a request. 0 accepts any version.
 pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
     let hint = "versions begin at 1; 0 accepts any version";
     unsigned("expected_version", version, hint)
@@ -93,7 +93,8 @@ pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
     })
 }
 
-/// The commit of a link, which may have seen values of earlier links. For others this would be a way to guess values.
+/// The commit of a pipelined call, which may have read values from earlier calls in its pipeline. Clients can't do
+/// this, because it would let them guess values.
 pub(crate) fn chained_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
     let chained = request
         .seen

@@ -13,7 +13,8 @@ use super::Peers;
 
 /// The pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a batch may wait for its reader. Unread data takes room from the other streams of its connection.
+/// How long a batch may wait for its reader. Unread data uses up the flow-control window that all streams of a
+/// connection share.
 const STALL_MAX: Duration = Duration::from_millis(100);
 
 impl Peers {
@@ -51,12 +52,12 @@ impl Peers {
         let mut batches = client.read_items(request.clone()).await?.into_inner();
         while let Some(batch) = batches.message().await? {
             (request.run, request.from) = (batch.run, batch.first + batch.items.len() as u64);
-            let Ok(Ok(room)) = timeout(STALL_MAX, sender.reserve()).await else {
+            let Ok(Ok(slot)) = timeout(STALL_MAX, sender.reserve()).await else {
                 drop(batches);
                 let sent = sender.send(batch).await;
                 return sent.map_err(|_| Status::cancelled("the reader has left"));
             };
-            room.send(batch);
+            slot.send(batch);
         }
         Err(Status::unavailable("the stream of items has ended"))
     }

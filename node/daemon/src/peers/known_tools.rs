@@ -1,13 +1,13 @@
-//! Nodes ask each other for their load several times a second. Descriptions of tools are large and rarely change, so they
-//! are sent only after a change.
+//! Keeps tool specs out of load reports. Nodes poll each other several times a second, and the specs are large and
+//! rarely change, so they are only sent when their digest differs.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use prost::Message as _;
 use snakepit_proto::peer::CapacityResponse;
 
-/// Set the digest of the tools in a report. Leave them out if the other node knows this digest.
-pub(crate) fn leave_out(report: &mut CapacityResponse, known_digest: u64) {
+/// Sets the digest of the tools in a report. Leave them out if the other node knows this digest.
+pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
     let mut hasher = DefaultHasher::new();
     for pool in &report.pools {
         (&pool.name, pool.tools.len()).hash(&mut hasher);
@@ -22,8 +22,8 @@ pub(crate) fn leave_out(report: &mut CapacityResponse, known_digest: u64) {
     }
 }
 
-/// Take the tools from the previous report if the new one has left them out.
-pub(super) fn put_back(report: &mut CapacityResponse, previous: CapacityResponse) {
+/// Takes the tools from the previous report if the new one has left them out.
+pub(super) fn restore(report: &mut CapacityResponse, previous: CapacityResponse) {
     if report.tools_digest != 0 && report.tools_digest == previous.tools_digest {
         for (pool, previous) in report.pools.iter_mut().zip(previous.pools) {
             pool.tools = previous.tools;
@@ -50,7 +50,7 @@ mod tests {
             }],
             ..CapacityResponse::default()
         };
-        leave_out(&mut report, known_digest);
+        omit_if_known(&mut report, known_digest);
         report
     }
 
@@ -59,10 +59,10 @@ mod tests {
         let first = report("old", 0);
         let mut second = report("old", first.tools_digest);
         assert!(second.pools[0].tools.is_empty());
-        put_back(&mut second, first.clone());
+        restore(&mut second, first.clone());
         assert_eq!(second, first);
         let mut third = report("new", second.tools_digest);
-        put_back(&mut third, second);
+        restore(&mut third, second);
         assert_eq!(third.pools[0].tools[0].description, "new");
     }
 }

@@ -1,9 +1,15 @@
-//! The other nodes: the tools and the load of their workers, and calls that run there.
+//! The other nodes of the cluster: polls the tools and load of their workers, and forwards calls to them.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `requests` | Short requests about keys, releases and calls |
+//! | `items` | Streams a job's items from the node that runs it |
+//! | `known_tools` | Omits unchanged tool specs from load reports |
 
 mod items;
-mod keys;
+
 pub(crate) mod known_tools;
-mod releases;
+mod requests;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
@@ -17,8 +23,7 @@ use snakepit_proto::peer::calls_client::CallsClient;
 use snakepit_proto::peer::keys_client::KeysClient;
 use snakepit_proto::peer::releases_client::ReleasesClient;
 use snakepit_proto::peer::{
-    CallStateRequest, CallStateResponse, CapacityRequest, CapacityResponse, PoolCapacity,
-    RoutedCall, TurnRequest, TurnResponse, WorkerCapacity,
+    CapacityRequest, CapacityResponse, PoolCapacity, RoutedCall, WorkerCapacity,
 };
 use snakepit_proto::tools::ANY_TOOL;
 use snakepit_proto::transport::{WholeRequests, never_begun};
@@ -28,16 +33,17 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-pub(crate) use self::keys::KEYS_PER_REQUEST_MAX;
+pub(crate) use self::requests::KEYS_PER_REQUEST_MAX;
+use self::requests::with_timeout;
 use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::locks::Locked as _;
 
-/// Pause between two requests for a node's capacity.
+/// Pause between requests for a node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum wait for a node's capacity or the state of a call. A node that does not report its capacity gets only the
 /// calls of sessions that are bound to its workers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// For so long, a node that does not report may only be busy.
+/// For this long, a node that doesn't report is assumed to be busy rather than down.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
 /// Another node of the cluster.
@@ -55,7 +61,7 @@ struct Peer {
 /// What this node knows about the load of another one.
 #[derive(Debug, Default)]
 struct PeerLoad {
-    /// The last report of the node. `None` if it did not answer the last request.
+    /// The last report of the node. `None` if it did not respond the last request.
     report: Option<CapacityResponse>,
     /// Number of unfinished calls that this node has sent since the last poll.
     new_calls: u32,
@@ -63,9 +69,9 @@ struct PeerLoad {
     worker_calls: HashMap<String, u32>,
     /// Number of finished polls, including those without a response.
     polls: u64,
-    /// While the node does not answer: since when, and its last report.
-    silent: Option<(Instant, CapacityResponse)>,
-    /// How often the node has stopped answering.
+    /// While the node does not respond: since when, and its last report.
+    unresponsive: Option<(Instant, CapacityResponse)>,
+    /// How often the node has stopped responding.
     outages: u64,
 }
 
@@ -75,6 +81,12 @@ impl PeerLoad {
         let mut pools = self.report.as_mut()?.pools.iter_mut();
         pools.find(|pool| pool.name == name)
     }
+
+    /// The last report of a node that has only just stopped responding.
+    fn late_report(&self) -> Option<&CapacityResponse> {
+        let (since, report) = self.unresponsive.as_ref()?;
+        (since.elapsed() < LATE_MAX).then_some(report)
+    }
 }
 
 /// A call that this node has sent to another one. When it ends, its slot counts as free without waiting for a poll.
@@ -82,7 +94,7 @@ impl PeerLoad {
 struct SentCall {
     peer: Arc<Peer>,
     pool: String,
-    /// The selected worker; empty: any.
+    /// The selected worker; empty means any.
     worker: String,
     /// The value of [`PeerLoad::polls`] when the call was sent.
     polls: u64,
@@ -127,7 +139,7 @@ impl Drop for SentCall {
 type PeerMap = BTreeMap<u64, Arc<Peer>>;
 
 /// The other nodes of the cluster. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Peers {
     peers: Arc<Mutex<Arc<PeerMap>>>,
     /// Notified after each poll of a node.
@@ -137,10 +149,7 @@ pub struct Peers {
 impl Peers {
     /// Polls the capacity of all other members of the group. Follows changes of the membership until `stop`.
     pub fn start(group: &Group, message_bytes_max: usize, stop: &CancellationToken) -> Self {
-        let peers = Self {
-            peers: Arc::default(),
-            polled: Arc::default(),
-        };
+        let peers = Self::default();
         let (group, this) = (group.clone(), peers.clone());
         let follow_members = async move {
             loop {
@@ -153,8 +162,7 @@ impl Peers {
     }
 
     fn all(&self) -> Arc<PeerMap> {
-        let peers = self.peers.locked();
-        peers.clone()
+        self.peers.locked().clone()
     }
 
     fn update_members(&self, group: &Group, message_bytes_max: usize) {
@@ -245,7 +253,7 @@ impl Peers {
         });
     }
 
-    /// Reads each pool on the other nodes that has a tool: the one called `name`; empty: all.
+    /// Reads each pool on the other nodes that has a tool: the one called `name`; empty means all.
     pub fn providers<T>(&self, tool: &str, name: &str, read: impl Fn(Provider<'_>) -> T) -> Vec<T> {
         self.read_pools(|_, _, pool| {
             let is_selected = (name.is_empty() || pool.name == name) && offers(pool, tool);
@@ -278,9 +286,7 @@ impl Peers {
     pub async fn wait_until_none_drains(&self) {
         let is_draining = |peer: &Arc<Peer>| {
             let load = peer.load.locked();
-            let late = load.silent.as_ref();
-            let late = late.filter(|(since, _)| since.elapsed() < LATE_MAX);
-            let report = load.report.as_ref().or(late.map(|(_, report)| report));
+            let report = load.report.as_ref().or(load.late_report());
             report.is_some_and(|report| report.is_draining)
         };
         while !self.all().is_empty() {
@@ -362,28 +368,24 @@ impl Peers {
         }
     }
 
-    /// Whether a node answered the last request for its capacity.
+    /// Whether a node responded to the last request for its capacity.
     pub fn is_reachable(&self, node: u64) -> bool {
         self.peer(node)
             .is_ok_and(|peer| peer.load.locked().report.is_some())
     }
 
-    /// Whether a node had a tool until a moment ago, when it stopped answering. `name` selects a pool; empty: any.
-    pub fn is_late_with(&self, tool: &str, name: &str) -> bool {
+    /// Whether a node had a tool until a moment ago, when it stopped responding. `name` selects a pool; empty means any.
+    pub fn recently_had_tool(&self, tool: &str, name: &str) -> bool {
         let has_tool =
             |pool: &PoolCapacity| (name.is_empty() || pool.name == name) && offers(pool, tool);
         self.all().values().any(|peer| {
-            peer.load
-                .locked()
-                .silent
-                .as_ref()
-                .is_some_and(|(since, report)| {
-                    since.elapsed() < LATE_MAX && report.pools.iter().any(has_tool)
-                })
+            let load = peer.load.locked();
+            load.late_report()
+                .is_some_and(|it| it.pools.iter().any(has_tool))
         })
     }
 
-    /// A number that changes when a node stops answering or leaves the cluster.
+    /// A number that changes when a node stops responding or leaves the cluster.
     pub fn outages(&self) -> u64 {
         self.all()
             .values()
@@ -391,61 +393,11 @@ impl Peers {
             .sum()
     }
 
-    /// Whether a node has accepted or runs a call that has not ended. `None` if the node does not answer.
-    pub async fn has_call(&self, node: u64, call_id: &str) -> Option<bool> {
-        Some(self.call_state(node, call_id, false).await?.known)
-    }
-
-    /// What a node knows about a call. `None` if the node does not answer.
-    pub async fn call_state(
-        &self,
-        node: u64,
-        call_id: &str,
-        with_progress: bool,
-    ) -> Option<CallStateResponse> {
-        let request = CallStateRequest {
-            call_id: call_id.to_owned(),
-            with_progress,
-            with_unstarted_jobs: false,
-        };
-        self.ask_call_state(node, request).await
-    }
-
-    /// The ids of the jobs that a node has claimed but not started. Empty if the node does not answer.
-    pub async fn unstarted_jobs(&self, node: u64) -> Vec<String> {
-        let request = CallStateRequest {
-            with_unstarted_jobs: true,
-            ..CallStateRequest::default()
-        };
-        let state = self.ask_call_state(node, request).await;
-        state.unwrap_or_default().unstarted_jobs
-    }
-
-    async fn ask_call_state(
-        &self,
-        node: u64,
-        request: CallStateRequest,
-    ) -> Option<CallStateResponse> {
-        let mut client = self.peer(node).ok()?.client.clone();
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.call_state(request)).await;
-        Some(response.ok()?.ok()?.into_inner())
-    }
-
-    /// Asks a node for a turn. `None` if it does not answer, or if its release knows no turns.
-    pub async fn turn(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
-        let mut client = self.peer(node).ok()?.client.clone();
-        Some(client.turn(request).await.ok()?.into_inner())
-    }
-
     fn peer(&self, node: u64) -> Result<Arc<Peer>, Status> {
         self.all()
             .get(&node)
             .cloned()
             .ok_or_else(|| Status::unavailable(format!("node {node} is not known; hint: retry")))
-    }
-
-    fn keys_client(&self, node: u64) -> Result<KeysClient<PeerChannel>, Status> {
-        Ok(self.peer(node)?.keys.clone())
     }
 
     /// Runs a call on another node.
@@ -471,12 +423,8 @@ impl Peers {
     {
         let peer = self.peer(node)?;
         let sent_call = SentCall::new(&peer, &call);
-        let chunks = peer
-            .client
-            .clone()
-            .execute_stream(call)
-            .await
-            .map_err(|status| call_error(node, status))?;
+        let chunks = peer.client.clone().execute_stream(call).await;
+        let chunks = chunks.map_err(|status| call_error(node, status))?;
         Ok(chunks.into_inner().map(move |chunk| {
             // The call counts as unfinished until the stream is dropped.
             let _sent_call = &sent_call;
@@ -489,29 +437,22 @@ impl Peers {
 async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
     while let Some(peer) = peer.upgrade() {
         let mut client = peer.client.clone();
-        let known = peer
-            .load
-            .locked()
-            .report
-            .as_ref()
-            .map(|last| last.tools_digest);
-        let request = client.capacity(CapacityRequest {
-            tools_digest: known.unwrap_or(0),
-        });
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
+        let known = peer.load.locked().report.as_ref().map(|it| it.tools_digest);
+        let tools_digest = known.unwrap_or(0);
+        let request = client.capacity(CapacityRequest { tools_digest });
+        let response = with_timeout(RESPONSE_TIMEOUT, request).await.ok();
         {
             let mut load = peer.load.locked();
             load.polls += 1;
             load.new_calls = 0;
-            let response = response.ok().and_then(Result::ok);
+
             match (response, load.report.take()) {
-                (Some(response), previous) => {
-                    let mut report = response.into_inner();
-                    known_tools::put_back(&mut report, previous.unwrap_or_default());
-                    (load.report, load.silent) = (Some(report), None);
+                (Some(mut report), previous) => {
+                    known_tools::restore(&mut report, previous.unwrap_or_default());
+                    (load.report, load.unresponsive) = (Some(report), None);
                 }
                 (None, Some(previous)) => {
-                    load.silent = Some((Instant::now(), previous));
+                    load.unresponsive = Some((Instant::now(), previous));
                     load.outages += 1;
                 }
                 (None, None) => {}

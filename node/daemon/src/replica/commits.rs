@@ -1,23 +1,24 @@
-//! Proposes commits, and explains why they are refused.
+//! Proposes commits, and adds detail to their rejections: who caused a conflict, or why a sealed value is invalid.
 
 use snakepit_machine::access::Action;
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_machine::{
     Answer, Body, ChangeAction, Command, Commit, CommitJobs, Origin, Rejection, RejectionKind,
-    RowsExt as _, SeenVariable, TouchSession,
+    RowsExt as _, SeenVariable,
 };
 use snakepit_storage::StateStore;
 
+use super::events::event_at;
 use super::oversized::seems_to_fit;
 use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::versions::event_at;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
 impl Replica {
-    /// Propose a commit. The error of a conflict names who made the other change, if the caller may read the variable.
+    /// Proposes a commit. The error of a conflict names who made the other change, if the caller may read the variable.
     pub(crate) async fn commit(
         &self,
         context: &RequestContext,
@@ -30,23 +31,14 @@ impl Replica {
     pub(crate) async fn commit_jobs(
         &self,
         context: &RequestContext,
-        CommitJobs {
-            commit,
-            submit,
-            end,
-        }: CommitJobs,
+        mut body: CommitJobs,
     ) -> Result<(u64, Answer), Failure> {
-        let with_jobs = |commit| {
-            Body::CommitJobs(CommitJobs {
-                commit,
-                submit,
-                end,
-            })
-        };
+        let commit = std::mem::take(&mut body.commit);
+        let with_jobs = |commit| Body::CommitJobs(CommitJobs { commit, ..body });
         self.commit_as(context, commit, with_jobs).await
     }
 
-    /// Propose the command that contains a commit.
+    /// Proposes the command that contains a commit.
     async fn commit_as(
         &self,
         context: &RequestContext,
@@ -70,9 +62,7 @@ impl Replica {
         let explained = match (rejection.kind, sealed) {
             (RejectionKind::Conflict, _) => {
                 let view = context.view(0);
-                let read = move |state: &StateStore| {
-                    Ok(last_author(state, &session_id, &seen, &view).unwrap_or_default())
-                };
+                let read = move |state: &StateStore| last_author(state, &session_id, &seen, &view);
                 let author = self.read_blocking(read).await.unwrap_or_default();
                 author.and_then(|author| with_author(&rejection, &author))
             }
@@ -84,7 +74,8 @@ impl Replica {
         Err(explained.unwrap_or(rejection).into())
     }
 
-    /// The reason for refusing a value of a sealed session. The log has only a general one, because errors quote values.
+    /// Finds out why a sealed value was rejected. The log only has a generic reason, because the real one may quote the
+    /// value.
     async fn find_invalid_value(&self, origin: Origin, body: Body) -> Option<Rejection> {
         let limits = self.settings.limits.machine_limits();
         let mut command = Command { origin, body };
@@ -106,37 +97,6 @@ impl Replica {
                 } => Some(rejection.at_line(&change.written_at)),
                 _ => None,
             })
-    }
-
-    /// The version of the state machine that the cluster uses, as far as this node knows.
-    pub(crate) fn machine_version(&self) -> u32 {
-        self.state.head().machine_version
-    }
-
-    /// Whether the cluster uses at least this version of the state machine. It rises only with a write, so this may make
-    /// one to the session.
-    pub(crate) async fn supports(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-        version: u32,
-    ) -> bool {
-        let is_supported = || self.machine_version() >= version;
-        if is_supported() {
-            return true;
-        }
-        let touch = Body::TouchSession(TouchSession {
-            session_id: session_id.to_owned(),
-        });
-        let origin = Origin {
-            node: self.id(),
-            ..Origin::default()
-        };
-        let touched = self.propose_with_origin(context, origin, touch).await;
-        if let Ok((index, _)) = touched {
-            let _ = self.wait_until_applied(context, index).await;
-        }
-        is_supported()
     }
 }
 

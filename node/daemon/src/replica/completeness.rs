@@ -1,5 +1,5 @@
-//! What this node lacks besides the log: keys of subjects, and archived segments. A node counts for a change of the
-//! members only when it has all of them that any member can give it.
+//! Tracks the data outside the Raft log that this node is missing: subject keys and archived segments. A node only
+//! counts towards a membership change once it has everything that any member can supply.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,44 +12,50 @@ use tokio_util::sync::CancellationToken;
 
 use crate::locks::Locked as _;
 
-/// Time between two checks, and the same while the members change.
+/// The time between checks, normally and during a membership change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(200);
-/// Time after which a member that gives no answer counts as one that does not respond.
+/// How long to keep trying a member before giving up on it.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What this node lacks.
 #[derive(Debug, Default)]
 pub(crate) struct Completeness {
-    pub keys: Lack,
-    pub segments: Lack,
+    pub keys: SyncProgress,
+    pub segments: SyncProgress,
     /// The first positions of segments whose files are here, but damaged.
     pub damaged: BTreeSet<u64>,
 }
 
-/// What this node lacks of one kind.
+/// How far this node is with copying either keys or segments.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lack {
-    /// Up to this log index, the node has all but the lost ones.
+pub(crate) struct SyncProgress {
+    /// Up to this log index, the node has everything that isn't lost.
     pub index: u64,
-    /// Number of missing ones, including the lost ones.
+    /// How many are missing, including lost ones.
     pub missing: u64,
-    /// Number of those that no responding member has.
+    /// How many are missing on every reachable member.
     pub lost: u64,
-    /// The members that did not respond when they were asked for these.
-    pub unasked: BTreeSet<u64>,
-    /// Since when some could not be copied.
+    /// The members that didn't respond when asked for them.
+    pub unresponsive: BTreeSet<u64>,
+    /// When copying first failed.
     pub since: Option<Instant>,
 }
 
-impl Lack {
-    /// Take the result of an attempt to copy all that was missing at a log index. Returns whether nothing is left to try.
-    pub fn settle(&mut self, mut attempt: Self, index: u64) -> bool {
+impl SyncProgress {
+    /// Updates the count during an attempt.
+    pub fn set_missing(&mut self, missing: u64) {
+        (self.missing, self.lost) = (missing, self.lost.min(missing));
+    }
+
+    /// Records an attempt to copy everything that was missing at a log index. Returns whether there is nothing left to
+    /// try.
+    pub fn record_attempt(&mut self, mut attempt: Self, index: u64) -> bool {
         attempt.since = (attempt.lost > 0).then(|| self.since.unwrap_or_else(Instant::now));
         let is_early = attempt
             .since
             .is_some_and(|since| since.elapsed() < RESPONSE_TIME_MAX);
-        if is_early && !attempt.unasked.is_empty() {
+        if is_early && !attempt.unresponsive.is_empty() {
             attempt.lost = 0;
         }
         let is_done = attempt.missing == attempt.lost;
@@ -84,15 +90,19 @@ impl CompletenessTracker {
         self.completeness.locked()
     }
 
-    /// Record the result of a check, for the leader and the metrics.
+    /// Records the result of a check, for the leader and the metrics.
     pub(crate) fn update<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
         let mut completeness = self.current();
         let result = update(&mut completeness);
         let Completeness { keys, segments, .. } = &*completeness;
-        let with_losses = [keys, segments].into_iter().filter(|lack| lack.lost > 0);
-        let unasked = with_losses.flat_map(|lack| &lack.unasked).copied();
+        let with_losses = [keys, segments]
+            .into_iter()
+            .filter(|progress| progress.lost > 0);
+        let unresponsive = with_losses
+            .flat_map(|progress| &progress.unresponsive)
+            .copied();
         self.group
-            .set_complete(keys.index.min(segments.index), unasked.collect());
+            .set_complete(keys.index.min(segments.index), unresponsive.collect());
         metrics::gauge!("snakepit_missing_keys").set(keys.missing as f64);
         metrics::gauge!("snakepit_missing_segments").set(segments.missing as f64);
         metrics::gauge!("snakepit_lost_keys").set(keys.lost as f64);
@@ -112,8 +122,8 @@ impl CompletenessTracker {
         }
     }
 
-    /// Whether nodes join or leave.
-    pub(crate) fn members_change(&self) -> bool {
+    /// Whether any node is joining or leaving.
+    pub(crate) fn is_membership_changing(&self) -> bool {
         let members = self.group.status().members;
         members.iter().any(|member| !member.change.is_empty())
     }
@@ -123,17 +133,14 @@ impl CompletenessTracker {
     pub(crate) fn leaving_members(&self) -> Vec<u64> {
         let mut members = self.other_members();
         let nodes = self.state.nodes();
-        members.retain(|id| {
-            nodes
-                .as_ref()
-                .is_some_and(|row| row.removed.contains_key(id))
-        });
+        let removed = nodes.as_ref().map(|row| &row.removed);
+        members.retain(|id| removed.is_some_and(|removed| removed.contains_key(id)));
         members
     }
 
-    /// Wait until the next check. Returns the log index that it covers, or `None` at `stop`.
+    /// Waits until the next check. Returns the log index that it covers, or `None` at `stop`.
     pub(crate) async fn next_check(&self, stop: &CancellationToken) -> Option<u64> {
-        let is_urgent = self.members_change() || self.missing().checked_index == 0;
+        let is_urgent = self.is_membership_changing() || self.missing().checked_index == 0;
         let pause = tokio::time::sleep(match is_urgent {
             true => CHECK_INTERVAL_IN_CHANGE,
             false => CHECK_INTERVAL,

@@ -1,6 +1,6 @@
-//! Checks the free space on the disk of the data directory. A full disk would stop a node in the middle of a write, and
-//! all nodes would have this problem at about the same time. Therefore the node first warns, then the cluster refuses
-//! writes, and finally the node stops. Meanwhile, the node frees the space of deleted data.
+//! Monitors free space on the data disk. A full disk would crash a node in mid-write, and would hit all nodes at about
+//! the same time. So as space runs low, the node first warns, then the cluster rejects writes, and finally the node
+//! stops. Meanwhile, it reclaims the space of deleted data.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,18 +9,18 @@ use snakepit_storage::state_store::free_bytes;
 
 use crate::replica::Replica;
 
-/// Time between two checks.
+/// The time between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The node warns if the free space is below the reserve times this number.
 const WARN_FACTOR: u64 = 4;
 /// The node stops if the free space is below the reserve divided by this number.
 const STOP_DIVISOR: u64 = 4;
-/// Archiving and rewriting rows leave the reserve divided by this number free, so they do not stop the node.
+/// Archiving and compaction leave the reserve divided by this number free, so that they can't stop the node.
 const KEPT_DIVISOR: u64 = 2;
-/// With a small reserve, they leave this much more than the node needs. RocksDB allocates space before it writes files.
+/// The minimum headroom above the stop threshold, for small reserves. RocksDB preallocates space for its files.
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
 
-/// Minimum time between two attempts to free space while the disk is nearly full.
+/// Minimum time between attempts to free space while the disk is nearly full.
 const FREE_INTERVAL: Duration = Duration::from_secs(10);
 /// After an attempt, the node also pauses this many times as long as it took.
 const FREE_PAUSE_FACTOR: u32 = 4;
@@ -35,14 +35,14 @@ pub enum DiskSpace {
     /// The free space is below the reserve. The node counts as full.
     Reserve,
     /// The node must stop.
-    None,
+    Critical,
 }
 
 impl DiskSpace {
     fn classify(free_bytes: u64, reserve_bytes: u64) -> Self {
         match free_bytes {
             _ if reserve_bytes == 0 => Self::Ample,
-            free if free < reserve_bytes / STOP_DIVISOR => Self::None,
+            free if free < reserve_bytes / STOP_DIVISOR => Self::Critical,
             free if free < reserve_bytes => Self::Reserve,
             free if free < reserve_bytes.saturating_mul(WARN_FACTOR) => Self::Low,
             _ => Self::Ample,
@@ -62,7 +62,7 @@ impl DiskSpace {
 }
 
 /// The error of a node that stops because its disk is full.
-pub fn too_full(dir: &Path, free_bytes: u64) -> anyhow::Error {
+pub fn disk_full_error(dir: &Path, free_bytes: u64) -> anyhow::Error {
     anyhow::anyhow!(
         "the disk of {} has only {} MiB left, too little to continue; hint: free up space or lower limits.disk_reserve_bytes, then start the node again",
         dir.display(),
@@ -82,13 +82,16 @@ fn should_free(last: Option<SpaceFreed>, applied: u64, now: Instant) -> bool {
     last.is_none_or(|last| applied > last.applied && now >= last.pause_end)
 }
 
-/// Free the space of deleted rows if the disk is nearly full.
+/// Frees the space of deleted rows if the disk is nearly full.
 pub(crate) async fn free_space_if_full(replica: &Replica, last: &mut Option<SpaceFreed>) {
     let (applied, now) = (replica.group.status().applied.unwrap_or(0), Instant::now());
     if replica.space().0 < DiskSpace::Reserve || !should_free(*last, applied, now) {
         return;
     }
-    if let Err(failure) = replica.read_blocking(|state| state.rewrite_rows()).await {
+    if let Err(failure) = replica
+        .read_blocking(|state| Ok(state.rewrite_rows()?))
+        .await
+    {
         tracing::warn!(?failure, "the files with deleted rows cannot be rewritten");
     }
     free_space(replica).await;
@@ -102,7 +105,7 @@ pub(crate) async fn free_space(replica: &Replica) {
     if let Err(error) = replica.group.take_snapshot().await {
         tracing::warn!(%error, "the log cannot be truncated");
     }
-    match replica.read_blocking(|state| state.free_space()).await {
+    match replica.read_blocking(|state| Ok(state.free_space()?)).await {
         Ok(_) => tracing::info!(
             free_mib = replica.space().1 >> 20,
             "the disk space of deleted data was freed"
@@ -120,14 +123,14 @@ impl Replica {
         DiskSpace::measure(&settings.node.data_dir, settings.limits.disk_reserve_bytes)
     }
 
-    /// Check the disk at regular intervals. Returns an error when the node must stop.
+    /// Checks the disk periodically. Returns an error when the node must stop.
     pub async fn until_disk_is_full(&self) -> anyhow::Error {
         let mut previous = DiskSpace::Ample;
         loop {
             let (space, free_bytes) = self.space();
             metrics::gauge!("snakepit_disk_free_bytes").set(free_bytes as f64);
-            if space == DiskSpace::None {
-                return too_full(&self.settings.node.data_dir, free_bytes);
+            if space == DiskSpace::Critical {
+                return disk_full_error(&self.settings.node.data_dir, free_bytes);
             }
             self.group.set_short_of_space(space == DiskSpace::Reserve);
             if space != previous {
@@ -172,7 +175,7 @@ mod tests {
             DiskSpace::Ample,
             DiskSpace::Low,
             DiskSpace::Reserve,
-            DiskSpace::None,
+            DiskSpace::Critical,
         ];
         assert_eq!(spaces, expected);
         assert_eq!(DiskSpace::classify(0, 0), DiskSpace::Ample);

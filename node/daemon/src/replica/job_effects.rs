@@ -1,5 +1,5 @@
-//! Compares a request about jobs with the first request that had its id. If a caller uses an id twice, the stored answer
-//! would otherwise report a submit, a retry or a cancellation that has not happened.
+//! Detects the reuse of a request id for a different job request. Otherwise, the stored answer would report a submit,
+//! retry or cancellation that never happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,18 +10,19 @@ use snakepit_machine::{
 };
 use snakepit_storage::StateStore;
 
-use crate::failure::{Failure, invalid_data};
-use crate::replica::{Replica, repeats};
+use crate::failure::Failure;
+use crate::replica::events::find_last_event;
+use crate::replica::{Replica, request_ids};
 
 /// How many earlier events of a session are searched for jobs whose rows are gone.
 const SEARCHED_EVENTS_MAX: usize = 100_000;
 
-/// What the success of a request promises about one job.
+/// What a successful request guarantees about one job.
 #[derive(Debug)]
 pub(crate) struct JobEffect {
     change: Change,
-    unless: Unless,
-    /// The position of the only job that the request means, or 0.
+    no_op_if: NoOpIf,
+    /// If not 0, the request only applies to the job that was submitted at this position.
     position: u64,
 }
 
@@ -43,17 +44,17 @@ impl Action {
     }
 }
 
-/// With which existing job a request succeeds without changing it.
+/// When an existing job lets a request succeed without changing anything.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Unless {
+enum NoOpIf {
     Never,
     Equal,
     EqualAndOpen,
     EndedOrOther,
 }
 
-/// A job as the first request has found it.
-struct Found {
+/// A job as the original request found it.
+struct ExistingJob {
     submit: Action,
     /// The position of its submit.
     position: u64,
@@ -70,7 +71,7 @@ impl JobEffect {
                     snakepit_machine::StopOutcome::Requested => (job.name.clone(), Action::Stop),
                     _ => (job.name.clone(), Action::Cancel),
                 },
-                unless: Unless::EndedOrOther,
+                no_op_if: NoOpIf::EndedOrOther,
                 position: job.submitted,
             })),
             _ => Vec::new(),
@@ -78,16 +79,16 @@ impl JobEffect {
     }
 
     fn of_submit(job: &SubmitJob) -> Self {
-        let unless = match job.replace {
+        let no_op_if = match job.replace {
             Replace::EndedAt(_) => return Self::retry(&job.name, 0),
-            Replace::Never => Unless::Equal,
-            Replace::Always if job.cron.is_empty() => Unless::Never,
-            Replace::Always => Unless::EqualAndOpen,
+            Replace::Never => NoOpIf::Equal,
+            Replace::Always if job.cron.is_empty() => NoOpIf::Never,
+            Replace::Always => NoOpIf::EqualAndOpen,
         };
         let action = Action::submit(&job.tool, &job.digest);
         Self {
             change: (job.name.clone(), action),
-            unless,
+            no_op_if,
             position: 0,
         }
     }
@@ -95,24 +96,24 @@ impl JobEffect {
     pub(crate) fn retry(name: &str, position: u64) -> Self {
         Self {
             change: (name.to_owned(), Action::Retry),
-            unless: Unless::Never,
+            no_op_if: NoOpIf::Never,
             position,
         }
     }
 
-    /// Whether a request that has found this job had no need for the change.
-    fn was_needless(&self, job: &Found) -> bool {
+    /// Whether the request would have succeeded without changing this job.
+    fn is_no_op_for(&self, job: &ExistingJob) -> bool {
         let is_equal = self.change.1 == job.submit;
-        match self.unless {
-            Unless::Never => false,
-            Unless::Equal => is_equal,
-            Unless::EqualAndOpen => is_equal && job.is_open,
-            Unless::EndedOrOther => !job.is_open || ![0, job.position].contains(&self.position),
+        match self.no_op_if {
+            NoOpIf::Never => false,
+            NoOpIf::Equal => is_equal,
+            NoOpIf::EqualAndOpen => is_equal && job.is_open,
+            NoOpIf::EndedOrOther => !job.is_open || ![0, job.position].contains(&self.position),
         }
     }
 }
 
-/// The error for a request whose stored answer is wrong about this job.
+/// The error for a reused request id whose stored answer doesn't apply to this job.
 pub(crate) fn id_reused(name: &str) -> Failure {
     Failure::key_reused(format!(
         "the request id was already used for a request that differs in job {name}, so nothing was changed; hint: use a new id for each request, and the same job_name when you retry one"
@@ -120,7 +121,8 @@ pub(crate) fn id_reused(name: &str) -> Failure {
 }
 
 impl Replica {
-    /// Fails unless the request of a stored answer has had these effects. This node must have applied it.
+    /// Fails unless the request that produced a stored answer had these effects. This node must already have applied
+    /// it.
     pub(crate) async fn check_job_effects(
         &self,
         session_id: &str,
@@ -129,31 +131,32 @@ impl Replica {
     ) -> Result<(), Failure> {
         let (id, origin, answer) = (session_id.to_owned(), origin.clone(), answer.clone());
         let read = self.read_blocking(move |state| {
-            let last = repeats::answering_event(state, &id, &origin, &answer)?;
+            let last = request_ids::answering_event(state, &id, &origin, &answer)?;
             let made = changes_up_to(state, &last)?;
             // Of several submits with one name, the last one counts.
             let effects = BTreeMap::from_iter(effects.iter().map(|it| (&it.change.0, it)));
             let unchanged = effects
                 .values()
-                .filter(|it| it.unless != Unless::Never && !made.contains(&it.change));
+                .filter(|it| it.no_op_if != NoOpIf::Never && !made.contains(&it.change));
             let found = jobs_at(state, &last, unchanged.map(|it| &*it.change.0))?;
             for (name, effect) in effects {
                 let is_done = made.contains(&effect.change)
-                    || found.get(name).is_some_and(|job| effect.was_needless(job));
+                    || found.get(name).is_some_and(|job| effect.is_no_op_for(job));
                 if !is_done || effect.position >= last.position {
                     return Ok(Err(id_reused(name)));
                 }
             }
             Ok(Ok(()))
         });
-        read.await.map_err(|failure| repeats::not_found(&failure))?
+        read.await
+            .map_err(|failure| request_ids::first_attempt_unknown(&failure))?
     }
 }
 
 /// What the request with this last event has done to jobs.
 fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change>> {
     if let Some(Answer::JobsStopped { names }) = &last.answer {
-        // A stop that has cancelled its job counts as needless, because the job has ended.
+        // A stop that cancelled its job is treated as a no-op, because the job has ended.
         let cancel = |name: &String| match last.payload {
             Payload::JobStopRequested(_) => (name.clone(), Action::Stop),
             _ => (name.clone(), Action::Cancel),
@@ -161,7 +164,7 @@ fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change
         return Ok(names.iter().map(cancel).collect());
     }
     let mut changes = BTreeSet::new();
-    repeats::find_back(state, &last.session_id, last.position, |event| {
+    find_last_event(state, &last.session_id, last.position, |event| {
         let is_own = event.raft_index == last.raft_index && event.cause == last.cause;
         if is_own && let Payload::JobSubmitted(job) = &event.payload {
             let action = match job.retried {
@@ -180,17 +183,14 @@ fn jobs_at<'a>(
     state: &StateStore,
     last: &Event,
     names: impl Iterator<Item = &'a str>,
-) -> io::Result<BTreeMap<String, Found>> {
+) -> Result<BTreeMap<String, ExistingJob>, Failure> {
     let (id, mut found) = (&last.session_id, BTreeMap::new());
     // The names that only the log can tell about, and whether their jobs seem open.
     let mut wanted = BTreeMap::new();
     for name in names {
-        match state
-            .with_view(|rows| rows.job(id, name))
-            .map_err(invalid_data)?
-        {
+        match state.with_view(|rows| rows.job(id, name))? {
             Some(row) if row.submitted <= last.position => {
-                let job = Found {
+                let job = ExistingJob {
                     submit: Action::submit(&row.tool, &row.digest),
                     position: row.submitted,
                     is_open: row.state().is_open() || row.position > last.position,
@@ -198,7 +198,7 @@ fn jobs_at<'a>(
                 found.insert(name.to_owned(), job);
             }
             // A new request would not find this job either.
-            None if state.rows().session(id).map_err(invalid_data)?.is_some() => {}
+            None if state.rows().session(id)?.is_some() => {}
             _ => {
                 wanted.insert(name, true);
             }
@@ -208,7 +208,7 @@ fn jobs_at<'a>(
         return Ok(found);
     }
     let mut searched = 0;
-    repeats::find_back(state, id, last.position, |event| {
+    find_last_event(state, id, last.position, |event| {
         match &event.payload {
             Payload::SessionCreated(_) => wanted.clear(),
             Payload::JobEnded(ended) => {
@@ -218,7 +218,7 @@ fn jobs_at<'a>(
             }
             Payload::JobSubmitted(submitted) => {
                 if let Some(is_open) = wanted.remove(&*submitted.name) {
-                    let job = Found {
+                    let job = ExistingJob {
                         submit: Action::submit(&submitted.tool, &submitted.digest),
                         position: event.position,
                         is_open,
@@ -235,6 +235,7 @@ fn jobs_at<'a>(
         None => Ok(found),
         Some(name) => Err(io::Error::other(format!(
             "job {name} is not in the {searched} events before it"
-        ))),
+        ))
+        .into()),
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the keys of this node up to date with the subjects: copies missing ones, and destroys those of erased subjects.
+//! Keeps this node's key store in sync with the subjects: copies missing keys, and destroys those of erased subjects.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 
 use snakepit_keys::KeyId;
 use snakepit_machine::Payload;
-use snakepit_proto::events;
 use snakepit_storage::StateStore;
 use tokio_util::sync::CancellationToken;
 
-use super::completeness::Lack;
+use super::completeness::SyncProgress;
 use super::subjects::Subjects;
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
+use crate::replica::events::decode_event;
 
-/// Time after which unused keys are searched for, even if no subject has changed.
+/// How often to look for unused keys even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
-/// Time after which the members are asked again for keys that none of them had.
+/// How often to ask again for keys that no member had.
 const LOST_INTERVAL: Duration = Duration::from_secs(5);
 /// A key that belongs to no subject is destroyed after this time, because the creation of its subject has failed.
 const UNUSED_KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
@@ -30,16 +30,17 @@ const EVENTS_MAX: usize = 4_096;
 const EVENT_BYTES_MAX: usize = 8 << 20;
 
 impl Subjects {
-    /// Keep the keys of this node up to date with the subjects, until `stop`.
+    /// Keeps the keys of this node up to date with the subjects, until `stop`.
     pub(crate) async fn run_key_sync(self: Arc<Self>, stop: CancellationToken) {
-        // The position of the last change of a subject that was checked, and until when this check is enough.
-        let mut settled: Option<(u64, Instant)> = None;
+        let tracker = &self.replica.completeness;
+        // The position of the last subject change that was checked, and when that check expires.
+        let mut checked: Option<(u64, Instant)> = None;
         // The leaving members for which the files were read, and when.
         let mut reread = (Vec::new(), Instant::now());
         // The position of the last event at the previous check.
         let mut seen = 0;
-        while let Some(index) = self.replica.completeness.next_check(&stop).await {
-            let leaving = self.replica.completeness.leaving_members();
+        while let Some(index) = tracker.next_check(&stop).await {
+            let leaving = tracker.leaving_members();
             if leaving.iter().any(|id| !reread.0.contains(id))
                 || reread.1.elapsed() > FULL_CHECK_INTERVAL
             {
@@ -54,36 +55,29 @@ impl Subjects {
             let head = self.replica.state.head();
             let position = head.subjects_position;
             let after = std::mem::replace(&mut seen, head.position);
-            if let Some((at, _)) = &mut settled
+            if let Some((at, _)) = &mut checked
                 && *at != position
                 && self.has_new_keys(after, position).await
             {
                 *at = position;
             }
-            let is_settled =
-                settled.is_some_and(|(at, until)| at == position && Instant::now() < until);
-            let may_have_returned = self.replica.completeness.missing().lost_keys > 0
-                && self.replica.completeness.members_change();
-            if is_settled && !may_have_returned {
-                self.replica
-                    .completeness
-                    .update(|completeness| completeness.keys.index = index);
+            let is_checked =
+                checked.is_some_and(|(at, until)| at == position && Instant::now() < until);
+            let may_have_returned =
+                tracker.missing().lost_keys > 0 && tracker.is_membership_changing();
+            if is_checked && !may_have_returned {
+                tracker.update(|it| it.keys.index = index);
                 continue;
             }
-            settled = None;
+            checked = None;
             match self.sync_keys().await {
-                Ok(lack) => {
-                    let time = if lack.lost == 0 {
-                        FULL_CHECK_INTERVAL
-                    } else {
-                        LOST_INTERVAL
+                Ok(progress) => {
+                    let time = match progress.lost {
+                        0 => FULL_CHECK_INTERVAL,
+                        _ => LOST_INTERVAL,
                     };
-                    if self
-                        .replica
-                        .completeness
-                        .update(|completeness| completeness.keys.settle(lack, index))
-                    {
-                        settled = Some((position, Instant::now() + time));
+                    if tracker.update(|it| it.keys.record_attempt(progress, index)) {
+                        checked = Some((position, Instant::now() + time));
                     }
                 }
                 Err(failure) => tracing::error!(?failure, "subject keys cannot be checked"),
@@ -91,54 +85,43 @@ impl Subjects {
         }
     }
 
-    /// Whether the events after a position have only added subjects whose keys are here. That is the usual change, and
-    /// it needs no look at the other subjects.
+    /// Whether these events only added subjects whose keys are already here. This common case needs no full scan.
     async fn has_new_keys(&self, after: u64, through: u64) -> bool {
-        let read = self
-            .replica
-            .read_blocking(move |state| added_keys(state, after, through));
-        let is_here = |id: &String| {
-            id.parse::<KeyId>()
-                .is_ok_and(|id| self.replica.keys.get(&id).is_some())
-        };
+        let replica = &self.replica;
+        let read = replica.read_blocking(move |state| added_keys(state, after, through));
+        let is_here = |id: &String| id.parse().is_ok_and(|id| replica.keys.get(&id).is_some());
         matches!(read.await, Ok(Some(ids)) if ids.iter().all(is_here))
     }
 
     /// Destroy the keys of erased subjects, and copy missing keys from other nodes. Returns what is still missing.
-    pub(super) async fn sync_keys(&self) -> Result<Lack, Failure> {
+    pub(super) async fn sync_keys(&self) -> Result<SyncProgress, Failure> {
+        let tracker = &self.replica.completeness;
         let missing = self.destroy_erased_keys().await?;
-        let mut lack = Lack {
+        let mut progress = SyncProgress {
             missing: missing.len() as u64,
-            ..Lack::default()
+            ..SyncProgress::default()
         };
         for batch in missing.chunks(KEYS_PER_REQUEST_MAX) {
-            self.replica.completeness.update(|completeness| {
-                completeness.keys.missing = lack.missing;
-                completeness.keys.lost = completeness.keys.lost.min(lack.missing);
-            });
+            tracker.update(|it| it.keys.set_missing(progress.missing));
             let lost = self
                 .replica
-                .sealer()
-                .copy_keys(batch.to_vec(), &mut lack.unasked)
-                .await?;
-            lack.missing -= (batch.len() - lost) as u64;
+                .copy_keys(batch.to_vec(), &mut progress.unresponsive);
+            progress.missing -= (batch.len() - lost.await?) as u64;
         }
-        lack.lost = lack.missing;
-        Ok(lack)
+        progress.lost = progress.missing;
+        Ok(progress)
     }
 
-    /// Destroy the keys of erased subjects, and those that have had no subject for long. Returns the missing keys.
+    /// Destroys the keys of erased subjects, and those that have had no subject for long. Returns the missing keys.
     pub(crate) async fn destroy_erased_keys(&self) -> Result<Vec<KeyId>, Failure> {
         let mut used = BTreeSet::new();
         let mut last_name: Option<String> = None;
         loop {
             let after_name = last_name.clone();
-            let rows = self
-                .replica
-                .read_blocking(move |state| {
-                    state.with_view(|view| view.list_subjects(after_name.as_deref(), ROWS_PER_READ))
-                })
-                .await?;
+            let read = self.replica.read_view(move |_, rows| {
+                Ok(rows.list_subjects(after_name.as_deref(), ROWS_PER_READ)?)
+            });
+            let rows = read.await?;
             let is_last_read = rows.len() < ROWS_PER_READ;
             last_name = rows.last().map(|row| row.name.clone());
             for row in rows {
@@ -163,8 +146,8 @@ impl Subjects {
         Ok(used.into_iter().collect())
     }
 
-    /// The keys that have belonged to no subject for [`UNUSED_KEY_AGE_MAX`]. Empty if this node may lack the latest
-    /// rows: a key may belong to a new subject, and this may be its last copy.
+    /// The keys that have had no subject for [`UNUSED_KEY_AGE_MAX`]. Empty if this node's rows may be stale, because a
+    /// key might belong to a new subject, and this might be its last copy.
     fn expired_keys(&self, unused: Vec<KeyId>) -> Vec<KeyId> {
         let mut unused_since = self.unused_keys.locked();
         if !self.replica.leader_confirmed() {
@@ -184,13 +167,17 @@ impl Subjects {
 
 /// The key ids of the subjects that were added after a position, up to the change of a subject at `through`. `None` if a
 /// subject was erased, or if the events are too many or too old.
-fn added_keys(state: &StateStore, after: u64, through: u64) -> io::Result<Option<Vec<String>>> {
+fn added_keys(
+    state: &StateStore,
+    after: u64,
+    through: u64,
+) -> Result<Option<Vec<String>>, Failure> {
     if after < state.last_moved()? {
         return Ok(None);
     }
     let mut ids = Vec::new();
     for stored in state.session_events("", after + 1, EVENTS_MAX, EVENT_BYTES_MAX)? {
-        match events::decode(&stored.bytes).map_err(invalid_data)?.payload {
+        match decode_event(&stored)?.payload {
             Payload::SubjectPut(subject) => ids.push(subject.key_id),
             Payload::SubjectErased(_) => break,
             _ => {}

@@ -1,22 +1,21 @@
-//! The access rules that a variable had last. They also protect its earlier values, after its deletion and after the end
-//! of its session.
+//! Finds a variable's most recent access rules. They also protect its earlier values, even after the variable or its
+//! session is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
 use snakepit_machine::{MemoryRows, Payload, RowsExt as _, VariableRow};
-use snakepit_proto::events;
 use snakepit_storage::StateStore;
 
-use crate::failure::invalid_data;
+use crate::failure::Failure;
+use crate::replica::events::decode_event;
 
 /// Maximum number and total size of the events in one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
 
-/// A variable after an event.
+/// A variable as it was after an event.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Earlier<'a> {
+pub(crate) struct PastVariable<'a> {
     pub id: &'a str,
     pub name: &'a str,
     /// Its access rules then.
@@ -25,7 +24,7 @@ pub(crate) struct Earlier<'a> {
     pub position: u64,
 }
 
-impl<'a> Earlier<'a> {
+impl<'a> PastVariable<'a> {
     /// The variable in a row, which is of the event at this position.
     pub fn of(row: &'a VariableRow, position: u64) -> Self {
         Self {
@@ -37,8 +36,8 @@ impl<'a> Earlier<'a> {
     }
 }
 
-/// Finds the last rules of variables of one session. The positions in the questions must not decrease, because each later
-/// event is read at most once.
+/// Looks up the last rules of one session's variables. Lookups must be in position order, so that each event is read at
+/// most once.
 #[derive(Debug, Default)]
 pub(crate) struct LastRules {
     session_id: String,
@@ -61,8 +60,12 @@ impl LastRules {
         }
     }
 
-    /// The present rules of a variable, or those at its end.
-    pub fn of(&mut self, state: &StateStore, variable: Earlier<'_>) -> io::Result<String> {
+    /// A variable's current rules, or those that it had when it was deleted.
+    pub fn of(
+        &mut self,
+        state: &StateStore,
+        variable: PastVariable<'_>,
+    ) -> Result<String, Failure> {
         if let Some(rules) = self.in_last_rows(state, variable)? {
             return Ok(rules);
         }
@@ -72,7 +75,7 @@ impl LastRules {
             self.deleted.clear();
         }
         while !self.deleted.contains(variable.id) && self.ended_at <= variable.position {
-            if !self.read_on(state)? {
+            if !self.read_next_batch(state)? {
                 break;
             }
         }
@@ -84,18 +87,11 @@ impl LastRules {
     fn in_last_rows(
         &mut self,
         state: &StateStore,
-        variable: Earlier<'_>,
-    ) -> io::Result<Option<String>> {
+        variable: PastVariable<'_>,
+    ) -> Result<Option<String>, Failure> {
         let (rows, session_id) = (state.rows(), &self.session_id);
-        let mut row = rows
-            .variable_named(session_id, variable.name)
-            .map_err(io::Error::other)?;
-        if row.is_none()
-            && rows
-                .session(session_id)
-                .map_err(io::Error::other)?
-                .is_none()
-        {
+        let mut row = rows.variable_named(session_id, variable.name)?;
+        if row.is_none() && rows.session(session_id)?.is_none() {
             if self.last_rows.is_none() {
                 // Watches ask about new events, and must not wait for old ones.
                 if (1..variable.position).contains(&state.last_moved()?) {
@@ -107,22 +103,20 @@ impl LastRules {
                 self.last_rows = Some(state.session_at(session_id, end.saturating_sub(1))?.rows);
             }
             if let Some(rows) = &self.last_rows {
-                row = rows
-                    .variable_named(session_id, variable.name)
-                    .map_err(io::Error::other)?;
+                row = rows.variable_named(session_id, variable.name)?;
             }
         }
         let row = row.filter(|row| row.id == variable.id);
         Ok(row.map(|row| row.access_json.clone()))
     }
 
-    /// Read the next events. Returns false if there are none.
-    fn read_on(&mut self, state: &StateStore) -> io::Result<bool> {
+    /// Reads the next events. Returns false if there are none.
+    fn read_next_batch(&mut self, state: &StateStore) -> Result<bool, Failure> {
         let stored =
             state.session_events(&self.session_id, self.read_to + 1, READ_EVENTS, READ_BYTES)?;
         for event in &stored {
             self.read_to = event.position;
-            match events::decode(&event.bytes).map_err(invalid_data)?.payload {
+            match decode_event(event)?.payload {
                 Payload::VariableRegistered(body) => {
                     drop(self.rules.insert(body.id, body.access_json))
                 }

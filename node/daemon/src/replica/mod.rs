@@ -1,103 +1,74 @@
-//! This node's copy of the cluster's data. The services write and read through [`Replica`].
+//! This node's copy of the replicated state. All reads and writes go through [`Replica`].
 //!
-//! - **Write**: check the command, encrypt its values if the session is sealed, and propose it to the Raft group. The
-//!   answer comes when the leader has applied the command.
-//! - **Read**: wait for a barrier, so that this node has every write that the read must see. Then read the local rows.
+//! A write is validated, encrypted if its session is sealed, and proposed to the Raft group; it returns once the leader
+//! has applied it. A read waits for a barrier, and then uses the local rows.
 //!
-//! [`Jobs`], [`Subjects`], [`Archive`], [`IntegrityChecker`] and [`Monitor`] build on these two paths.
-//!
-//! | Module | |
+//! | Module | Purpose |
 //! |---|---|
-//! | `request` | the context of a request: caller, deadline, consistency |
-//! | `options` | reads the headers from which the context is made |
-//! | `principal` | who sent a request, for the event log |
-//! | `prepare` | checks commands before they are proposed |
-//! | `oversized` | keeps commands that are too large out of the log |
-//! | `repeats` | whose the stored answer to a repeated request is |
-//! | `commits` | proposes several changes in one step |
-//! | `jobs` | submits, cancels and reads jobs |
-//! | `sealing` | encrypts and decrypts the values of sealed sessions |
-//! | `subjects` | manages the keys of sealed sessions |
-//! | `key_sync` | copies missing keys from other nodes |
-//! | `completeness` | which keys and segments this node lacks |
-//! | `expired` | explains why a session does not exist |
-//! | `status` | the gRPC status of a failed request |
-//! | `touches` | extends the life of sessions that are read |
-//! | `history` | reads earlier versions of variables |
-//! | `last_rules` | the access rules of variables that no longer exist |
-//! | `archive` | moves old events to segment files |
-//! | `backup` | the last backups of events and keys |
-//! | `uploads` | continuous backup to `archive.url` |
-//! | `integrity` | compares this copy with those of other nodes |
-//! | `capacity` | how close the cluster is to its limits, and what uses the disk |
-//! | `monitor`, `disk_space` | the state of this node, for metrics and readiness |
+//! | `context` | Admits requests, and builds their context |
+//! | `prepare`, `oversized` | Validate commands before they are proposed |
+//! | `commits` | Proposes multi-variable commits, and explains their rejections |
+//! | `request_ids`, `job_effects` | Check that a stored answer really belongs to a retried request |
+//! | `machine_version` | Checks which commands the cluster supports |
+//! | `reads` | Barriers, and reads of rows |
+//! | `events`, `versions`, `last_rules` | Read and tail the event log |
+//! | `errors` | Adds the leader's address and expiry details to errors |
+//! | `sealing`, `subjects`, `key_sync` | Encrypt sealed sessions, and manage their keys |
+//! | `completeness`, `segments` | Track missing keys and segments, and copy segments |
+//! | `integrity` | Detects and repairs a corrupt log |
+//! | `monitor`, `disk_space` | Watch the leader and the disk, for metrics and readiness |
 
 mod commits;
 pub(crate) mod completeness;
+mod context;
 pub(crate) mod disk_space;
-mod expired;
-pub mod integrity;
+mod errors;
+pub(crate) mod events;
+pub(crate) mod integrity;
 pub(crate) mod job_effects;
 mod key_sync;
 pub(crate) mod last_rules;
-mod monitor;
-pub(crate) mod options;
+mod machine_version;
+pub(crate) mod monitor;
 mod oversized;
 mod prepare;
-mod principal;
-pub(crate) mod repeats;
-mod request;
+mod reads;
+pub(crate) mod request_ids;
 pub(crate) mod sealing;
-mod status;
+pub(crate) mod segments;
 mod subjects;
-mod touches;
 pub(crate) mod versions;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::join;
 use snakepit_config::Settings;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_keys::KeyStore;
 use snakepit_machine::{
-    Answer, Body, Command, Origin, Principal, Rejection, RejectionKind, Rows, RowsExt, SessionRow,
-    incomplete,
+    Answer, Body, Command, Origin, Principal, Rejection, RejectionKind, RowsExt, SessionRow,
 };
-use snakepit_raft::{Barrier, Consistency, Group, ReadError};
+use snakepit_raft::Group;
 use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use self::completeness::CompletenessTracker;
-pub use self::disk_space::{DiskSpace, too_full};
-pub(crate) use self::integrity::IntegrityChecker;
-pub use self::integrity::{Integrity, Standing};
+pub use self::disk_space::{DiskSpace, disk_full_error};
+pub use self::integrity::{Integrity, IntegrityStatus};
 use self::job_effects::JobEffect;
-pub(crate) use self::monitor::Monitor;
-pub use self::options::VerifiedUser;
-pub(crate) use self::options::{JOBS_PREFIX, RequestOptions};
+pub(crate) use self::machine_version::stores_value_digests;
 use self::oversized::Screened;
-pub(crate) use self::repeats::stores_value_digests;
-pub use self::request::RequestContext;
-pub(crate) use self::request::RequestPermit;
-use self::sealing::Sealer;
 pub(crate) use self::sealing::is_sealed;
 pub(crate) use self::subjects::Subjects;
 use crate::failure::{Failure, request_id_reused};
-use crate::locks::Locked as _;
-use crate::messages::convert::ViewContext;
 use crate::peers::Peers;
-use crate::shares::Shares;
+use crate::quota::Quota;
+use crate::request::RequestContext;
 use crate::telemetry::trace;
-
-/// Maximum time that an operator's request waits for the leader.
-const OPERATOR_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a request waits for the first data of this node. The cluster may just have been created.
-const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// This node's copy of the replicated data.
 pub struct Replica {
@@ -117,9 +88,9 @@ pub struct Replica {
     /// The user who runs the node, if it serves only that user.
     pub(crate) user: Option<String>,
     /// Limits the number of requests that are served at the same time.
-    request_permits: Arc<Shares>,
+    request_permits: Arc<Quota>,
     /// Limits the number of watches, and of requests that wait for jobs.
-    pub(crate) watch_permits: Arc<Shares>,
+    pub(crate) watch_permits: Arc<Quota>,
     /// Limits the number of commands with expensive checks that are checked at the same time.
     check_permits: Arc<Semaphore>,
     /// Ids of the sessions whose touch is in progress.
@@ -152,8 +123,8 @@ impl Replica {
         signing_key: Option<SigningKey>,
         peers: Peers,
     ) -> Arc<Self> {
-        let request_permits = Shares::new(settings.limits.concurrent_requests_max);
-        let watch_permits = Shares::new(settings.limits.watches_max);
+        let request_permits = Quota::new(settings.limits.concurrent_requests_max);
+        let watch_permits = Quota::new(settings.limits.watches_max);
         let user = settings
             .node
             .same_user_only
@@ -184,12 +155,7 @@ impl Replica {
         self.settings.node.id
     }
 
-    /// Encryption for sealed sessions.
-    pub(crate) fn sealer(&self) -> Sealer<'_> {
-        Sealer { replica: self }
-    }
-
-    /// Propose a change. Returns the answer, and the log index at which it is valid.
+    /// Proposes a change. Returns the answer, and the log index at which it is valid.
     pub(crate) async fn propose(
         &self,
         context: &RequestContext,
@@ -211,6 +177,17 @@ impl Replica {
         }
     }
 
+    /// Proposes one of several commands of a request. The request id is left out, because it can only identify one.
+    pub(crate) async fn propose_without_id(
+        &self,
+        context: &RequestContext,
+        body: Body,
+    ) -> Result<(u64, Answer), Failure> {
+        let mut origin = (*context.origin).clone();
+        origin.request_id.clear();
+        self.propose_with_origin(context, origin, body).await
+    }
+
     /// Proposes a command in the name of a principal.
     pub(crate) async fn propose_for(
         &self,
@@ -230,18 +207,18 @@ impl Replica {
         origin: Origin,
         body: Body,
     ) -> Result<(u64, Answer), Failure> {
-        self.check_takes_writes()?;
+        self.check_writable()?;
         let session_id = body.session_id().to_owned();
         context.check_session(&session_id)?;
         record_session(&session_id);
-        if matches!(
+        let is_about_jobs = matches!(
             body,
             Body::CommitJobs(_) | Body::StopJobs(_) | Body::PauseJobs(_)
-        ) && self.machine_version() < snakepit_machine::JOBS_SINCE
-        {
-            Box::pin(self.check_knows_jobs(context)).await?;
+        );
+        if is_about_jobs && self.machine_version() < snakepit_machine::JOBS_SINCE {
+            Box::pin(self.check_supports_jobs(context)).await?;
         }
-        let has_callers_id = !origin.request_id.is_empty() && repeats::has_callers_id(&body);
+        let has_client_id = !origin.request_id.is_empty() && request_ids::has_client_id(&body);
         let mut command = Command { origin, body };
         if self.machine_version() < snakepit_machine::CODE_SINCE
             && !Box::pin(self.raise_version_for_code(context, &command)).await
@@ -250,13 +227,13 @@ impl Replica {
         }
         let mut copy = None;
         if oversized::seems_to_fit(self, &command.body) {
-            copy = prepare::copy_for_retry(&command, has_callers_id);
+            copy = prepare::copy_for_retry(&command, has_client_id);
         } else {
-            // A copy would double its memory. With the latest rules of its variables, it hardly ever needs one.
+            // A copy would double its memory use. With up-to-date rows, a retry is hardly ever needed.
             Box::pin(oversized::catch_up(self, context)).await?;
         }
-        // The copy has the origin of nearly all commands.
-        let origin = (has_callers_id && copy.is_none()).then(|| command.origin.clone());
+        // Only clone the origin if there is no copy to take it from.
+        let origin = (has_client_id && copy.is_none()).then(|| command.origin.clone());
         let mut is_personal = false;
         let proposed = loop {
             let prepared = self.prepare_command(context, command).await?;
@@ -269,19 +246,18 @@ impl Replica {
             let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
             let proposed = match screened {
                 Screened::Propose(command) => {
-                    join(self.group.propose(command, context.deadline), queued)
-                        .await
-                        .0?
+                    let proposed = self.group.propose(command, context.deadline);
+                    join(proposed, queued).await.0?
                 }
                 Screened::Decided(decided) => decided,
             };
-            if let (true, Ok(answer)) = (proposed.is_stored && has_callers_id, &proposed.outcome)
+            if let (true, Ok(answer)) = (proposed.is_stored && has_client_id, &proposed.outcome)
                 && let Some(origin) = copy.as_ref().map(|copy| &copy.origin).or(origin.as_ref())
             {
                 let stored = (proposed.index, answer);
                 if !Box::pin(self.is_own_answer(context, &session_id, origin, stored)).await? {
                     let copy = copy.as_mut().filter(|_| !is_personal);
-                    let copy = copy.ok_or_else(repeats::id_of_another)?;
+                    let copy = copy.ok_or_else(request_ids::request_id_taken)?;
                     copy.origin.request_id = copy.origin.personal_request_id();
                     (command, is_personal) = (copy.clone(), true);
                     continue;
@@ -292,7 +268,7 @@ impl Replica {
                 }
             }
             match (&proposed.outcome, &copy) {
-                // This node checked the command by old rules of a variable. Apply the change of the rules, then try again.
+                // The command was validated against a variable's old rules. Wait for the new ones, and retry.
                 (Err(rejection), Some(copy)) if rejection.kind == RejectionKind::Outdated => {
                     self.wait_until_applied(context, proposed.index).await?;
                     command = copy.clone();
@@ -318,200 +294,14 @@ impl Replica {
         }
         Ok((proposed.index, proposed.outcome?))
     }
-
-    /// The version of the state machine rises only with a write, so make one before a command that names a worker. Returns
-    /// whether the cluster records code identity now. While older nodes remain, this tries only once a second.
-    async fn raise_version_for_code(&self, context: &RequestContext, command: &Command) -> bool {
-        let names_worker = !command.origin.worker.is_empty()
-            || matches!(command.body, Body::EndCall(_) | Body::RecordCalls(_));
-        let tried_at = *self.code_unsupported_at.locked();
-        if !names_worker || tried_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
-            return false;
-        }
-        // All releases know this command, and refuse it.
-        let touch = Command {
-            origin: Origin::default(),
-            body: Body::TouchSession(snakepit_machine::TouchSession {
-                session_id: String::new(),
-            }),
-        };
-        let Ok(proposed) = self.group.propose(touch, context.deadline).await else {
-            return false;
-        };
-        let _ = self.wait_until_applied(context, proposed.index).await;
-        let is_supported = self.machine_version() >= snakepit_machine::CODE_SINCE;
-        if !is_supported {
-            *self.code_unsupported_at.locked() = Some(Instant::now());
-        }
-        is_supported
-    }
-
-    /// Refuse requests while this node has no data of a cluster. Otherwise, it would answer that nothing exists.
-    pub(crate) async fn check_has_joined(&self, context: &RequestContext) -> Result<(), Failure> {
-        let mut applied = self.group.applied_index();
-        if applied.get() > 0 {
-            return Ok(());
-        }
-        let deadline = context
-            .deadline
-            .min(tokio::time::Instant::now() + JOIN_TIMEOUT);
-        match tokio::time::timeout_at(deadline, applied.reach(1)).await {
-            Ok(Ok(())) => Ok(()),
-            _ => Err(Failure::Unavailable(
-                "this node has not joined a cluster; hint: use another node, or see at /readyz why it has not joined"
-                    .into(),
-            )),
-        }
-    }
-
-    /// Wait until the rows of this node are fresh enough for the request.
-    pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Barrier, Failure> {
-        let started = Instant::now();
-        let barrier = self
-            .group
-            .barrier(context.consistency, context.deadline)
-            .await?;
-        if context.consistency == Consistency::Linearizable {
-            self.record_confirmed_read(started);
-        }
-        Ok(barrier)
-    }
-
-    /// For operators: wait until this node has all acknowledged writes. If no leader confirms this in time, the request
-    /// continues with the current state of this node.
-    pub(crate) async fn wait_for_latest(&self, context: &RequestContext) {
-        let _ = tokio::time::timeout(OPERATOR_BARRIER_TIMEOUT, self.barrier(context)).await;
-    }
-
-    /// Let a request read this node's rows without a barrier, if the session allows cached reads and the latest confirmed
-    /// read of this node is recent enough. Returns whether this is so.
-    pub(crate) fn use_cache(
-        &self,
-        context: &mut RequestContext,
-        session_id: &str,
-        bypass: bool,
-    ) -> bool {
-        if bypass || context.has_consistency {
-            return false;
-        }
-        let Ok(Some(config)) = self.state.session_config(session_id) else {
-            return false;
-        };
-        let age_max = Duration::from_millis(config.cache_ttl_ms);
-        let is_recent = self.confirmed_read_age().is_some_and(|age| age <= age_max);
-        if config.enable_caching && is_recent {
-            context.consistency = Consistency::Stale;
-            return true;
-        }
-        false
-    }
-
-    /// Wait until this node has applied a log index.
-    pub(crate) async fn wait_until_applied(
-        &self,
-        context: &RequestContext,
-        index: u64,
-    ) -> Result<(), Failure> {
-        let mut applied = self.group.applied_index();
-        let wait = applied.reach(index);
-        match tokio::time::timeout_at(context.deadline, wait).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Failure::Read(ReadError::Stopping)),
-            Err(_) => Err(Failure::Read(ReadError::Deadline)),
-        }
-    }
-
-    /// Read from the store on a thread that may block.
-    pub(crate) async fn read_blocking<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&StateStore) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Failure> {
-        let state = self.state.clone();
-        let result = tokio::task::spawn_blocking(move || read(&state)).await;
-        Ok(result.map_err(io::Error::other)??)
-    }
-
-    /// Read single rows of a session after a barrier. Returns the log index of the barrier and the result of `read`. If
-    /// a row is not in memory, `read` runs again on a thread that may block. Fails if the session does not exist.
-    pub(crate) async fn read_rows<T: Send + 'static>(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-        read: impl Fn(&dyn Rows, &SessionRow, &ViewContext) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<(u64, T), Failure> {
-        let (index, view) = self.start_read(context, session_id).await?;
-        let now_ms = view.now_ms;
-        let cached = {
-            let rows = self.state.cached_rows();
-            let result = read_live_session(&rows, session_id, &view, |session| {
-                read(&rows, session, &view)
-            });
-            (!rows.missed()).then_some(result)
-        };
-        let (session, result) = match cached {
-            Some(result) => result?,
-            None => {
-                let id = session_id.to_owned();
-                let read = self.read_blocking(move |state| {
-                    let rows = state.rows();
-                    let read = |session: &SessionRow| read(&rows, session, &view);
-                    Ok(read_live_session(&rows, &id, &view, read))
-                });
-                read.await??
-            }
-        };
-        self.record_use(context, &session, now_ms);
-        Ok((index, result))
-    }
-
-    /// Like [`Self::read_rows`], for reads that need the store itself, such as lists and events. `read` runs once, on a
-    /// thread that may block.
-    pub(crate) async fn read_session<T: Send + 'static>(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-        read: impl FnOnce(&StateStore, &SessionRow, &ViewContext) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<(u64, T), Failure> {
-        let (index, view) = self.start_read(context, session_id).await?;
-        let now_ms = view.now_ms;
-        let id = session_id.to_owned();
-        let result = self.read_blocking(move |state| {
-            let read = |session: &SessionRow| read(state, session, &view);
-            Ok(read_live_session(&state.rows(), &id, &view, read))
-        });
-        let (session, result) = result.await??;
-        self.record_use(context, &session, now_ms);
-        Ok((index, result))
-    }
-
-    /// Check that a request may read a session, and wait until this node's rows are fresh enough. Returns the log index
-    /// of the rows.
-    async fn start_read(
-        &self,
-        context: &RequestContext,
-        session_id: &str,
-    ) -> Result<(u64, ViewContext), Failure> {
-        context.check_session(session_id)?;
-        record_session(session_id);
-        let barrier = self.barrier(context).await?;
-        self.sealer().session_key(context, session_id).await?;
-        Ok((barrier.index, context.view(barrier.time_ms)))
-    }
-
-    pub(crate) fn record_use(&self, context: &RequestContext, session: &SessionRow, now_ms: u64) {
-        log_request(context, session, None);
-        if context.is_use {
-            self.touch_in_background(session, now_ms);
-        }
-    }
 }
 
-/// Add the session id to the span of the request.
+/// Adds the session id to the span of the request.
 fn record_session(session_id: &str) {
     trace::set(trace::keys::SESSION_ID, || session_id.to_owned());
 }
 
-/// Write a log line for a request, if the session has telemetry enabled.
+/// Writes a log line for a request, if the session has telemetry enabled.
 fn log_request(context: &RequestContext, session: &SessionRow, rejection: Option<&Rejection>) {
     if session.config.enable_telemetry {
         tracing::info!(
@@ -526,24 +316,5 @@ fn log_request(context: &RequestContext, session: &SessionRow, rejection: Option
             refused = rejection.map(tracing::field::display),
             "request"
         );
-    }
-}
-
-/// Read from a session. Fails if it does not exist, or if its import is not complete.
-fn read_live_session<T>(
-    rows: &dyn Rows,
-    session_id: &str,
-    view: &ViewContext,
-    read: impl FnOnce(&SessionRow) -> Result<T, Failure>,
-) -> Result<(Arc<SessionRow>, T), Failure> {
-    match rows.session(session_id)? {
-        Some(session) if rows.is_alive(&*session, view.now_ms)? => {
-            if incomplete::import_id(&session).is_some() {
-                return Err(incomplete::refusal(session_id).into());
-            }
-            let result = read(&session)?;
-            Ok((session, result))
-        }
-        _ => Err(Rejection::no_session(session_id).into()),
     }
 }

@@ -1,18 +1,18 @@
-//! Checks at regular intervals whether a leader responds, and updates the metrics of the replica.
+//! Periodically checks that a leader is reachable, and updates the replica's metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use snakepit_raft::{Consistency, GroupStatus, Role};
+use snakepit_raft::{GroupStatus, Role};
 use tokio_util::sync::CancellationToken;
 
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 
-/// Time between two checks.
+/// The time between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two checks while no leader responds.
+/// The time between checks while no leader responds.
 const CHECK_INTERVAL_WITHOUT_LEADER: Duration = Duration::from_millis(100);
 /// Time in which a leader must confirm a read.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(900);
@@ -22,10 +22,10 @@ const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 /// The metrics of the members.
 #[derive(Default)]
 struct MemberMetrics {
-    /// The missing entries of each member that this process has reported. They become 0 when the member leaves or another
-    /// node leads, because a metric cannot be removed.
+    /// How many entries each member is behind. Metrics can't be removed, so this is reset to 0 when the member leaves
+    /// or this node stops leading.
     behind: BTreeMap<u64, u64>,
-    /// When this process first saw the present change of members.
+    /// When this process first saw the current change of members.
     changing_since: Option<Instant>,
 }
 
@@ -34,10 +34,7 @@ impl MemberMetrics {
         let voters = status.members.iter().filter(|member| member.voter).count();
         metrics::gauge!("snakepit_voters").set(voters as f64);
         metrics::gauge!("snakepit_voters_spare").set(spare_voters as f64);
-        let is_changing = status
-            .members
-            .iter()
-            .any(|member| !member.change.is_empty());
+        let is_changing = status.members.iter().any(|it| !it.change.is_empty());
         self.changing_since = is_changing.then(|| self.changing_since.unwrap_or_else(Instant::now));
         let change_time = self
             .changing_since
@@ -66,6 +63,13 @@ impl Replica {
             .is_some_and(|age| age < CONFIRMATION_MAX_AGE)
     }
 
+    /// Asks the leader to confirm a read. Returns whether it did so in time.
+    pub(crate) async fn confirm_leader(&self, timeout: Duration) -> bool {
+        let started = Instant::now();
+        let barrier = self.catch_up((started + timeout).into()).await;
+        barrier.map(|_| self.record_confirmed_read(started)).is_ok()
+    }
+
     /// Whether the leader reaches this node. A firewall may allow only the calls in the other direction.
     pub(crate) fn is_reached(&self) -> bool {
         let limit = CONFIRMATION_MAX_AGE
@@ -81,83 +85,64 @@ impl Replica {
         latest.map(|started| started.elapsed())
     }
 
-    /// Record that a leader has confirmed a read. `started` is when the read started.
-    pub(crate) fn record_confirmed_read(&self, started: Instant) {
+    /// Records that a leader has confirmed a read. `started` is when the read started.
+    pub(super) fn record_confirmed_read(&self, started: Instant) {
         let mut latest = self.confirmed_read.locked();
         *latest = (*latest).max(Some(started));
     }
 }
 
-/// The background task that checks for a leader and updates the metrics.
-pub(crate) struct Monitor {
-    pub replica: Arc<Replica>,
+/// Check for a leader and update the metrics, until `stop`.
+pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
+    let mut warned = false;
+    let mut members = MemberMetrics::default();
+    loop {
+        replica.confirm_leader(CONFIRM_TIMEOUT).await;
+        replica.group.leader_silence();
+        let (status, head) = (replica.group.status(), replica.state.head());
+        let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
+        let is_leader = u64::from(status.role == Role::Leader);
+        let index = |name, index: Option<u64>| set(name, index.unwrap_or(0));
+        set("snakepit_raft_term", status.term);
+        set("snakepit_raft_leader", is_leader);
+        index("snakepit_raft_last_log_index", status.last_log);
+        index("snakepit_raft_committed_index", status.committed);
+        index("snakepit_raft_applied_index", status.applied);
+        index("snakepit_raft_snapshot_index", status.snapshot);
+        index("snakepit_raft_purged_index", status.purged);
+        set("snakepit_events", head.position);
+        set("snakepit_machine_version", head.machine_version.into());
+        set("snakepit_sessions", head.sessions);
+        let backup = replica.last_backup().await;
+        set("snakepit_backup_timestamp_seconds", backup.time_ms / 1_000);
+        members.record(&status, replica.group.spare_voters());
+        check_session_count(&replica, head.sessions, &mut warned);
+        let interval = if replica.leader_confirmed() {
+            CHECK_INTERVAL
+        } else {
+            CHECK_INTERVAL_WITHOUT_LEADER
+        };
+        let pause = tokio::time::sleep(interval);
+        if stop.run_until_cancelled(pause).await.is_none() {
+            return;
+        }
+    }
 }
 
-impl Monitor {
-    async fn confirm_leader(&self) {
-        let started = Instant::now();
-        let deadline = tokio::time::Instant::now() + CONFIRM_TIMEOUT;
-        let barrier = self
-            .replica
-            .group
-            .barrier(Consistency::Linearizable, deadline);
-        if barrier.await.is_ok() {
-            self.replica.record_confirmed_read(started);
-        }
+/// Updates the metrics of sessions and clock. Warns once each time the number of sessions comes near its limit.
+fn check_session_count(replica: &Replica, sessions: u64, warned: &mut bool) {
+    let sessions_max = replica.settings.limits.sessions_max;
+    let offset_ms = replica.group.status().clock_offset_ms;
+    metrics::gauge!("snakepit_clock_offset_seconds").set(offset_ms as f64 / 1_000.0);
+    metrics::gauge!("snakepit_sessions_used_ratio").set(sessions as f64 / sessions_max as f64);
+    let warn = sessions.saturating_mul(100)
+        >= sessions_max.saturating_mul(replica.settings.session.warn_percent);
+    if warn && !*warned {
+        tracing::warn!(
+            sessions,
+            sessions_max,
+            "the cluster is close to its session limit; hint: delete some, shorten their TTL, or raise limits.sessions_max"
+        );
     }
-
-    /// Check for a leader and update the metrics, until `stop`.
-    pub(crate) async fn run_monitor(self, stop: CancellationToken) {
-        let mut warned = false;
-        let mut members = MemberMetrics::default();
-        loop {
-            self.confirm_leader().await;
-            self.replica.group.leader_silence();
-            let (status, head) = (self.replica.group.status(), self.replica.state.head());
-            let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
-            let is_leader = u64::from(status.role == Role::Leader);
-            let index = |name, index: Option<u64>| set(name, index.unwrap_or(0));
-            set("snakepit_raft_term", status.term);
-            set("snakepit_raft_leader", is_leader);
-            index("snakepit_raft_last_log_index", status.last_log);
-            index("snakepit_raft_committed_index", status.committed);
-            index("snakepit_raft_applied_index", status.applied);
-            index("snakepit_raft_snapshot_index", status.snapshot);
-            index("snakepit_raft_purged_index", status.purged);
-            set("snakepit_events", head.position);
-            set("snakepit_machine_version", head.machine_version.into());
-            set("snakepit_sessions", head.sessions);
-            let backup = self.replica.last_backup().await;
-            set("snakepit_backup_timestamp_seconds", backup.time_ms / 1_000);
-            members.record(&status, self.replica.group.spare_voters());
-            self.check_session_count(head.sessions, &mut warned);
-            let interval = if self.replica.leader_confirmed() {
-                CHECK_INTERVAL
-            } else {
-                CHECK_INTERVAL_WITHOUT_LEADER
-            };
-            let pause = tokio::time::sleep(interval);
-            if stop.run_until_cancelled(pause).await.is_none() {
-                return;
-            }
-        }
-    }
-
-    /// Update the metrics of sessions and clock. Warns once each time the number of sessions comes near its limit.
-    fn check_session_count(&self, sessions: u64, warned: &mut bool) {
-        let sessions_max = self.replica.settings.limits.sessions_max;
-        let offset_ms = self.replica.group.status().clock_offset_ms;
-        metrics::gauge!("snakepit_clock_offset_seconds").set(offset_ms as f64 / 1_000.0);
-        metrics::gauge!("snakepit_sessions_used_ratio").set(sessions as f64 / sessions_max as f64);
-        let warn = sessions.saturating_mul(100)
-            >= sessions_max.saturating_mul(self.replica.settings.session.warn_percent);
-        if warn && !*warned {
-            tracing::warn!(
-                sessions,
-                sessions_max,
-                "the cluster is close to its session limit; hint: delete some, shorten their TTL, or raise limits.sessions_max"
-            );
-        }
-        *warned = warn;
-    }
+    *warned = warn;
 }

@@ -1,13 +1,12 @@
-//! Keeps commands that are too large out of the log. The state machine decides them here instead, on the latest rows and
-//! with the limits of the leader, so their callers get the same outcome as from the log.
+//! Keeps oversized commands out of the Raft log. They are run through the state machine locally instead, with the
+//! latest rows and the leader's limits, so that callers get the same outcome as from the log.
 
-use snakepit_machine::{
-    Body, Command, Limits, LogPoint, Origin, Overlay, Stamp, TouchSession, step,
-};
+use snakepit_machine::{Body, Command, Limits, LogPoint, Overlay, Stamp, step};
 use snakepit_raft::{Consistency, ProposeError, Proposed};
 
 use crate::failure::Failure;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
 /// What becomes of a command.
 #[allow(clippy::large_enum_variant, reason = "nearly all are the large one")]
@@ -24,7 +23,7 @@ pub(super) fn seems_to_fit(replica: &Replica, body: &Body) -> bool {
     body.fits(&replica.group.leader_limits().unwrap_or_else(own))
 }
 
-/// Wait for the latest rows. Returns the cluster's time, and the limits of the leader unless it has just changed.
+/// Waits for the latest rows. Returns the cluster's time, and the limits of the leader unless it has just changed.
 pub(super) async fn catch_up(
     replica: &Replica,
     context: &RequestContext,
@@ -35,21 +34,15 @@ pub(super) async fn catch_up(
     let barrier = group.barrier(Consistency::Linearizable, deadline).await;
     let time_ms = barrier.map_err(|_| no_leader())?.time_ms;
     if group.leader_limits().is_none() {
-        // Each proposal has the limits. This one changes nothing.
-        let command = Command {
-            origin: Origin::default(),
-            body: Body::TouchSession(TouchSession {
-                session_id: String::new(),
-            }),
-        };
-        let proposed = group.propose(command, deadline).await;
-        let applied = replica.wait_until_applied(context, proposed.map_err(|_| no_leader())?.index);
+        // Every proposal carries the leader's limits, so a no-op reveals them.
+        let proposed = replica.propose_no_op(deadline).await;
+        let applied = replica.wait_until_applied(context, proposed.map_err(|_| no_leader())?);
         applied.await.map_err(|_| no_leader())?;
     }
     Ok((time_ms, group.leader_limits()))
 }
 
-/// Decide a prepared command that does not seem to fit. It still goes to the log if a part of it succeeds.
+/// Decides a prepared command that does not seem to fit. It still goes to the log if a part of it succeeds.
 pub(super) async fn screen(
     replica: &Replica,
     context: &RequestContext,
@@ -60,17 +53,17 @@ pub(super) async fn screen(
         return Ok(Screened::Propose(command));
     };
     let version = replica.machine_version().max(command.body.since());
-    let decide = replica.read_blocking(move |state| {
+    let decide = replica.read_view(move |_, rows| {
         let stamp = Stamp {
             time_ms,
             version,
             limits: &limits,
         };
         let point = LogPoint { index: 0, term: 0 };
-        let stepped = state.with_view(|rows| step(&mut Overlay::new(rows), point, stamp, &command));
-        Ok(stepped.map(|stepped| (stepped, command)))
+        let stepped = step(&mut Overlay::new(rows), point, stamp, &command)?;
+        Ok((stepped, command))
     });
-    let (stepped, command) = decide.await??;
+    let (stepped, command) = decide.await?;
     Ok(match stepped.events.is_empty() {
         true => Screened::Decided(Proposed {
             index: replica.group.applied_index().get(),

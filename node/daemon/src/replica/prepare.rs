@@ -1,13 +1,14 @@
-//! Prepares commands before they are proposed: checks their values by the rules that this node has, and encrypts the
-//! values of sealed sessions. Checks that can take long run on separate threads, a few at a time.
+//! Prepares commands for proposal: validates their values against this node's rows, and encrypts those of sealed
+//! sessions. Expensive checks run on a bounded number of blocking threads.
 
-use snakepit_machine::DecideError;
 use snakepit_machine::prepare::{Prepared, Time, prepare};
-use snakepit_machine::{Body, Command, Value};
+use snakepit_machine::{Body, Command, DecideError, Value};
 use snakepit_raft::ReadError;
 
+use super::is_sealed;
 use crate::failure::Failure;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
 /// Maximum size of the values in a command that is copied for a retry, in bytes.
 const COPY_BYTES_MAX: u64 = 64 << 10;
@@ -20,10 +21,8 @@ impl Replica {
         mut command: Command,
     ) -> Result<Command, Failure> {
         let session_id = command.body.session_id();
-        if let Body::RollbackVariable(_) = command.body
-            && super::sealing::is_sealed(session_id)
-        {
-            command.body = Box::pin(self.sealer().open_rollback(context, command.body)).await?;
+        if matches!(command.body, Body::RollbackVariable(_)) && is_sealed(session_id) {
+            command.body = Box::pin(self.open_rollback(context, command.body)).await?;
         }
         let limits = self.settings.limits.machine_limits();
         let rows = self.state.cached_rows();
@@ -35,11 +34,11 @@ impl Replica {
         if prepared != Prepared::Fully {
             command = Box::pin(self.prepare_on_thread(context, command, prepared)).await?;
         }
-        command.body = self.sealer().seal_command(context, command.body).await?;
+        command.body = self.seal_command(context, command.body).await?;
         Ok(command)
     }
 
-    /// Check a command on a separate thread. If a variable of the command is missing here, wait for a barrier first.
+    /// Checks a command on a separate thread. If a variable of the command is missing here, wait for a barrier first.
     async fn prepare_on_thread(
         &self,
         context: &RequestContext,
@@ -84,19 +83,19 @@ impl From<DecideError> for Failure {
     }
 }
 
-/// Copy a command that may have to be proposed again: because the rules of its variables have changed, or because another
+/// Copies a command that may have to be proposed again: because the rules of its variables have changed, or because another
 /// principal has used its request id. `None` for other commands and for large ones.
-pub(crate) fn copy_for_retry(command: &Command, has_callers_id: bool) -> Option<Command> {
+pub(crate) fn copy_for_retry(command: &Command, has_client_id: bool) -> Option<Command> {
     let bytes = match &command.body {
         Body::SetVariables(body) => {
             let values = body.updates.iter().map(|update| update.value.as_ref());
             values.map(|value| value.map_or(0, Value::size_bytes)).sum()
         }
         Body::RollbackVariable(body) => body.value.size_bytes(),
-        // Two callers can create the same variable at once. This must not refuse a commit, whatever its size.
+        // Two callers can create the same variable concurrently. That must not fail a commit, however large it is.
         Body::Commit(_) => 0,
         Body::CommitJobs(body) if !body.commit.changes.is_empty() => 0,
-        body if has_callers_id => body.size_bytes() as u64,
+        body if has_client_id => body.size_bytes() as u64,
         _ => return None,
     };
     (bytes <= COPY_BYTES_MAX).then(|| command.clone())

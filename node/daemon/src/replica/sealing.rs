@@ -1,5 +1,5 @@
-//! Encrypts and decrypts the values of sealed sessions. Commands are encrypted before they are proposed, by
-//! [`Replica::seal_command`], so that the log never contains plain text.
+//! Encrypts and decrypts the values of sealed sessions. [`Replica::seal_command`] runs before a command is proposed, so
+//! the log never contains plaintext.
 
 mod commit;
 
@@ -15,11 +15,11 @@ use snakepit_machine::{
     RowsExt as _, SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
 };
 use snakepit_proto::events;
-use snakepit_raft::Consistency;
 
 use crate::failure::{Failure, invalid_data};
 use crate::messages::decryptor::{Decryptor, damaged, program_aad, variable_aad};
-use crate::replica::{Replica, RequestContext};
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
 /// The encrypted bytes of a call begin with this.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";
@@ -50,15 +50,10 @@ fn seal_value(key: &Key, aad: &[u8], value: &Value) -> Value {
     })
 }
 
-/// Encrypts and decrypts the values of sealed sessions, and finds their keys. It is a step of the replica's reads and writes.
-pub(crate) struct Sealer<'a> {
-    pub(crate) replica: &'a Replica,
-}
-
-impl Sealer<'_> {
+impl Replica {
     /// Decrypts values with the keys that this node has.
     pub(crate) fn decryptor(&self) -> Decryptor {
-        Decryptor(self.replica.keys.clone())
+        Decryptor(self.keys.clone())
     }
 
     /// The key of a session, copied from another node if it is missing here. `None` if the session is not sealed or
@@ -83,7 +78,7 @@ impl Sealer<'_> {
         let mut subject = self.subject_of_session(session_id)?;
         if subject.is_none() {
             // Another node may have created the session a moment ago.
-            self.replica.barrier(context).await?;
+            self.barrier(context).await?;
             subject = self.subject_of_session(session_id)?;
         }
         match subject {
@@ -93,11 +88,11 @@ impl Sealer<'_> {
     }
 
     fn subject_of_session(&self, session_id: &str) -> Result<Option<String>, Failure> {
-        let session = self.replica.state.rows().session(session_id)?;
+        let session = self.state.rows().session(session_id)?;
         Ok(session.map(|session| session.subject.clone()))
     }
 
-    /// Encrypt the values in a command if its session is sealed.
+    /// Encrypts the values in a command if its session is sealed.
     pub(crate) async fn seal_command(
         &self,
         context: &RequestContext,
@@ -138,8 +133,8 @@ impl Sealer<'_> {
                 // A retry has the arguments and the digest from the log.
                 let jobs = body.submit.iter_mut();
                 for job in jobs.filter(|job| !matches!(job.replace, Replace::EndedAt(_))) {
-                    let place = arguments_place(&session_id, &job.name);
-                    job.arguments = seal_bytes(&key, &place, &job.arguments);
+                    let aad = arguments_aad(&session_id, &job.name);
+                    job.arguments = seal_bytes(&key, &aad, &job.arguments);
                     job.digest = key.digest(&job.digest);
                 }
                 Body::CommitJobs(body)
@@ -159,7 +154,6 @@ impl Sealer<'_> {
                     self.convert_like_current(context, &session_id, update)
                         .await?;
                     let row = self
-                        .replica
                         .state
                         .rows()
                         .variable(&session_id, &update.identifier)?;
@@ -168,7 +162,7 @@ impl Sealer<'_> {
                 Body::SetVariables(body)
             }
             Body::RollbackVariable(mut body) => {
-                let row = self.replica.state.rows().variable(&session_id, &body.id)?;
+                let row = self.state.rows().variable(&session_id, &body.id)?;
                 let row = row.ok_or_else(|| Rejection::no_variable(&body.id))?;
                 let aad = variable_aad(&session_id, &row.name);
                 body.value = seal_value(&key, &aad, &body.value);
@@ -200,8 +194,8 @@ impl Sealer<'_> {
             }
             Body::PutStep(mut body) => {
                 body.digest = key.digest(&body.digest);
-                let place = step_place(&session_id, &body.digest);
-                body.result = seal_bytes(&key, &place, &body.result);
+                let aad = step_aad(&session_id, &body.digest);
+                body.result = seal_bytes(&key, &aad, &body.result);
                 Body::PutStep(body)
             }
             _ => {
@@ -212,8 +206,8 @@ impl Sealer<'_> {
         })
     }
 
-    /// Give the new value of a free variable the type of its current one, if that fits. In other sessions, the state
-    /// machine does this.
+    /// Converts an untyped variable's new value to the type of its current one, if possible. For unsealed sessions, the
+    /// state machine does this.
     async fn convert_like_current(
         &self,
         context: &RequestContext,
@@ -227,11 +221,7 @@ impl Sealer<'_> {
             return Ok(());
         };
         let free_row = || {
-            let row = self
-                .replica
-                .state
-                .rows()
-                .variable(session_id, &update.identifier);
+            let row = self.state.rows().variable(session_id, &update.identifier);
             row.map(|row| row.filter(|row| row.type_name == types::ANY))
         };
         // Long texts are never converted.
@@ -247,21 +237,18 @@ impl Sealer<'_> {
                 .open(&variable_aad(session_id, &row.name), &row.value)?;
             Ok::<_, Failure>(types::like(&current, value.clone()))
         };
-        // The caller's own last write must count. A barrier would make each of these writes much slower.
-        let own_writes = self.replica.last_sealed_write.load(Ordering::Relaxed);
-        self.replica.wait_until_applied(context, own_writes).await?;
+        // The caller's own last write must be visible. A full barrier would slow down every such write.
+        let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
+        self.wait_until_applied(context, own_writes).await?;
         if converted()? != *value {
-            // But a value that others have replaced must never change the new one.
-            self.replica
-                .group
-                .barrier(Consistency::Linearizable, context.deadline)
-                .await?;
+            // But a stale value must never cause a conversion.
+            self.catch_up(context.deadline).await?;
             *value = converted()?;
         }
         Ok(())
     }
 
-    /// Decrypt the value of a rollback, so that it can be checked. Other commands are returned as they are.
+    /// Decrypts the value of a rollback, so that it can be checked. Other commands are returned as they are.
     pub(crate) async fn open_rollback(
         &self,
         context: &RequestContext,
@@ -273,18 +260,14 @@ impl Sealer<'_> {
         if self.session_key(context, &body.session_id).await?.is_none() {
             return Err(Rejection::no_session(&body.session_id).into());
         }
-        let row = self
-            .replica
-            .state
-            .rows()
-            .variable(&body.session_id, &body.id)?;
+        let row = self.state.rows().variable(&body.session_id, &body.id)?;
         let row = row.ok_or_else(|| Rejection::no_variable(&body.id))?;
         let aad = variable_aad(&body.session_id, &row.name);
         body.value = self.decryptor().open(&aad, &body.value)?.into_owned();
         Ok(Body::RollbackVariable(body))
     }
 
-    /// Decrypt the bytes of a call that [`Self::seal_command`] encrypted. Other bytes are returned as they are.
+    /// Decrypts the bytes of a call that [`Self::seal_command`] encrypted. Other bytes are returned as they are.
     pub(crate) async fn open_bytes(
         &self,
         context: &RequestContext,
@@ -318,7 +301,7 @@ impl Sealer<'_> {
 
     /// The key of an existing subject, copied from another node if it is missing here.
     pub(crate) async fn key_of_subject(&self, subject: &str) -> Result<Arc<Key>, Failure> {
-        let row = self.replica.state.rows().subject(subject)?.ok_or_else(|| {
+        let row = self.state.rows().subject(subject)?.ok_or_else(|| {
             Rejection::refused(format!(
                 "subject {subject} has no key; hint: create its session again"
             ))
@@ -330,36 +313,36 @@ impl Sealer<'_> {
             .into());
         }
         let id: KeyId = row.key_id.parse().map_err(invalid_data)?;
-        if self.replica.keys.get(&id).is_none() {
+        if self.keys.get(&id).is_none() {
             self.copy_keys(vec![id.clone()], &mut BTreeSet::new())
                 .await?;
         }
-        self.replica.keys.get(&id).ok_or_else(|| {
+        self.keys.get(&id).ok_or_else(|| {
             Failure::Unavailable(format!(
                 "no reachable node has the key of subject {subject}; hint: start the other nodes, and retry"
             ))
         })
     }
 
-    /// Copy keys from the nodes that have them. Returns the number of those that no node has given. Nodes that do not
-    /// respond are added to `unasked`, and those that are already there are skipped.
+    /// Copies keys from the nodes that have them. Returns the number of those that no node has given. Nodes that do not
+    /// respond are added to `unresponsive`, and those that are already there are skipped.
     pub(crate) async fn copy_keys(
         &self,
         mut ids: Vec<KeyId>,
-        unasked: &mut BTreeSet<u64>,
+        unresponsive: &mut BTreeSet<u64>,
     ) -> Result<usize, Failure> {
-        for member in self.replica.completeness.other_members() {
-            if ids.is_empty() || unasked.contains(&member) {
+        for member in self.completeness.other_members() {
+            if ids.is_empty() || unresponsive.contains(&member) {
                 continue;
             }
-            let Ok(found) = self.replica.peers.get_keys(member, &ids).await else {
-                unasked.insert(member);
+            let Ok(found) = self.peers.get_keys(member, &ids).await else {
+                unresponsive.insert(member);
                 continue;
             };
             let found = found.iter().filter_map(|bytes| Key::from_bytes(bytes));
             let found: Vec<_> = found.filter(|key| ids.contains(key.id())).collect();
             ids.retain(|id| found.iter().all(|key| key.id() != id));
-            let keys = self.replica.keys.clone();
+            let keys = self.keys.clone();
             let stored = tokio::task::spawn_blocking(move || keys.put_all(found)).await;
             stored.map_err(io::Error::other)??;
         }
@@ -367,7 +350,7 @@ impl Sealer<'_> {
     }
 }
 
-/// Encrypt one value of a batch. If the value is invalid and the only one, this returns its error. In larger batches,
+/// Encrypts one value of a batch. If the value is invalid and the only one, this returns its error. In larger batches,
 /// [`Rejection::unquoted_invalid_value`] replaces the error.
 fn seal_update(
     key: &Key,
@@ -388,7 +371,7 @@ fn seal_update(
     Ok(())
 }
 
-/// Whether the log may contain a rejection: it is about rights, or about the size of a value.
+/// Whether a rejection is safe to log, because it is only about permissions or a value's size.
 fn quotes_no_value(rejection: &Rejection) -> bool {
     rejection.kind == RejectionKind::Denied || rejection.is_value_too_large()
 }
@@ -398,33 +381,33 @@ fn seal_end(key: &Key, end: &mut EndCall) {
     end.result_digest = key.digest(&end.result_digest);
 }
 
-/// The place for which the arguments of a job are encrypted. No call has this id.
-pub(crate) fn arguments_place(session_id: &str, name: &str) -> String {
+/// The associated data for a job's arguments. It can't collide with a call id.
+pub(crate) fn arguments_aad(session_id: &str, name: &str) -> String {
     format!("{name}@{session_id}")
 }
 
-/// The place for which the result of a step is encrypted. No job has this id, because its name would contain `@`.
-pub(crate) fn step_place(session_id: &str, digest: &[u8]) -> String {
+/// The associated data for a step's result. It can't collide with a job id, because job names don't contain `@`.
+pub(crate) fn step_aad(session_id: &str, digest: &[u8]) -> String {
     format!("@{}@{session_id}", blake3::hash(digest).to_hex())
 }
 
-/// Encrypt bytes for a place: the id of a call, an [`arguments_place`] or a [`step_place`].
-fn seal_bytes(key: &Key, place: &str, bytes: &[u8]) -> Vec<u8> {
+/// Encrypts bytes, bound to `aad`: a call id, an [`arguments_aad`] or a [`step_aad`].
+fn seal_bytes(key: &Key, aad: &str, bytes: &[u8]) -> Vec<u8> {
     if bytes.is_empty() {
         return Vec::new();
     }
-    [SEALED_BYTES_PREFIX, &key.seal(place.as_bytes(), bytes)].concat()
+    [SEALED_BYTES_PREFIX, &key.seal(aad.as_bytes(), bytes)].concat()
 }
 
-/// Decrypt what [`seal_bytes`] has encrypted. Other bytes are returned as they are.
+/// Decrypts what [`seal_bytes`] has encrypted. Other bytes are returned as they are.
 pub(crate) fn open_with<'a>(
     key: Option<&Key>,
-    place: &str,
+    aad: &str,
     bytes: &'a [u8],
 ) -> Result<Cow<'a, [u8]>, Failure> {
     match (bytes.strip_prefix(SEALED_BYTES_PREFIX), key) {
         (None, _) => Ok(bytes.into()),
-        (Some(sealed), Some(key)) => Ok(key.open(place.as_bytes(), sealed).map_err(damaged)?.into()),
+        (Some(sealed), Some(key)) => Ok(key.open(aad.as_bytes(), sealed).map_err(damaged)?.into()),
         (Some(_), None) => Err(Rejection::refused(
             "the values of the job are sealed, and its session has ended; hint: read them before the session ends",
         )

@@ -1,4 +1,5 @@
-//! Manages the keys of subjects: creates them, finds them, and destroys them.
+//! Creates, distributes and erases the keys of subjects. A key is on a quorum's disks before anything is encrypted with
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -7,11 +8,12 @@ use std::time::Instant;
 use futures_util::future::join_all;
 use snakepit_keys::{Key, KeyId};
 use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
-use snakepit_proto::session;
+use snakepit_proto::session::EraseSubjectResponse;
 
 use super::sealing::is_sealed;
 use crate::failure::Failure;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
 /// Creates, distributes and erases the keys of subjects.
 #[derive(Debug)]
@@ -36,14 +38,15 @@ impl Subjects {
         context: &RequestContext,
         subject: &str,
     ) -> Result<Arc<Key>, Failure> {
+        let replica = &self.replica;
         if subject.is_empty() {
             return Err(Rejection::invalid(
                 "a sealed session needs a subject; hint: name the subject that its values belong to",
             )
             .into());
         }
-        self.replica.barrier(context).await?;
-        if self.replica.state.rows().subject(subject)?.is_none() {
+        replica.barrier(context).await?;
+        if replica.state.rows().subject(subject)?.is_none() {
             let key = Key::generate();
             let id = key.id().clone();
             let bytes = key.bytes().to_vec();
@@ -56,39 +59,33 @@ impl Subjects {
                 time_ms: 0,
                 position: 0,
                 term: 0,
-                version: self.replica.machine_version(),
-                limits: &self.replica.settings.limits.machine_limits(),
+                version: replica.machine_version(),
+                limits: &replica.settings.limits.machine_limits(),
                 origin: &context.origin,
             };
-            body.decide(&self.replica.state.rows(), trial)?;
-            self.replica.check_takes_writes()?;
-            let keys = self.replica.keys.clone();
-            tokio::task::spawn_blocking(move || keys.put(key))
-                .await
-                .map_err(std::io::Error::other)??;
+            body.decide(&replica.state.rows(), trial)?;
+            replica.check_writable()?;
+            let keys = replica.keys.clone();
+            let stored = tokio::task::spawn_blocking(move || keys.put(key)).await;
+            stored.map_err(std::io::Error::other)??;
             let voters = self.distribute_key(&bytes).await?;
-            let mut origin = context.origin.as_ref().clone();
-            origin.request_id.clear();
-            let (index, _) = self
-                .replica
-                .propose_with_origin(context, origin, body)
-                .await?;
-            self.replica.wait_until_applied(context, index).await?;
-            if self.replica.group.status().voter_sets != voters {
+            let (index, _) = replica.propose_without_id(context, body).await?;
+            replica.wait_until_applied(context, index).await?;
+            if replica.group.status().voter_sets != voters {
                 self.distribute_key(&bytes).await?;
             }
         }
-        self.replica.sealer().key_of_subject(subject).await
+        replica.key_of_subject(subject).await
     }
 
-    /// Copy a key of this node to the other members. Fails unless a majority of the voters has it. Returns these voters.
+    /// Copies a key of this node to the other members. Fails unless a majority of the voters has it. Returns these voters.
     async fn distribute_key(&self, key: &[u8]) -> Result<Vec<BTreeSet<u64>>, Failure> {
-        let voter_sets = self.replica.group.status().voter_sets;
-        let copies = self.replica.completeness.other_members().into_iter();
-        let copies =
-            copies.map(async |id| self.replica.peers.put_key(id, key).await.ok().map(|()| id));
+        let replica = &self.replica;
+        let voter_sets = replica.group.status().voter_sets;
+        let copies = replica.completeness.other_members().into_iter();
+        let copies = copies.map(async |id| replica.peers.put_key(id, key).await.ok().map(|()| id));
         let mut holders: BTreeSet<u64> = join_all(copies).await.into_iter().flatten().collect();
-        holders.insert(self.replica.id());
+        holders.insert(replica.id());
         for voters in &voter_sets {
             let copies = voters.intersection(&holders).count();
             if copies <= voters.len() / 2 {
@@ -101,54 +98,44 @@ impl Subjects {
         Ok(voter_sets)
     }
 
-    /// Destroy the key of a subject on all nodes. Returns whether there was one, and the nodes that have not confirmed
+    /// Destroys the key of a subject on all nodes. Returns whether there was one, and the nodes that have not confirmed
     /// it yet.
     pub(crate) async fn erase_subject(
         &self,
         context: &RequestContext,
         subject: String,
-    ) -> Result<(u64, session::EraseSubjectResponse), Failure> {
-        let body = Body::EraseSubject(EraseSubject {
-            name: subject.clone(),
-        });
-        let (index, existed) = self.replica.propose_done(context, body).await?;
-        self.replica.wait_until_applied(context, index).await?;
+    ) -> Result<(u64, EraseSubjectResponse), Failure> {
+        let replica = &self.replica;
+        let name = subject.clone();
+        let body = Body::EraseSubject(EraseSubject { name });
+        let (index, erased) = replica.propose_done(context, body).await?;
+        replica.wait_until_applied(context, index).await?;
         self.destroy_erased_keys().await?;
-        let row = self.replica.state.rows().subject(&subject)?;
+        let row = replica.state.rows().subject(&subject)?;
         let id = row.and_then(|row| row.key_id.parse::<KeyId>().ok());
         let mut pending_nodes = Vec::new();
         if let Some(id) = id {
-            for member in self.replica.group.status().members {
-                if member.id != self.replica.id()
-                    && !self.replica.peers.drop_key(member.id, &id).await
-                {
+            for member in replica.group.status().members {
+                if member.id != replica.id() && !replica.peers.drop_key(member.id, &id).await {
                     pending_nodes.push(member.id);
                 }
             }
         }
-        Ok((
-            index,
-            session::EraseSubjectResponse {
-                erased: existed,
-                pending_nodes,
-            },
-        ))
+        let response = EraseSubjectResponse {
+            erased,
+            pending_nodes,
+        };
+        Ok((index, response))
     }
 
-    /// Copy the keys that are needed to read a past state of a session from other nodes, if they are missing here.
+    /// Copies the keys that are needed to read a past state of a session from other nodes, if they are missing here.
     pub(crate) async fn copy_past_keys(
         &self,
         context: &RequestContext,
         session_id: &str,
     ) -> Result<(), Failure> {
-        if !is_sealed(session_id)
-            || self
-                .replica
-                .sealer()
-                .session_key(context, session_id)
-                .await?
-                .is_some()
-        {
+        let replica = &self.replica;
+        if !is_sealed(session_id) || replica.session_key(context, session_id).await?.is_some() {
             return Ok(());
         }
         // The session has ended, so its subject is unknown: copy all missing keys.

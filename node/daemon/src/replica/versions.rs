@@ -6,9 +6,10 @@ use snakepit_machine::{Event, ListItems, Past, Payload, Value, VariableRow, stor
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::ListCursor;
 
-use super::last_rules::Earlier;
+use super::last_rules::PastVariable;
 use crate::failure::{Failure, invalid_data};
-use crate::messages::readable::{Readable, Shown};
+use crate::messages::readable::{EncodedValue, Readable};
+use crate::replica::events::event_at;
 
 /// A version of a variable, with the event that created it.
 pub(crate) struct Version {
@@ -30,7 +31,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    /// Read the version from the event at a position.
+    /// Reads the version from the event at a position.
     pub fn read(state: &StateStore, position: u64) -> io::Result<Self> {
         let event = event_at(state, position)?;
         let kind = event.payload.name();
@@ -67,8 +68,8 @@ impl Version {
     }
 
     /// The variable in this version.
-    pub fn variable(&self) -> Earlier<'_> {
-        Earlier {
+    pub fn variable(&self) -> PastVariable<'_> {
+        PastVariable {
             id: &self.id,
             name: &self.name,
             rules: &self.access_json,
@@ -87,8 +88,8 @@ impl Version {
     }
 
     /// The variable's value in this version, as clients receive it. After a change of a list, only the new items.
-    pub fn encode_value(&self, readable: Readable<'_>) -> Result<Shown, Failure> {
-        readable.note_shown(self.number);
+    pub fn encode_value(&self, readable: Readable<'_>) -> Result<EncodedValue, Failure> {
+        readable.note_read(self.number);
         match &self.event.payload {
             Payload::ListChanged(body) => {
                 readable.value(&readable.list(new_items(body))?, &self.type_name)
@@ -102,14 +103,14 @@ impl Version {
         &self,
         state: &StateStore,
         readable: Readable<'_>,
-    ) -> Result<Option<Shown>, Failure> {
+    ) -> Result<Option<EncodedValue>, Failure> {
         let Some(end) = self.list_end() else {
             return self.encode_value(readable).map(Some);
         };
         let Some(items) = state.list_items(end, readable.view().value_bytes_max)? else {
             return Ok(None);
         };
-        readable.note_shown(self.number);
+        readable.note_read(self.number);
         readable
             .value(&readable.list(items)?, &self.type_name)
             .map(Some)
@@ -124,7 +125,7 @@ impl Version {
     }
 }
 
-/// The items that a change has added to a list.
+/// The items that a change added to a list.
 pub(crate) fn new_items(change: &stored::ListChanged) -> ListItems {
     ListItems {
         json: change.items_json.clone(),
@@ -132,17 +133,7 @@ pub(crate) fn new_items(change: &stored::ListChanged) -> ListItems {
     }
 }
 
-/// Read the event at a position of the log.
-pub(crate) fn event_at(state: &StateStore, position: u64) -> io::Result<Event> {
-    snakepit_proto::events::decode(&state.event(position)?.bytes).map_err(invalid_data)
-}
-
-/// Like [`event_at`], if it needs neither the disk nor much time. A change to another thread would cost more than this read.
-pub(crate) fn cached_event_at(state: &StateStore, position: u64) -> Option<Event> {
-    snakepit_proto::events::decode(&state.cached_event(position)?.bytes).ok()
-}
-
-/// Find a version, from 1 to the current one. The number of events to read grows with the logarithm of the number of
+/// Finds a version, from 1 to the current one. The number of events to read grows with the logarithm of the number of
 /// versions.
 pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Result<Version> {
     let Some(mut position) = start_position(row, target) else {

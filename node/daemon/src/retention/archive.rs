@@ -1,36 +1,24 @@
-//! Moves old events to segment files. The node that gets the request writes the segments and then logs their positions.
-//! After that, every node moves its own events. A node that has neither events nor segment copies the segment.
+//! Moves old events to segment files. The node that gets the request writes the segments, and then logs their ranges.
+//! Every node then moves its own events, or copies the segment if it has neither.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use snakepit_machine::{Answer, ArchiveEvents, Body, SegmentRow};
 use snakepit_proto::cluster::{self, archive_events_request::Through};
-use snakepit_raft::{CopyClient, CopyError};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::{SEGMENT_BYTES_MAX, SegmentStanding};
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::completeness::Lack;
+use crate::replica::completeness::SyncProgress;
 use crate::replica::disk_space::{free_space, free_space_if_full};
-use crate::replica::{DiskSpace, Replica, RequestContext};
+use crate::replica::{DiskSpace, Replica, segments};
+use crate::request::RequestContext;
 
-/// Time after which this node looks again whether its segments are there, and asks for those that no member had.
+/// How often to check that the segments still exist, and to ask again for those that no member had.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Result of a repair of archived segments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ArchiveRepair {
-    /// No segment is damaged.
-    NotNeeded,
-    /// All damaged segments were replaced.
-    Complete,
-    /// No other node has an intact copy of some segments now.
-    Incomplete,
-}
 
 /// This node's archived segments.
 #[derive(Debug)]
@@ -46,25 +34,23 @@ impl Archive {
         Self { replica, moving }
     }
 
-    /// Archive events up to a position or a time. Returns the new segments.
+    /// Archives events up to a position or a time. Returns the new segments.
     pub(crate) async fn archive_events(
         &self,
         context: &RequestContext,
         through: Option<Through>,
     ) -> Result<(u64, cluster::ArchiveEventsResponse), Failure> {
         let mut index = self.replica.barrier(context).await?.index;
-        let (archived, through) = self
-            .replica
-            .read_blocking(move |state| {
-                let archived = state.head().archived;
-                let through = match through {
-                    Some(Through::Position(position)) => position,
-                    Some(Through::TimeMs(time_ms)) => state.position_after(archived, time_ms)?,
-                    None => 0,
-                };
-                Ok((archived, through))
-            })
-            .await?;
+        let read = self.replica.read_blocking(move |state| {
+            let archived = state.head().archived;
+            let through = match through {
+                Some(Through::Position(position)) => position,
+                Some(Through::TimeMs(time_ms)) => state.position_after(archived, time_ms)?,
+                None => 0,
+            };
+            Ok((archived, through))
+        });
+        let (archived, through) = read.await?;
         let position = self.replica.state.head().position;
         if through == 0 || through > position {
             return Err(Failure::Invalid(format!(
@@ -83,9 +69,11 @@ impl Archive {
                 // Get back the space of the previous segment before the next one takes more.
                 self.move_events().await?;
             }
-            let seal = move |state: &StateStore| state.seal_next(first, through, SEGMENT_BYTES_MAX);
-            let segment = match self.replica.read_blocking(seal).await {
-                Err(failure) if is_full(&failure) => return Err(self.no_room(archived, first)),
+            let seal = self.replica.read_blocking(move |state| {
+                Ok(state.seal_next(first, through, SEGMENT_BYTES_MAX)?)
+            });
+            let segment = match seal.await {
+                Err(failure) if is_full(&failure) => return Err(self.disk_full(archived, first)),
                 segment => segment?,
             };
             let last = segment.last;
@@ -95,14 +83,8 @@ impl Archive {
                 root: segment.root.to_vec(),
                 hash: segment.hash.to_vec(),
             });
-            // Without the request id, because one request can propose several segments. A retry skips archived events.
-            let mut origin = context.origin.as_ref().clone();
-            origin.request_id.clear();
-            match self
-                .replica
-                .propose_with_origin(context, origin, body)
-                .await?
-            {
+            // A retry needs no request id, because it skips the events that are already archived.
+            match self.replica.propose_without_id(context, body).await? {
                 (proposed_index, Answer::Done { .. }) => index = proposed_index,
                 _ => return Err(request_id_reused()),
             }
@@ -120,8 +102,8 @@ impl Archive {
         Ok(room.await? < 4 * SEGMENT_BYTES_MAX || self.replica.space().0 >= DiskSpace::Low)
     }
 
-    /// The error of a request that began after the position `archived`, and has no room for the events from `first` on.
-    fn no_room(&self, archived: u64, first: u64) -> Failure {
+    /// The error for a request that started after `archived`, and ran out of space at `first`.
+    fn disk_full(&self, archived: u64, first: u64) -> Failure {
         let failure = Failure::Refused(format!(
             "node {} has too little disk space to archive the events from {first} on; hint: add space, or set \
              audit.archive_dir to a folder on another disk and restart the node",
@@ -155,30 +137,29 @@ impl Archive {
 
     /// Move archived events to segment files, copy missing segments, and free disk space, until `stop`.
     pub(crate) async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
+        let tracker = &self.replica.completeness;
         // The last archived position that was checked, and until when this check is enough.
-        let mut settled: Option<(u64, Instant)> = None;
+        let mut checked: Option<(u64, Instant)> = None;
         let (mut freed, mut reread_for) = (None, Vec::new());
-        while let Some(index) = self.replica.completeness.next_check(&stop).await {
-            let leaving = self.replica.completeness.leaving_members();
+        while let Some(index) = tracker.next_check(&stop).await {
+            let leaving = tracker.leaving_members();
             if leaving.iter().any(|id| !reread_for.contains(id)) {
-                if let Err(failure) = self.find_damaged_segments().await {
+                if let Err(failure) = segments::find_damaged(&self.replica).await {
                     tracing::error!(?failure, "the archive cannot be read");
                     continue;
                 }
                 reread_for = leaving;
             }
             let archived = self.replica.state.head().archived;
-            let is_settled =
-                settled.is_some_and(|(at, until)| at == archived && Instant::now() < until);
-            if is_settled && !self.replica.completeness.members_change() {
-                self.replica
-                    .completeness
-                    .update(|completeness| completeness.segments.index = index);
+            let is_checked =
+                checked.is_some_and(|(at, until)| at == archived && Instant::now() < until);
+            if is_checked && !tracker.is_membership_changing() {
+                tracker.update(|it| it.segments.index = index);
             } else {
                 let is_done = self.sync_segments(index).await;
                 let is_done = is_done
                     .inspect_err(|failure| tracing::error!(?failure, "the archive cannot be read"));
-                settled = is_done
+                checked = is_done
                     .unwrap_or(false)
                     .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
             }
@@ -186,18 +167,9 @@ impl Archive {
         }
     }
 
-    /// Read all segments, and remember those that are damaged.
-    async fn find_damaged_segments(&self) -> Result<Vec<SegmentRow>, Failure> {
-        let damaged = self
-            .replica
-            .read_blocking(|state| state.damaged_segments())
-            .await?;
-        self.replica.completeness.current().damaged = damaged.iter().map(|row| row.first).collect();
-        Ok(damaged)
-    }
-
     /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
     async fn sync_segments(&self, index: u64) -> Result<bool, Failure> {
+        let tracker = &self.replica.completeness;
         let read = self.replica.read_blocking(|state| {
             let rows = state.segments()?.into_iter();
             rows.map(|row| match state.standing(&row)? {
@@ -208,52 +180,44 @@ impl Archive {
         });
         let segments: Vec<(SegmentStanding, SegmentRow)> = read.await?;
         // An operator may have brought an intact file.
-        if !self.replica.completeness.current().damaged.is_empty()
-            && !self.replica.completeness.members_change()
-        {
-            let known = self.replica.completeness.current().damaged.clone();
+        if !tracker.current().damaged.is_empty() && !tracker.is_membership_changing() {
+            let known = tracker.current().damaged.clone();
             let mut rows: Vec<SegmentRow> = segments.iter().map(|(_, row)| row.clone()).collect();
             rows.retain(|row| known.contains(&row.first));
-            let damaged = self
+            let read = self
                 .replica
-                .read_blocking(|state| state.damaged_among(rows))
-                .await?;
-            self.replica.completeness.current().damaged =
-                damaged.iter().map(|row| row.first).collect();
+                .read_blocking(|state| Ok(state.damaged_among(rows)?));
+            let damaged = read.await?;
+            tracker.current().damaged = damaged.iter().map(|row| row.first).collect();
         }
-        let damaged = self.replica.completeness.current().damaged.clone();
+        let damaged = tracker.current().damaged.clone();
         let missing = segments.iter().filter(|(standing, row)| {
             let is_damaged = *standing != SegmentStanding::Dropped && damaged.contains(&row.first);
             *standing == SegmentStanding::Missing || is_damaged
         });
-        let mut lack = Lack {
+        let mut progress = SyncProgress {
             missing: missing.clone().count() as u64,
-            ..Lack::default()
+            ..SyncProgress::default()
         };
         for (_, row) in missing {
-            self.replica.completeness.update(|completeness| {
-                completeness.segments.missing = lack.missing;
-                completeness.segments.lost = completeness.segments.lost.min(lack.missing);
-            });
-            match self.copy_segment(row, &mut lack.unasked).await {
-                Ok(true) => lack.missing -= 1,
-                Ok(false) => lack.lost += 1,
+            tracker.update(|it| it.segments.set_missing(progress.missing));
+            match segments::copy(&self.replica, row, &mut progress.unresponsive).await {
+                Ok(true) => progress.missing -= 1,
+                Ok(false) => progress.lost += 1,
                 Err(error) => {
                     tracing::error!(first = row.first, %error, "a segment cannot be stored")
                 }
             }
         }
-        let is_done = self
-            .replica
-            .completeness
-            .update(|completeness| completeness.segments.settle(lack, index));
+        let is_done = tracker.update(|it| it.segments.record_attempt(progress, index));
         Ok(self.move_events().await? && is_done)
     }
 
     /// Move all archived events out of the state, and free their space. Returns false if it is worth trying again soon.
     async fn move_events(&self) -> Result<bool, Failure> {
+        let replica = &self.replica;
         let _moving = self.moving.lock().await;
-        let held = self.replica.read_blocking(|state| {
+        let held = replica.read_blocking(|state| {
             let mut rows = state.segments()?;
             rows.retain(|row| row.last > state.dropped() && state.holds(row.first, row.last));
             Ok(rows)
@@ -261,13 +225,11 @@ impl Archive {
         let (mut is_done, mut has_moved) = (true, false);
         for row in held.await? {
             if has_moved && self.is_short_of_space().await? {
-                free_space(&self.replica).await;
+                free_space(replica).await;
                 has_moved = false;
             }
             let (first, last) = (row.first, row.last);
-            let moved = self
-                .replica
-                .read_blocking(move |state| state.move_out(&row));
+            let moved = replica.read_blocking(move |state| Ok(state.move_out(&row)?));
             match moved.await {
                 Ok(()) => {
                     tracing::info!(first, last, "events were moved to the archive");
@@ -288,63 +250,9 @@ impl Archive {
             }
         }
         if has_moved {
-            free_space(&self.replica).await;
+            free_space(replica).await;
         }
         Ok(is_done)
-    }
-
-    /// Replace damaged segments with copies from other nodes.
-    pub(crate) async fn repair_archive(&self) -> Result<ArchiveRepair, Failure> {
-        let damaged = self.find_damaged_segments().await?;
-        let mut repair = ArchiveRepair::NotNeeded;
-        for row in &damaged {
-            if !self.copy_segment(row, &mut BTreeSet::new()).await? {
-                tracing::error!(
-                    first = row.first,
-                    last = row.last,
-                    "no other node has an intact copy of a damaged segment; hint: start all nodes"
-                );
-                repair = ArchiveRepair::Incomplete;
-            } else if repair == ArchiveRepair::NotNeeded {
-                repair = ArchiveRepair::Complete;
-            }
-        }
-        Ok(repair)
-    }
-
-    /// Copy a segment from the first node that has it. Returns whether there was one. Nodes that do not respond are added
-    /// to `unasked`, and those that are already there are skipped.
-    async fn copy_segment(
-        &self,
-        row: &SegmentRow,
-        unasked: &mut BTreeSet<u64>,
-    ) -> io::Result<bool> {
-        let (first, last) = (row.first, row.last);
-        for member in self.replica.group.status().members {
-            let from = member.id;
-            if from == self.replica.id() || unasked.contains(&from) {
-                continue;
-            }
-            let client = CopyClient::new(self.replica.group.local(), from, &member.address);
-            match client.pull_segment(&self.replica.state, row).await {
-                Ok(()) => {
-                    tracing::info!(first, last, from, "a segment was copied into the archive");
-                    self.replica.completeness.current().damaged.remove(&first);
-                    return Ok(true);
-                }
-                Err(error) if error.is_not_found() => {}
-                Err(CopyError::Disk(error)) if error.kind() != io::ErrorKind::InvalidData => {
-                    return Err(error);
-                }
-                Err(error) => {
-                    tracing::warn!(first, from, %error, "a segment cannot be copied");
-                    if let CopyError::Peer(_) = error {
-                        unasked.insert(from);
-                    }
-                }
-            }
-        }
-        Ok(false)
     }
 }
 
@@ -353,7 +261,7 @@ fn is_full(failure: &Failure) -> bool {
     matches!(failure, Failure::Storage(error) if kinds.contains(&error.kind()))
 }
 
-fn to_message(state: &StateStore, row: &SegmentRow) -> std::io::Result<cluster::Segment> {
+fn to_message(state: &StateStore, row: &SegmentRow) -> Result<cluster::Segment, Failure> {
     let standing = match state.standing(row)? {
         SegmentStanding::Held => "held",
         SegmentStanding::Moved => "moved",

@@ -1,7 +1,8 @@
-//! The last backups. Clients copy the events, and then record it in the log.
+//! Tracks the latest backups, for monitoring.
 //!
-//! The log doesn't say where a backup went, or whether it had keys. The node that gets the report keeps this in a file, so
-//! monitoring takes the best value of all nodes. If that file is lost, the next backup replaces it.
+//! Clients make backups and record them in the log, but the log doesn't say where a backup went or whether it included
+//! keys. The node that gets the report keeps that in a file, so monitoring must take the best value across nodes. If
+//! the file is lost, the next backup recreates it.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,36 +10,27 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{BackupRow, RowsExt as _};
+use snakepit_machine::RowsExt as _;
 use snakepit_proto::cluster::LogBackupRequest;
 use snakepit_proto::files::{Readers, replace};
 use snakepit_storage::StateStore;
 use tokio::time::sleep;
 
-use crate::failure::invalid_data;
+use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 
-/// Time between two updates of the metrics.
+/// The time between updates of the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Subjects are read at most once in this many times the duration of that read.
+/// Pause for this multiple of a scan's duration, to bound the cost of scanning subjects.
 const SCAN_PAUSE_FACTOR: u32 = 20;
 /// Number of subjects that are read at once.
 const ROWS_PER_READ: usize = 1_024;
 
-impl Replica {
-    /// The last backup. All fields are 0 if there is none, or if the rows cannot be read: a damaged node must still give
-    /// its status.
-    pub(crate) async fn last_backup(&self) -> BackupRow {
-        let read = self.read_blocking(|state| state.rows().backup().map_err(invalid_data));
-        read.await.ok().flatten().unwrap_or_default()
-    }
-}
-
-/// What backups have reported to this node. Times are milliseconds since 1970.
+/// What backups have reported to this node. Times are Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Reported {
+pub(crate) struct BackupTimes {
     /// The keys of the subjects that were created up to this time have a backup.
     pub keys_copied_ms: u64,
     /// The last backup to another place than `archive.url`.
@@ -50,7 +42,7 @@ pub(crate) struct Reported {
 pub(crate) struct BackupReports {
     replica: Arc<Replica>,
     path: PathBuf,
-    reported: Mutex<Reported>,
+    reported: Mutex<BackupTimes>,
     /// Held while the file is written.
     writing: tokio::sync::Mutex<()>,
 }
@@ -67,11 +59,11 @@ impl BackupReports {
         }
     }
 
-    pub(crate) fn reported(&self) -> Reported {
+    pub(crate) fn reported(&self) -> BackupTimes {
         *self.reported.locked()
     }
 
-    /// Store what a backup has copied.
+    /// Stores what a backup has copied.
     pub(crate) async fn record(&self, request: LogBackupRequest) -> io::Result<()> {
         let _writing = self.writing.lock().await;
         let (before, now_ms) = (self.reported(), self.now_ms());
@@ -94,7 +86,7 @@ impl BackupReports {
         (now_ms - self.replica.group.status().clock_offset_ms).unsigned_abs()
     }
 
-    /// Update the metrics.
+    /// Updates the metrics.
     pub(crate) async fn run(self: Arc<Self>) {
         let (state, settings) = (&self.replica.state, &self.replica.settings.archive);
         let (mut scanned, mut oldest_ms) = (None, None);
@@ -118,8 +110,8 @@ impl BackupReports {
     }
 }
 
-/// When the oldest subject was created whose key has no backup.
-fn oldest_key(state: &StateStore, copied_ms: u64) -> io::Result<Option<u64>> {
+/// The creation time of the oldest subject whose key isn't backed up.
+fn oldest_key(state: &StateStore, copied_ms: u64) -> Result<Option<u64>, Failure> {
     let (mut after, mut oldest) = (None, None);
     loop {
         let mut rows =

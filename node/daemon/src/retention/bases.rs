@@ -1,4 +1,5 @@
-//! The leader makes bases in a thread of their own, so that neither writes nor uploads wait for them.
+//! Builds bases: copies of the state in the archive, from which a restore can start. The leader does this on a separate
+//! thread, so that neither writes nor uploads wait for it.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::replica::Replica;
 
-/// As with `nice`, requests get the processor first.
+/// The thread's nice value, which gives requests priority on the CPU.
 const PRIORITY: i32 = 10;
 /// After a failure, the next attempt waits this long, or ten times as long as the failed one took.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The bases of one term. Dropping this stops the one that is being made.
+/// Builds bases during one leader term. Dropping it cancels the one in progress.
 #[derive(Default)]
 pub(crate) struct Bases {
     maker: BaseMaker,
@@ -40,10 +41,8 @@ impl Bases {
             return false;
         };
         let panicked = |_| {
-            (
-                Instant::now() + RETRY_INTERVAL,
-                Err(io::Error::other("its thread has panicked")),
-            )
+            let error = io::Error::other("its thread has panicked");
+            (Instant::now() + RETRY_INTERVAL, Err(error))
         };
         let (not_before, result) = thread.join().unwrap_or_else(panicked);
         self.not_before = Some(not_before);
@@ -51,20 +50,20 @@ impl Bases {
         true
     }
 
-    /// Record the result of an attempt. One failure of the archive is no problem yet, because it may already be over.
+    /// Records an attempt's result. A single archive failure isn't reported yet, because it may be transient.
     pub(crate) fn note(&mut self, result: io::Result<()>) {
         let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
         self.problem = result.err().and_then(|error| {
             tracing::warn!(%error, "{NO_BASE}");
-            let lasts = matches!(
+            let is_permanent = matches!(
                 error.kind(),
                 ErrorKind::InvalidData | ErrorKind::StorageFull
             );
-            (lasts || had_failed).then(|| format!("{NO_BASE}: {error}"))
+            (is_permanent || had_failed).then(|| format!("{NO_BASE}: {error}"))
         });
     }
 
-    /// Begin a base if one is due. An upload to the folder must just have succeeded.
+    /// Begins a base if one is due. An upload to the folder must just have succeeded.
     pub(crate) fn begin_if_due(
         &mut self,
         replica: &Arc<Replica>,

@@ -1,4 +1,4 @@
-//! How close the cluster is to the limits that it can grow into, and what uses the disk of this node.
+//! Measures how close the cluster is to its limits, and what uses this node's disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,6 @@ use snakepit_proto::cluster::LimitUsage;
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::DiskUsage;
 
-use crate::failure::invalid_data;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 
@@ -57,8 +56,8 @@ impl Capacity {
         let replica = &self.replica;
         let read = replica.read_blocking(|state| {
             let rows = state.rows();
-            let users = rows.users().map_err(invalid_data)?.len();
-            Ok((rows.head().map_err(invalid_data)?, users))
+            let users = rows.users()?.len();
+            Ok((rows.head()?, users))
         });
         let Ok((head, users)) = read.await else {
             return Vec::new();
@@ -87,7 +86,7 @@ impl Capacity {
         all.map(usage).into()
     }
 
-    /// The number from which a limit is near.
+    /// The usage at which to warn about a limit.
     fn warning_at(&self, max: u64) -> u64 {
         (max * self.replica.settings.session.warn_percent).div_ceil(100)
     }
@@ -126,8 +125,8 @@ impl Capacity {
     }
 }
 
-/// The most open jobs that a session has. That takes a scan, so while the whole cluster has fewer than `exact_from`, their
-/// total stands in for it.
+/// The highest number of open jobs in any session. That needs a scan, so while the cluster's total is below
+/// `exact_from`, the total is used as an upper bound.
 fn session_jobs(state: &StateStore, exact_from: u64) -> io::Result<u64> {
     state.with_view(|view| {
         let mut total = 0;

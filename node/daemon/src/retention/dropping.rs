@@ -1,5 +1,5 @@
-//! Keeps this node's history below `archive.local_bytes_max`, and checks that the archive has what was dropped. Nothing
-//! else waits for this.
+//! Keeps this node's history below `archive.local_bytes_max` by dropping events, and verifies that the archive still
+//! has them. Nothing else waits for this.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use crate::locks::Locked as _;
 use crate::replica::Replica;
 use crate::replica::disk_space::free_space;
 
-/// Time between two measurements of the history, which need no request.
+/// The time between measurements of the history, which need no request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a round that has dropped nothing, the next one waits for `archive.interval_s`, but at most this long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -68,7 +68,7 @@ impl Dropper {
         lost.take(LOSSES_MAX).collect()
     }
 
-    /// Drop events until `stop`. This also runs without the settings, because a snapshot may lack events.
+    /// Drops events until `stop`. This also runs without the settings, because a snapshot may lack events.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let state = &self.replica.state;
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
@@ -90,7 +90,7 @@ impl Dropper {
             if dropped > 0 && reread_at.elapsed() >= interval * CHECK_INTERVALS {
                 // Nodes begin at different segments, and so do restarts.
                 let after = reread.unwrap_or_else(|| rand::random_range(0..dropped));
-                let doubt = move |state: &StateStore| state.doubt_segment_after(after);
+                let doubt = move |state: &StateStore| Ok(state.doubt_segment_after(after)?);
                 reread = self.replica.read_blocking(doubt).await.ok();
                 reread_at = Instant::now();
             }

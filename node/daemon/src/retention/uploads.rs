@@ -1,5 +1,5 @@
-//! Continuous backup: while this node leads, it uploads new events to `archive.url`. Writes never wait for that, and a
-//! shutdown waits only briefly for the last upload.
+//! Continuous backup: the leader uploads new events to `archive.url`. Writes never wait for this, and a shutdown only
+//! waits briefly for the final upload.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use std::{io, iter, mem};
 use snakepit_evidence::checkpoint::{Checkpoint, origin};
 use snakepit_machine::{Body, LogBackup, Payload, Principal};
 use snakepit_proto::cluster::{ArchiveStatus, LogBackupRequest};
-use snakepit_raft::{Consistency, Role};
+use snakepit_raft::Role;
 use snakepit_report::format::time;
 use snakepit_storage::StateStore;
 use snakepit_storage::backup::{
@@ -21,17 +21,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::failure::invalid_data;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
+use crate::replica::events::event_at;
 use crate::retention::backup::BackupReports;
 use crate::retention::bases::Bases;
 
-/// Time between two looks at this node's role, and between two updates of the metrics.
+/// How often to check this node's role, and to update the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time until a failed round is repeated, unless it has wasted a file.
+/// The longest delay before a failed round is retried, unless it wasted a file transfer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The limit of the backoff after rounds that have. Each may cost the transfer of a whole segment.
+/// The maximum backoff after rounds that wasted a transfer, each of which may cost a whole segment.
 const BACKOFF_MAX: Duration = Duration::from_secs(900);
 /// Without new events, the leader only lists the files after this many intervals, to notice if some are gone.
 const IDLE_CHECK_INTERVALS: u32 = 10;
@@ -43,12 +43,12 @@ const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_EVENTS: usize = 1_024;
 const READ_BYTES: usize = 1 << 20;
 
-/// Uploads events, and reports how far that has come.
+/// Uploads events, and reports its progress.
 #[derive(Debug)]
 pub(crate) struct Uploads {
     replica: Arc<Replica>,
-    /// What the rounds have found since this node has become the leader.
-    found: Mutex<ArchiveStatus>,
+    /// The state of the archive, as seen since this node became the leader.
+    progress: Mutex<ArchiveStatus>,
     reports: Arc<BackupReports>,
     /// Cancelled when the node has written its last event.
     is_stopping: CancellationToken,
@@ -60,7 +60,7 @@ impl Uploads {
     pub(crate) fn new(replica: Arc<Replica>, reports: Arc<BackupReports>) -> Self {
         Self {
             replica,
-            found: Mutex::default(),
+            progress: Mutex::default(),
             reports,
             is_stopping: CancellationToken::new(),
             has_stopped: CancellationToken::new(),
@@ -69,21 +69,20 @@ impl Uploads {
 
     /// `None` without `archive.url`.
     pub(crate) async fn status(&self) -> Option<ArchiveStatus> {
-        let settings = &self.replica.settings.archive;
+        let replica = &self.replica;
+        let settings = &replica.settings.archive;
         if settings.url.is_empty() {
             return None;
         }
         let mut status = ArchiveStatus::default();
-        if leading_term(&self.replica).is_some() {
-            status = self.found.locked().clone();
+        if leading_term(replica).is_some() {
+            status = self.progress.locked().clone();
             // Until the archive has responded, the last recorded backup is the best guess.
             let held = match status.position {
                 Some(position) => position,
-                None => self.replica.last_backup().await.position,
+                None => replica.last_backup().await.position,
             };
-            let oldest = self
-                .replica
-                .read_blocking(move |state| oldest_news(state, held));
+            let oldest = replica.read_blocking(move |state| Ok(oldest_pending_ms(state, held)?));
             let now_ms = self.reports.now_ms();
             let oldest_ms = oldest.await.unwrap_or_else(|_| {
                 if status.problem.is_empty() {
@@ -92,7 +91,7 @@ impl Uploads {
                             .into();
                 }
                 // It is at least as old as the last one.
-                Some(self.replica.state.head().time_ms)
+                Some(replica.state.head().time_ms)
             });
             status.lag_ms =
                 oldest_ms.map_or(0, |oldest_ms| now_ms.saturating_sub(oldest_ms).max(1));
@@ -133,7 +132,7 @@ impl Uploads {
             let mut session = UploadSession::new(bytes_max);
             while !self.is_stopping.is_cancelled() {
                 session = UploadSession::new(bytes_max);
-                *self.found.locked() = ArchiveStatus::default();
+                *self.progress.locked() = ArchiveStatus::default();
                 match leading_term(&self.replica) {
                     Some(term) => self.lead(term, &mut session).await,
                     None => self.wait_until(Instant::now() + POLL_INTERVAL).await,
@@ -156,7 +155,7 @@ impl Uploads {
             .await;
     }
 
-    /// Upload the events that no other leader will. This needs no quorum, because all nodes may be stopping.
+    /// Uploads the events that no other leader will. This needs no quorum, because all nodes may be stopping.
     async fn upload_rest(&self, session: &mut UploadSession) {
         let leader = self.replica.group.status().leader;
         if leader.is_some_and(|leader| leader != self.replica.id()) {
@@ -204,11 +203,11 @@ impl Uploads {
         }
     }
 
-    /// Upload until the term is over, or the node stops.
+    /// Uploads until the term is over, or the node stops.
     async fn lead(&self, term: u64, session: &mut UploadSession) {
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
-        // The last event before the last round that has left nothing to do, and when it began.
-        let mut settled: Option<(u64, Instant)> = None;
+        // The end of the log before the last round that caught up, and when that round started.
+        let mut checked: Option<(u64, Instant)> = None;
         let mut next = Instant::now();
         let mut backoff = Backoff::default();
         let leads =
@@ -217,10 +216,10 @@ impl Uploads {
             // Only a round notices that lost files are back.
             let lost = self.replica.state.lost_events();
             if session.bases.has_ended() || lost.iter().any(|loss| !loss.is_accepted) {
-                settled = None;
+                checked = None;
             }
             let (position, now) = (self.replica.state.head().position, Instant::now());
-            let is_idle = settled.is_some_and(|(last, began)| {
+            let is_idle = checked.is_some_and(|(last, began)| {
                 last == position && now < began + interval * IDLE_CHECK_INTERVALS
             });
             if now < next || is_idle {
@@ -231,7 +230,7 @@ impl Uploads {
             }
             let (round, result) = self.round(Some(term), session).await;
             let is_done = result.is_ok() && !round.is_behind && round.gap.is_none();
-            settled = is_done.then_some((position, now));
+            checked = is_done.then_some((position, now));
             next = match &result {
                 Ok(()) if round.is_behind => now,
                 Ok(()) => now + interval,
@@ -247,26 +246,27 @@ impl Uploads {
         }
     }
 
-    async fn record(&self, round: Round, result: io::Result<()>, of_bases: Option<String>) {
+    async fn record(&self, round: Round, result: io::Result<()>, base_problem: Option<String>) {
         let problem = result.err().map(|error| error.to_string());
         {
-            let mut found = self.found.locked();
+            let mut progress = self.progress.locked();
             match &problem {
-                Some(problem) if *problem != found.problem => {
+                Some(problem) if *problem != progress.problem => {
                     tracing::warn!(problem, "an upload to archive.url has failed");
                 }
-                None if !found.problem.is_empty() && !found.is_uploading => {
+                None if !progress.problem.is_empty() && !progress.is_uploading => {
                     tracing::info!("uploads have resumed")
                 }
                 _ => {}
             }
-            if let Some(gap) = round.gap.as_ref().filter(|gap| **gap != found.problem) {
+            if let Some(gap) = round.gap.as_ref().filter(|gap| **gap != progress.problem) {
                 tracing::error!(problem = gap, "the archive has a gap");
             }
-            found.is_uploading = problem.is_none();
-            found.problem = problem.or(round.gap).or(of_bases).unwrap_or_default();
+            progress.is_uploading = problem.is_none();
+            progress.problem = problem.or(round.gap).or(base_problem).unwrap_or_default();
             if round.position.is_some() {
-                (found.position, found.keys_copied_ms) = (round.position, round.keys_copied_ms);
+                (progress.position, progress.keys_copied_ms) =
+                    (round.position, round.keys_copied_ms);
             }
         }
         // The leader may be the only one to see a backup of keys that an earlier release has made.
@@ -276,10 +276,8 @@ impl Uploads {
         };
         let _ = self.reports.record(keys).await;
         if let Some(position) = round.position.filter(|_| round.has_final_segment) {
-            let (nobody, body) = (
-                Principal::default(),
-                Body::LogBackup(LogBackup { position }),
-            );
+            let (nobody, body) = (Principal::default(), LogBackup { position });
+            let body = Body::LogBackup(body);
             if let Err(failure) = self.replica.propose_for(&nobody, "", body).await {
                 tracing::debug!(?failure, "cannot record the upload in the log");
             }
@@ -310,13 +308,12 @@ fn leading_term(replica: &Replica) -> Option<u64> {
     (status.role == Role::Leader).then_some(status.term)
 }
 
-/// The time of the first event after a position that is a reason for an upload. The record of a backup is none, or each
-/// upload would cause the next.
-fn oldest_news(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
+/// The time of the first event after a position that needs uploading. Backup records don't count, or each upload would
+/// trigger the next.
+fn oldest_pending_ms(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
     // After a change of the URL, this is not the oldest one, but it needs no request.
     for position in after.max(state.dropped()) + 1..=state.head().position {
-        let event = snakepit_proto::events::decode(&state.event(position)?.bytes);
-        let event = event.map_err(invalid_data)?;
+        let event = event_at(state, position)?;
         if !matches!(event.payload, Payload::BackupMade(_)) {
             return Ok(Some(event.time_ms));
         }
@@ -346,7 +343,7 @@ impl UploadSession {
     fn upload(&mut self, source: &LeadingNode, round: &mut Round) -> io::Result<()> {
         let (replica, settings) = (&source.replica, &source.replica.settings);
         let url = Path::new(&settings.archive.url);
-        // If it were created, a share that is not mounted would leave the backup on this node's own disk.
+        // Don't create it: if a share isn't mounted, the backup would end up on this node's own disk.
         if !snakepit_bucket::is_url(url) && !url.is_dir() {
             return Err(io::Error::other(format!(
                 "{} is not a directory; hint: create it, and check that its share is mounted on every node",
@@ -411,8 +408,8 @@ impl LeadingNode {
         let barrier = self
             .runtime
             .block_on(self.is_stopping.run_until_cancelled(async {
-                let (group, deadline) = (&self.replica.group, Instant::now() + CONFIRM_TIMEOUT);
-                group.barrier(Consistency::Linearizable, deadline).await
+                let deadline = Instant::now() + CONFIRM_TIMEOUT;
+                self.replica.catch_up(deadline).await
             }));
         match matches!(barrier, Some(Ok(_))) && leading_term(&self.replica) == self.term {
             true => Ok(()),
@@ -425,7 +422,8 @@ impl LeadingNode {
 
 impl Leader for LeadingNode {
     fn confirmed_end(&self) -> io::Result<u64> {
-        // The first barrier waits for all acknowledged writes. The second shows that none of a later leader is among them.
+        // The first barrier waits for all acknowledged writes. The second proves that none of them came from a later
+        // leader.
         self.confirm()?;
         let position = self.state()?.head().position;
         self.confirm()?;
@@ -434,7 +432,7 @@ impl Leader for LeadingNode {
 
     fn has_news(&self, after: u64) -> io::Result<bool> {
         let state = self.state()?;
-        Ok(after < state.dropped() || oldest_news(state, after)?.is_some())
+        Ok(after < state.dropped() || oldest_pending_ms(state, after)?.is_some())
     }
 
     fn dropped(&self) -> u64 {
@@ -469,10 +467,8 @@ impl Original for LeadingNode {
                 return None;
             }
             if batch.len() == 0 {
-                match self
-                    .state()
-                    .and_then(|state| state.events(from, READ_EVENTS, READ_BYTES))
-                {
+                let read = |state: &StateStore| state.events(from, READ_EVENTS, READ_BYTES);
+                match self.state().and_then(read) {
                     Ok(events) => batch = events.into_iter(),
                     Err(error) => return Some(Err(error)),
                 }

@@ -38,7 +38,7 @@ use crate::gate::{MetricsGate, Users};
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
 use crate::ops::health::{ProcessChecks, Progress, Readiness};
 use crate::peers::Peers;
-use crate::replica::{DiskSpace, IntegrityChecker, Monitor, Replica, too_full};
+use crate::replica::{DiskSpace, Replica, disk_full_error, integrity, monitor};
 use crate::services::Node;
 use crate::system::{hardware, open_files, signals};
 use crate::{ops, runner, telemetry, web};
@@ -231,12 +231,7 @@ pub async fn run(
     }
     tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));
     tokio::spawn(joining::join_listed_cluster(node.clone(), stop.clone()));
-    tokio::spawn(
-        Monitor {
-            replica: replica.clone(),
-        }
-        .run_monitor(stop.clone()),
-    );
+    tokio::spawn(monitor::run(replica.clone(), stop.clone()));
     let release_memory = idle::release_memory(replica.clone(), stores.log.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(release_memory));
     tokio::spawn(
@@ -245,11 +240,7 @@ pub async fn run(
     );
     node.cluster_pools.start(&stop);
     node.dispatcher.start(&stop);
-    let checker = IntegrityChecker {
-        replica: replica.clone(),
-        archive: node.archive.clone(),
-    };
-    tokio::spawn(checker.run_integrity_checks(stop.clone()));
+    tokio::spawn(integrity::run(replica.clone(), stop.clone()));
     tokio::spawn(node.archive.clone().run_archiver(stop.clone()));
     let uploads = tokio::spawn(node.uploads.clone().run());
     tokio::spawn(
@@ -278,7 +269,7 @@ pub async fn run(
             reason = node.replica.until_disk_is_full() => Err(reason),
             reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
             result = leave(&node) => result,
-            () = node.replica.integrity.wants_healing() => Ok(StopReason::NeedsHealing),
+            () = node.replica.integrity.heal_requested() => Ok(StopReason::NeedsHealing),
             reason = node.replica.group.failed() => Err(anyhow::anyhow!("raft has stopped: {reason}; hint: see the earlier log records")),
             Some(result) = servers.join_next() => Err(match result {
                 Ok(Ok(())) => anyhow::anyhow!("a server stopped unexpectedly"),
@@ -336,11 +327,11 @@ fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let device = |path: &Path| std::fs::metadata(path).map(|it| it.dev()).ok();
     let is_elsewhere =
         device(&settings.audit.archive_dir).is_some_and(|it| Some(it) != device(dir));
-    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::None && !is_elsewhere {
+    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::Critical && !is_elsewhere {
         StateStore::delete_unfinished_segments(dir)?;
     }
-    if let (DiskSpace::None, free_bytes) = DiskSpace::measure(dir, reserve_bytes) {
-        return Err(too_full(dir, free_bytes));
+    if let (DiskSpace::Critical, free_bytes) = DiskSpace::measure(dir, reserve_bytes) {
+        return Err(disk_full_error(dir, free_bytes));
     }
     let identity =
         Identity::open_or_create(dir, settings.node.id, Some(&settings.node.cluster_id))?;

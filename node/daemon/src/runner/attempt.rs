@@ -21,7 +21,7 @@ use super::metrics::record_wait;
 use super::outcome::AttemptOutcome;
 use super::retry::{QUICK_RETURNS_MAX, lost_attempt};
 use crate::failure::{Failure, invalid_data};
-use crate::replica::versions::{cached_event_at, event_at};
+use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::shared_options;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -204,7 +204,7 @@ impl JobExecutor {
         if let Some(event) = cached_event_at(&self.replica.state, position) {
             return Ok(event);
         }
-        let read = move |state: &StateStore| event_at(state, position);
+        let read = move |state: &StateStore| Ok(event_at(state, position)?);
         self.replica.read_blocking(read).await
     }
 

@@ -79,7 +79,7 @@ impl JobExecutor {
     fn may_have_owner(&self, tool: &str) -> bool {
         let peers = &self.catalog.peers;
         !peers.are_polled()
-            || peers.is_late_with(tool, "")
+            || peers.recently_had_tool(tool, "")
             || self.known_tools.any_had(tool)
             // A pool that is starting could have any tool.
             || !self.catalog.starting_pools("").is_empty()
@@ -138,14 +138,13 @@ impl JobExecutor {
         let context = replica.internal_context(&row.principal)?;
         // Only an erased key fails the job. If the key is merely unavailable, the job is claimed and then returned,
         // because it would block its queue if it stayed ready.
-        let sealer = replica.sealer();
-        let key = sealer.session_key(&context, &row.session_id).await;
+        let key = replica.session_key(&context, &row.session_id).await;
         if let Err(Failure::Rejected(rejection)) = key {
             return Ok(Start::Fail(rejection.to_string()));
         }
         if !row.user.is_empty() {
             let (jobs, row) = (self.transactions.jobs.clone(), row.clone());
-            let refusal = move || jobs.job_user_refusal(&row.user, &row.session_id);
+            let refusal = move || jobs.reason_to_deny_start(&row.user, &row.session_id);
             let refusal = tokio::task::spawn_blocking(refusal).await;
             if let Some(reason) = refusal.map_err(std::io::Error::other)?? {
                 return Ok(Start::Cancel(reason));

@@ -13,8 +13,9 @@ use snakepit_raft::{Attempt, Ending, Stop};
 use super::JobExecutor;
 use super::outcome::AttemptOutcome;
 use super::retry::{lost_attempt, resolve_conflict};
-use crate::dispatch::journal::{LoggedOutcome, end_command, end_id, end_with_result};
+use crate::dispatch::journal::{end_command, end_id, end_with_result};
 use crate::failure::Failure;
+use crate::messages::outcome::LoggedOutcome;
 use crate::transactions::{Changes, permanent_rejection};
 
 impl JobExecutor {
@@ -95,7 +96,7 @@ impl JobExecutor {
     /// Fails if this node's data has diverged or is damaged.
     pub(super) fn check_can_commit(&self) -> Result<(), Failure> {
         self.replica.check_in_service()?;
-        self.replica.check_takes_writes()
+        self.replica.check_writable()
     }
 
     async fn propose_outcome(

@@ -72,7 +72,10 @@ impl JobExecutor {
             if position == counted_at {
                 continue;
             }
-            match replica.read_blocking(tools_with_jobs).await {
+            match replica
+                .read_blocking(|state| Ok(tools_with_jobs(state)?))
+                .await
+            {
                 Ok(tools) => {
                     counted_at = position;
                     for (tool, jobs) in labels.totals(&tools) {

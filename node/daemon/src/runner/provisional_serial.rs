@@ -34,7 +34,7 @@ pub(super) async fn run_sweeper(catalog: Arc<Catalog>) {
 async fn sweep(catalog: &Catalog) -> Result<(), Failure> {
     let (replica, mut first) = (&catalog.replica, SerialGuess::default());
     loop {
-        let batch = replica.read_blocking(move |state| batch_from(state, first));
+        let batch = replica.read_blocking(move |state| Ok(batch_from(state, first)?));
         let batch = batch.await?;
         let Some(last) = batch.last().cloned() else {
             return Ok(());

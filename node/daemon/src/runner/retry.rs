@@ -24,10 +24,10 @@ use snakepit_storage::StateStore;
 use super::JobExecutor;
 use super::items::COUNT;
 use super::outcome::AttemptOutcome;
-use crate::dispatch::journal::LoggedOutcome;
 use crate::failure::Failure;
+use crate::jobs::job_events;
+use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
-use crate::replica::versions::event_at;
 use crate::transactions::backoff_after_conflict;
 
 /// The default delay before the first retry.
@@ -208,20 +208,13 @@ async fn earlier_conflicts(replica: &Replica, row: &JobRow) -> u32 {
 }
 
 /// A job's recent postponements, newest first, following its events back from `position`.
-fn postponements(state: &StateStore, mut position: u64) -> impl Iterator<Item = JobPostponed> {
-    std::iter::from_fn(move || {
-        loop {
-            match event_at(state, position).ok()?.payload {
-                Payload::JobStarted(started) => position = started.previous,
-                Payload::JobDue(due) => position = due.previous,
-                Payload::JobPostponed(postponed) => {
-                    position = postponed.previous;
-                    return Some(postponed);
-                }
-                _ => return None,
-            }
-        }
-    })
+fn postponements(state: &StateStore, position: u64) -> impl Iterator<Item = JobPostponed> {
+    let events = job_events(state, position, 0).map_while(|event| match event.ok()?.payload {
+        Payload::JobPostponed(postponed) => Some(Some(postponed)),
+        Payload::JobStarted(_) | Payload::JobDue(_) => Some(None),
+        _ => None,
+    });
+    events.flatten()
 }
 
 /// Whether the job was handed back before its tool started.

@@ -40,7 +40,7 @@ async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityRespo
         tools_digest: 0,
         is_draining: scope.node.is_draining.load(Ordering::Relaxed),
     };
-    known_tools::leave_out(&mut report, request.tools_digest);
+    known_tools::omit_if_known(&mut report, request.tools_digest);
     Ok((0, report))
 }
 

@@ -13,15 +13,14 @@ use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
 use snakepit_storage::StateStore;
 
-use super::room::Room;
-use super::room::listings::{self, RESPONSE_BYTES_MAX};
-use super::rows::PAGE_SIZE_MAX;
+use super::listings::{self, RESPONSE_BYTES_MAX};
 use super::serve::service;
 use super::{members, relay, releases, users};
-use crate::failure::{Failure, invalid_data};
-use crate::gate::may_run_programs;
-use crate::messages::convert;
+use crate::failure::Failure;
+use crate::messages::pages::{PAGE_SIZE_MAX, ResponseBudget};
+use crate::messages::{convert, pages};
 use crate::replica::DiskSpace;
+use crate::request::Permission;
 use crate::services::{Node, Reply, Scope};
 
 /// Maximum time to wait until a snapshot is complete.
@@ -83,7 +82,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     });
     let pauses = node
         .replica
-        .read_blocking(|state| state.rows().pauses().map_err(invalid_data));
+        .read_blocking(|state| Ok(state.rows().pauses()?));
     let pauses = pauses.await.unwrap_or_default();
     let backup = node.replica.last_backup().await;
     let reported = node.backups.reported();
@@ -208,38 +207,31 @@ pub(crate) async fn list_sessions(
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
     let user = scope.context.user.clone();
-    let read = replica.read_blocking(move |store| {
-        store.with_view(|state| {
-            let (mut page, mut room) = (
-                ListSessionsResponse::default(),
-                Room::new(RESPONSE_BYTES_MAX),
-            );
-            for row in
-                state.find_sessions(super::rows::pattern(&request.pattern), &request.page_token)?
-            {
-                let row = row?;
-                let is_alive = state
-                    .is_alive(&row, barrier.time_ms)
-                    .map_err(invalid_data)?;
-                let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
-                if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms)?)
-                {
-                    continue;
-                }
-                let session = convert::session(row, state, barrier.time_ms);
-                let session = session.map_err(invalid_data)?;
-                if !room.take(&session) {
-                    return Ok(page);
-                }
-                page.next_page_token.clone_from(&session.session_id);
-                page.sessions.push(session);
-                if page.sessions.len() == size {
-                    return Ok(page);
-                }
+    let read = replica.read_view(move |store, state| {
+        let (mut page, mut budget) = (
+            ListSessionsResponse::default(),
+            ResponseBudget::new(RESPONSE_BYTES_MAX),
+        );
+        for row in state.find_sessions(pages::pattern(&request.pattern), &request.page_token)? {
+            let row = row?;
+            let is_alive = state.is_alive(&row, barrier.time_ms)?;
+            let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
+            if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms)?) {
+                continue;
             }
-            page.next_page_token.clear();
-            Ok(page)
-        })
+            let session = convert::session(row, state, barrier.time_ms);
+            let session = session?;
+            if !budget.take(&session) {
+                return Ok(page);
+            }
+            page.next_page_token.clone_from(&session.session_id);
+            page.sessions.push(session);
+            if page.sessions.len() == size {
+                return Ok(page);
+            }
+        }
+        page.next_page_token.clear();
+        Ok(page)
     });
     Ok((barrier.index, read.await?))
 }
@@ -310,7 +302,7 @@ pub(crate) async fn list_calls(
             session_id => user.may_use(session_id),
         });
     }
-    let left_out = Room::new(RESPONSE_BYTES_MAX).shorten(&mut calls);
+    let left_out = ResponseBudget::new(RESPONSE_BYTES_MAX).shorten(&mut calls);
     Ok((0, ListCallsResponse { calls, left_out }))
 }
 
@@ -357,7 +349,7 @@ async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsRespons
     scope.node.replica.wait_for_latest(&scope.context).await;
     let mut pools = scope.node.cluster_pools.list_pools().await?;
     let user = scope.context.user.as_deref();
-    if user.is_some_and(|user| !may_run_programs(user)) {
+    if user.is_some_and(|user| !user.can(Permission::Run)) {
         for pool in &mut pools {
             pool.definition_json = without_env(&pool.definition_json);
         }
@@ -421,11 +413,11 @@ impl Node {
         session_id: &str,
     ) -> Result<BTreeMap<String, ToolSpec>, Failure> {
         let id = session_id.to_owned();
-        let rows = self
+        let read = self
             .replica
-            .read_blocking(move |state| state.with_view(|state| state.list_tools(&id)))
-            .await?;
-        rows.into_iter()
+            .read_view(move |_, rows| Ok(rows.list_tools(&id)?));
+        read.await?
+            .into_iter()
             .map(|row| Ok((row.name, ToolSpec::decode(row.spec.as_slice())?)))
             .collect()
     }

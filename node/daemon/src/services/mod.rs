@@ -10,13 +10,13 @@ mod calls;
 pub(crate) mod cluster;
 pub(crate) mod jobs;
 mod keys;
+mod listings;
 mod members;
 mod relay;
 mod releases;
 mod request_metrics;
-mod room;
 mod row_streams;
-mod rows;
+
 pub(crate) mod serve;
 pub(crate) mod sessions;
 mod users;
@@ -37,10 +37,12 @@ use crate::failure::Failure;
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::peers::Peers;
-use crate::replica::{Replica, RequestContext, RequestOptions, Subjects, VerifiedUser};
+use crate::quota::Quota;
+use crate::replica::events::Subscriber as _;
+use crate::replica::{Replica, Subjects};
+use crate::request::{RequestContext, RequestOptions, VerifiedUser};
 use crate::retention::{Archive, BackupReports, Capacity, Dropper, Uploads};
 use crate::runner::ItemBuffers;
-use crate::shares::Shares;
 use crate::tools::{Catalog, ClusterPools};
 use crate::transactions::Transactions;
 
@@ -73,9 +75,9 @@ pub struct Node {
     /// Whether the node is stopping, and waits for its calls and jobs.
     pub(crate) is_draining: AtomicBool,
     /// Limits the number of streams that read many rows.
-    row_readers: Arc<Shares>,
+    row_readers: Arc<Quota>,
     /// Sends changes of variables to clients.
-    watches: watch::Hub,
+    watches: Arc<watch::Hub>,
     activity: activity::Activity,
     /// The last cancelled call that was reported, so that a tool that goes on trying does not fill the log.
     last_cancelled_call: Mutex<String>,
@@ -116,7 +118,7 @@ impl Node {
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),
-            row_readers: Shares::new(row_streams::STREAMS_MAX),
+            row_readers: Quota::new(row_streams::STREAMS_MAX),
             watches,
             activity: activity::Activity::default(),
             last_cancelled_call: Mutex::default(),
@@ -136,7 +138,7 @@ impl Node {
         user: Option<Arc<VerifiedUser>>,
     ) -> Result<RequestContext, Failure> {
         let call = self.tool_call(headers)?;
-        let options = RequestOptions::of_headers(headers)?;
+        let options = RequestOptions::from_headers(headers)?;
         self.replica.context(RequestOptions {
             user,
             call,
@@ -179,7 +181,7 @@ impl Node {
         headers: &HeaderMap,
         user: Option<Arc<VerifiedUser>>,
     ) -> RequestContext {
-        let options = RequestOptions::of_headers(headers).unwrap_or_default();
+        let options = RequestOptions::from_headers(headers).unwrap_or_default();
         self.replica
             .context_in_any_state(RequestOptions { user, ..options })
     }

@@ -9,7 +9,7 @@ use snakepit_proto::peer::releases_server;
 use snakepit_release::Runtime;
 
 use super::serve::service;
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
 use crate::services::{Reply, Scope};
 use crate::tools::{check_definition, interpreter};
 
@@ -72,13 +72,13 @@ pub(super) async fn plan(scope: Scope, request: PlanReleaseRequest) -> Reply<Pla
     let barrier = replica.barrier(&scope.context).await?;
     let lock = replica.read_blocking(move |state| {
         let rows = state.rows();
-        let row = rows.releases().map_err(invalid_data)?;
+        let row = rows.releases()?;
         let current = row
             .pools
             .get(&request.pool)
             .and_then(|it| it.current.as_ref());
         let bundle = current.map(|release| rows.bundle(release)).transpose();
-        let bundle = bundle.map_err(invalid_data)?.flatten();
+        let bundle = bundle?.flatten();
         Ok(bundle.and_then(|bundle| Some(snakepit_release::inspect(&bundle).ok()?.lock)))
     });
     plan.current_lock = lock.await?.unwrap_or_default();
@@ -134,7 +134,7 @@ pub(super) async fn cancel(
 pub(super) async fn get(scope: Scope, request: GetReleasesRequest) -> Reply<GetReleasesResponse> {
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
-    let row = replica.read_blocking(|state| state.rows().releases().map_err(invalid_data));
+    let row = replica.read_blocking(|state| Ok(state.rows().releases()?));
     let row = row.await?;
     let selected = row
         .pools

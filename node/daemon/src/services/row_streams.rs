@@ -7,8 +7,8 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::failure::Failure;
+use crate::quota::QuotaPermit;
 use crate::services::Scope;
-use crate::shares::Share;
 
 /// Maximum number of streams at the same time.
 pub(super) const STREAMS_MAX: usize = 8;
@@ -16,8 +16,11 @@ pub(super) const STREAMS_MAX: usize = 8;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Allow another stream. It counts until the permit is dropped.
-pub(super) fn allow(scope: &Scope) -> Result<Share, Failure> {
-    let permit = scope.node.row_readers.take(scope.context.user_name());
+pub(super) fn allow(scope: &Scope) -> Result<QuotaPermit, Failure> {
+    let permit = scope
+        .node
+        .row_readers
+        .try_acquire(scope.context.user_name());
     permit.ok_or_else(|| {
         let message = format!(
             "{STREAMS_MAX} clients are already running bulk reads on this node; hint: retry later, or use another node"

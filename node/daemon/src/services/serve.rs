@@ -14,7 +14,7 @@ use tonic::{Code, Request, Response, Status};
 use super::request_metrics;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::{RequestContext, VerifiedUser};
+use crate::request::{RequestContext, VerifiedUser};
 use crate::services::Node;
 use crate::telemetry::RequestSpan;
 use crate::telemetry::correlation::{self, CorrelationId};
@@ -98,7 +98,7 @@ impl Scope {
         self.propose(body).await.map_err(|failure| {
             let replica = &self.node.replica;
             let own = || replica.settings.limits.machine_limits();
-            failure.of_ttl(ttl_ms, &replica.group.leader_limits().unwrap_or_else(own))
+            failure.with_ttl_limits(ttl_ms, &replica.group.leader_limits().unwrap_or_else(own))
         })
     }
 
@@ -148,13 +148,13 @@ impl Node {
         let (correlation_id, reply) = match self.admit(method, headers, user, &span).await {
             Ok(context) => {
                 let correlation_id = context.correlation_id.clone();
-                let shown = context.shown.clone();
+                let reads = context.response_reads.clone();
                 let node = self.clone();
                 // Pin the future here: moving it into `run` would store it twice.
                 let future = pin!(handle(Scope { node, context }, message));
                 let reply = span.run(future).await;
-                if let (Ok(_), Some(shown)) = (&reply, shown) {
-                    shown.count_as_read();
+                if let (Ok(_), Some(reads)) = (&reply, reads) {
+                    reads.count_as_read();
                 }
                 (correlation_id, reply)
             }
@@ -170,9 +170,9 @@ impl Node {
                     "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StopJob" | "StreamJob"
                 ) =>
             {
-                Err(self.replica.explain_for_jobs(failure).await)
+                Err(self.replica.explain_expiry_for_jobs(failure).await)
             }
-            Err(failure) => Err(self.replica.explain(failure).await),
+            Err(failure) => Err(self.replica.explain_expiry(failure).await),
             reply => reply,
         };
         let mut response = self.respond(reply);

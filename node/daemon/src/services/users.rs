@@ -7,9 +7,8 @@ use snakepit_proto::cluster::{
 };
 use snakepit_proto::transport::NodeKeys;
 
-use crate::failure::{Failure, invalid_data, request_id_reused};
-use crate::gate::{INVITATION, role_names};
-use crate::replica::VerifiedUser;
+use crate::failure::{Failure, request_id_reused};
+use crate::request::{INVITATION, VerifiedUser, role_names};
 use crate::services::{Node, Reply, Scope};
 
 pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutUserResponse> {
@@ -69,7 +68,7 @@ pub(crate) async fn remove(scope: Scope, request: RemoveUserRequest) -> Reply<Re
 pub(crate) async fn list(scope: Scope, _: ListUsersRequest) -> Reply<ListUsersResponse> {
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
-    let read = replica.read_blocking(|state| state.rows().users().map_err(invalid_data));
+    let read = replica.read_blocking(|state| Ok(state.rows().users()?));
     let rows = read.await?;
     let users = rows.iter().map(|(name, row)| User {
         name: name.clone(),

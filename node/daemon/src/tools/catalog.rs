@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use snakepit_machine::{PoolRow, Rate};
 use snakepit_pool::{Journal, KnownTool, Provider, StartingPool, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
-use snakepit_storage::StateStore;
 
 use super::Catalog;
 use crate::failure::Failure;
@@ -160,7 +159,7 @@ impl Catalog {
         let began_at = Instant::now();
         let mut permit = None;
         while !self.has_tool(tool, pool) {
-            let has_reports = self.peers.are_polled() && !self.peers.is_late_with(tool, pool);
+            let has_reports = self.peers.are_polled() && !self.peers.recently_had_tool(tool, pool);
             let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
             match self.starting_pools(pool).first() {
                 None if has_reports || !has_time => break,
@@ -187,8 +186,8 @@ impl Catalog {
 
     /// The pools that the cluster defines, as opposed to those in a node's settings.
     pub(super) async fn pool_rows(&self) -> Result<Vec<PoolRow>, Failure> {
-        let read = |state: &StateStore| state.with_view(|view| view.list_pools());
-        self.replica.read_blocking(read).await
+        let read = self.replica.read_view(|_, rows| Ok(rows.list_pools()?));
+        read.await
     }
 
     /// Whether any node runs a pool with this name, or the cluster defines one.

@@ -17,9 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
 use super::releases::Releases;
-use crate::failure::{Failure, invalid_data, request_id_reused};
+use crate::failure::{Failure, request_id_reused};
 use crate::jobs::Jobs;
-use crate::replica::{Replica, RequestContext};
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
 /// Minimum time between two checks for changed pools.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -101,9 +102,9 @@ impl ClusterPools {
 
     /// Updates the running pools to match the settings and the replicated state. Returns the releases in that state.
     pub(crate) async fn apply(&self) -> Result<Arc<ReleasesRow>, Failure> {
-        let read = self.replica.read_blocking(|state| {
-            state.with_view(|view| Ok((view.list_pools()?, view.releases().map_err(invalid_data)?)))
-        });
+        let read = self
+            .replica
+            .read_view(|_, rows| Ok((rows.list_pools()?, rows.releases()?)));
         let (rows, releases) = read.await?;
         let names = rows.iter().map(|row| row.name.clone()).collect();
         self.pools.reserve(names);
@@ -173,7 +174,7 @@ impl ClusterPools {
     async fn check_matches_release(&self, pool: &PoolSettings) -> Result<(), Failure> {
         let row = self
             .replica
-            .read_blocking(|state| state.rows().releases().map_err(invalid_data));
+            .read_blocking(|state| Ok(state.rows().releases()?));
         let row = row.await?;
         let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
         let deployed = current.and_then(|it| parse_pool(&pool.name, &it.definition_json).ok());

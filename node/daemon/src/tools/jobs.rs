@@ -4,22 +4,28 @@
 //! A job can be submitted before its tool exists. It is then provisionally serial, because running serial jobs
 //! concurrently could not be undone. `runner::provisional_serial` lifts this once the tool is known.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use snakepit_machine::wording::WAITS_FOR_RATE;
-use snakepit_machine::{JobRows as _, PACING_SINCE, Rate, Rejection, RejectionKind};
+use snakepit_machine::{
+    JobRows as _, JobState, PACING_SINCE, PausesRow, Rate, Rejection, RejectionKind,
+};
 use snakepit_pool::{Affinity, CallError, Load, Provider};
 use snakepit_proto::bridge::ToolSpec;
-use snakepit_proto::session::Submit;
+use snakepit_proto::session::{Job, Submit};
 
 use super::placement::{WorkerDirectory as _, candidates};
 use super::{Catalog, rate_limit};
 use crate::failure::Failure;
-use crate::jobs::{MarkedSubmit, Parameters, Serial, arguments};
+use crate::jobs::{JobExt as _, MarkedSubmit, Parameters, Serial, arguments};
 
 /// How long a submit waits for starting pools. After that, it is accepted and the job waits instead.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A job that was claimed longer ago has started or was returned, so its node need not be asked.
+const CLAIM_AGE_MAX_MS: u64 = 2_000;
 
 impl Catalog {
     /// Like [`Self::mark_unchecked`], but also validates the arguments. Submits that name a pool skip this check, so
@@ -91,10 +97,10 @@ impl Catalog {
         }
         if is_starting
             || !pool.is_empty()
-            || self.peers.is_late_with(tool, pool)
+            || self.peers.recently_had_tool(tool, pool)
             || self.has_pool_without_workers().await?
         {
-            return Ok(Serial::Guessed);
+            return Ok(Serial::Provisional);
         }
         Err(self.no_such_tool(tool))
     }
@@ -175,7 +181,8 @@ impl Catalog {
             .any(|has_spec| has_spec);
         Ok(is_declared
             || !pool.is_empty()
-            || !(self.peers.is_late_with(tool, pool) || self.has_pool_without_workers().await?))
+            || !(self.peers.recently_had_tool(tool, pool)
+                || self.has_pool_without_workers().await?))
     }
 
     fn check_affinity(&self, tool: &str, pool: &str) -> Result<(), Failure> {
@@ -203,8 +210,65 @@ impl Catalog {
         Ok(served.values().any(|has_workers| !has_workers))
     }
 
+    /// Like [`Self::explain_ready_jobs`], but also shows prefetched jobs as ready until their tools start.
+    pub(crate) async fn explain_jobs(&self, jobs: &mut [Job]) -> Result<(), Failure> {
+        let now_ms = self.replica.group.now_ms();
+        let is_new = |job: &&mut Job| {
+            job.is_in(JobState::Running) && now_ms < job.started_ms + CLAIM_AGE_MAX_MS
+        };
+        let mut unstarted: BTreeMap<u64, HashSet<String>> = BTreeMap::new();
+        for job in jobs.iter_mut().filter(is_new) {
+            let node = job.node;
+            if let Entry::Vacant(entry) = unstarted.entry(node) {
+                entry.insert(HashSet::from_iter(match node == self.replica.id() {
+                    true => self.pools.unstarted_jobs(),
+                    false => self.peers.unstarted_jobs(node).await,
+                }));
+            }
+            if unstarted[&node].contains(&job.id().to_string()) {
+                JobState::Ready.name().clone_into(&mut job.state);
+                job.reason = format!("node {node} has claimed it, and it is waiting for a slot");
+            }
+        }
+        self.explain_ready_jobs(jobs).await
+    }
+
+    /// Fills in why each ready job hasn't started, unless it already has a reason.
+    pub(crate) async fn explain_ready_jobs(&self, jobs: &mut [Job]) -> Result<(), Failure> {
+        let mut reasons = BTreeMap::new();
+        let needs_reason = |job: &&mut Job| job.is_in(JobState::Ready) && job.reason.is_empty();
+        for job in jobs.iter_mut().filter(needs_reason) {
+            let key = (job.tool.clone(), job.pool.clone());
+            if !reasons.contains_key(&key) {
+                reasons.insert(key.clone(), self.wait_reason(&job.tool, &job.pool).await?);
+            }
+            job.reason.clone_from(&reasons[&key]);
+        }
+        Ok(())
+    }
+
+    async fn wait_reason(&self, tool: &str, pool: &str) -> Result<String, Failure> {
+        let name = tool.to_owned();
+        let read = self.replica.read_blocking(move |state| {
+            let rows = state.rows();
+            Ok((rows.tool_jobs(&name)?.running, rows.pauses()?))
+        });
+        let (running, pauses) = read.await?;
+        if let Some(reason) = self.why_no_pool(pool).await? {
+            return Ok(with_pauses(&pauses, reason));
+        }
+        let durable = self.tool_spec(tool, pool).and_then(|spec| spec.durable);
+        let running_max = durable.map_or(0, |durable| u64::from(durable.running_max));
+        if (1..=running).contains(&running_max) {
+            return Ok(format!(
+                "waits for a running job of {tool}, whose running_max is {running_max}"
+            ));
+        }
+        Ok(with_pauses(&pauses, self.why_not_started(tool, pool)))
+    }
+
     /// Explains the wait of a job whose pool doesn't exist. `None` if it does, or if the job names no pool.
-    pub(crate) async fn why_no_pool(&self, pool: &str) -> Result<Option<String>, Failure> {
+    async fn why_no_pool(&self, pool: &str) -> Result<Option<String>, Failure> {
         if pool.is_empty() || self.has_pool(pool).await? {
             return Ok(None);
         }
@@ -223,7 +287,7 @@ impl Catalog {
     }
 
     /// Explains why no worker has picked up a ready job, as far as the state of the pools shows.
-    pub(crate) fn why_not_started(&self, tool: &str, pool: &str) -> String {
+    fn why_not_started(&self, tool: &str, pool: &str) -> String {
         let mut loads = candidates(self, tool, pool);
         loads.retain(|load| load.slots > 0);
         if loads.is_empty() {
@@ -254,5 +318,20 @@ impl Catalog {
         } else {
             format!("the workers of pool {} are busy", first.pool)
         }
+    }
+}
+
+fn with_pauses(pauses: &PausesRow, reason: String) -> String {
+    let nodes: Vec<_> = pauses.nodes.iter().map(u64::to_string).collect();
+    let paused = match &nodes[..] {
+        [] => return reason,
+        [node] => format!("jobs are paused on node {node}"),
+        nodes => format!("jobs are paused on nodes {}", nodes.join(", ")),
+    };
+    // The reason may end with a hint.
+    if reason.is_empty() {
+        paused
+    } else {
+        format!("{paused}; {reason}")
     }
 }

@@ -17,12 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::Transactions;
 use crate::dispatch::journal::{
-    CallEnd, LoggedOutcome, end_command, end_id, end_with_result, end_without_result,
-    ended_by_other_attempt, worker_label,
+    CallEnd, end_command, end_id, end_with_result, end_without_result, ended_by_other_attempt,
+    worker_label,
 };
 use crate::failure::Failure;
+use crate::messages::outcome::LoggedOutcome;
 use crate::messages::requests;
-use crate::replica::RequestContext;
+use crate::request::RequestContext;
 
 /// The outcome of committing one run's changes.
 pub(super) enum CommitOutcome {

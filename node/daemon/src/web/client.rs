@@ -13,9 +13,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
 use crate::failure::{ErrorKind, after_lost_attempt, error_kind, maybe_done, unavailable};
-use crate::gate::{Admission, Visitor};
+use crate::gate::{Admission, WebCaller};
 use crate::locks::Locked as _;
-use crate::replica::VerifiedUser;
+use crate::request::VerifiedUser;
 use crate::services::serve::Method;
 use crate::services::{Node, Reply, Scope};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -38,7 +38,7 @@ const COPY_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct WebClient {
     pub(crate) node: Arc<Node>,
-    visitor: Visitor,
+    visitor: WebCaller,
     /// What the services get.
     pub(crate) headers: HeaderMap,
     /// Cancelled when the node stops. Then no repetition can succeed.
@@ -47,7 +47,7 @@ pub(crate) struct WebClient {
 }
 
 impl WebClient {
-    pub(crate) fn new(node: Arc<Node>, visitor: Visitor, sent: &HeaderMap) -> Self {
+    pub(crate) fn new(node: Arc<Node>, visitor: WebCaller, sent: &HeaderMap) -> Self {
         let is_known = |name: &str| HEADERS.contains(&name.trim_end_matches("-bin"));
         let known = sent.iter().filter(|(name, _)| is_known(name.as_str()));
         let known = known.map(|(name, value)| (name.clone(), value.clone()));

@@ -10,7 +10,6 @@
 mod revocation;
 
 use std::convert::Infallible;
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,11 +24,11 @@ use self::revocation::TokenUser;
 use super::Router;
 use super::accept::new_call_id;
 use crate::dispatch::journal::{
-    CallEnd, LoggedOutcome, call_lost, cancelled, end_id, end_of_lost_node, end_with_result,
-    equivalent_digests,
+    CallEnd, call_lost, cancelled, end_id, end_of_lost_node, end_with_result, equivalent_digests,
 };
 use crate::failure::{Failure, after_lost_attempt, request_id_reused};
-use crate::replica::{RequestContext, RequestPermit};
+use crate::messages::outcome::LoggedOutcome;
+use crate::request::{RequestContext, RequestPermit};
 
 /// How often a retry polls for the end of the call that owns the key.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -316,8 +315,7 @@ impl Router {
     async fn renew_key(&self, call: &ToolCall, ids: &RoundIds) {
         let (session_id, request_id) = (call.session_id().to_owned(), ids.start.clone());
         let is_recent = self.replica.read_blocking(move |state| {
-            let is_recent = state.rows().has_recent_answer(&session_id, &request_id);
-            is_recent.map_err(io::Error::other)
+            Ok(state.rows().has_recent_answer(&session_id, &request_id)?)
         });
         if !matches!(is_recent.await, Ok(true))
             && let Err(failure) = self.propose_key(call, ids, false).await
@@ -356,9 +354,9 @@ impl Router {
     /// Fails if the key's owner, which started at `position`, had different arguments.
     async fn check_same_arguments(&self, call: &ToolCall, position: u64) -> Result<(), Failure> {
         let context = self.replica.internal_context(&call.principal)?;
-        let (sealer, mut digests) = (self.replica.sealer(), Vec::new());
+        let (replica, mut digests) = (&self.replica, Vec::new());
         for digest in equivalent_digests(call) {
-            let logged = sealer.logged_digest(&context, call.session_id(), digest);
+            let logged = replica.logged_digest(&context, call.session_id(), digest);
             digests.push(logged.await?);
         }
         // The answer came from the leader, so this node may not have applied the start yet.

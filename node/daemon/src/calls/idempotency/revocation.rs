@@ -8,9 +8,7 @@ use snakepit_machine::RowsExt as _;
 use snakepit_storage::StateStore;
 
 use crate::calls::Router;
-use crate::failure::invalid_data;
-use crate::gate::may_call_tools;
-use crate::replica::{RequestContext, VerifiedUser};
+use crate::request::{Permission, RequestContext, VerifiedUser};
 
 /// How often to check the user's permissions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,9 +60,9 @@ impl Router {
 
     /// `None` if the users cannot be read.
     async fn may_call(&self, name: &str, session_id: &str) -> Option<bool> {
-        let read = |state: &StateStore| state.rows().users().map_err(invalid_data);
+        let read = |state: &StateStore| Ok(state.rows().users()?);
         let users = self.replica.read_blocking(read).await.ok()?;
-        let user = users.get(name).map(|row| VerifiedUser::of_row(name, row));
-        Some(user.is_some_and(|user| may_call_tools(&user) && user.may_use(session_id)))
+        let user = users.get(name).map(|row| VerifiedUser::from_row(name, row));
+        Some(user.is_some_and(|user| user.can(Permission::Call) && user.may_use(session_id)))
     }
 }

@@ -17,9 +17,10 @@ use tonic::Status;
 use super::BUFFERED_CHUNKS_MAX;
 use super::replay::ReplayCheck;
 use crate::calls::Router;
-use crate::dispatch::journal::{LoggedOutcome, OpenCall, StreamTimer, cancelled, end_of_failure};
+use crate::dispatch::journal::{OpenCall, StreamTimer, cancelled, end_of_failure};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
+use crate::messages::outcome::LoggedOutcome;
 
 /// The maximum number of chunks in one log entry.
 const ENTRY_CHUNKS_MAX: usize = 256;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use snakepit_client::JobId;
 use snakepit_machine::{ID_BYTES_MAX, JobState, check_job_name};
 use snakepit_pool::{Provider, ToolCall};
 use snakepit_proto::bridge::ToolSpec;
@@ -23,13 +24,13 @@ use tonic::Status;
 
 use crate::calls::Router;
 use crate::calls::accept::IDEMPOTENCY_KEY;
-use crate::dispatch::journal::LoggedOutcome;
 use crate::failure::{Failure, check_length};
-use crate::jobs::{FollowedJob, response_of};
+use crate::jobs::{FollowedJob, JobExt as _, response_of};
 use crate::messages::convert::ResponseStream;
-use crate::replica::RequestContext;
+use crate::messages::outcome::LoggedOutcome;
+use crate::quota::QuotaPermit;
+use crate::request::RequestContext;
 use crate::runner::yielded;
-use crate::shares::Share;
 
 /// How long to wait for the remaining items of a finished attempt before they count as lost.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,8 +59,8 @@ impl Router {
         let offset = Offset::parse(&request.offset)?;
         context.check_may_wait()?;
         let (permit, arrays) = (self.replica.watch_permit(&context)?, context.arrays);
-        let key = (request.session_id, request.name);
-        let mut job = FollowedJob::new(self.jobs.clone(), context, key);
+        let id = JobId::new(request.name, request.session_id);
+        let mut job = FollowedJob::new(self.jobs.clone(), context, id);
         // Read once up front, so that a rejection is returned before the stream starts.
         let position = job.read().await?.position;
         Ok(self.spawn_reader(job, Some(position), permit, arrays, offset, None))
@@ -83,8 +84,8 @@ impl Router {
         let permit = self.replica.watch_permit(&context)?;
         let submitted = self.submit_call(&mut call, &mut context).await?;
         let (arrays, deadline) = (context.arrays, call.deadline.map(Instant::from_std));
-        let key = (submitted.session_id, submitted.name);
-        let job = FollowedJob::new(self.jobs.clone(), context, key).submitted_at(submitted.index);
+        let job = FollowedJob::new(self.jobs.clone(), context, submitted.id);
+        let job = job.submitted_at(submitted.index);
         Ok(self.spawn_reader(job, None, permit, arrays, Offset::default(), deadline))
     }
 
@@ -92,7 +93,7 @@ impl Router {
         self: &Arc<Self>,
         job: FollowedJob,
         position: Option<u64>,
-        permit: Share,
+        permit: QuotaPermit,
         arrays: Arrays,
         offset: Offset,
         deadline: Option<Instant>,
@@ -110,7 +111,7 @@ impl Router {
             let _permit = permit;
             if let Err(failure) = reader.run(position).await {
                 let status = reader.router.replica.status(failure);
-                let status = Failure::Remote(status).of_job(&reader.job.id());
+                let status = Failure::Remote(status).with_job_id(&reader.job.id());
                 let _ = reader.updates.send(Err(status.into_status())).await;
             }
         }));
@@ -131,7 +132,7 @@ impl Router {
 impl Reader {
     /// Follows the job until it ends. `position` is that of its submit event, if the job has already been read.
     async fn run(&mut self, mut position: Option<u64>) -> Result<(), Failure> {
-        let job_id = self.job.id();
+        let job_id = self.job.id().to_string();
         self.send(|update| update.job_id = job_id).await;
         // The attempt that `batches` is reading, and the last attempt that was read to its end.
         let (mut running, mut finished) = (String::new(), String::new());
@@ -144,9 +145,8 @@ impl Reader {
                 self.offset = Offset::default();
                 self.send(|update| update.restart = true).await;
             }
-            let state = JobState::from_name(&job.state);
-            let is_open = state.is_some_and(JobState::is_open);
-            if state != Some(JobState::Running) {
+            let is_open = job.is_open();
+            if !job.is_in(JobState::Running) {
                 batches = stream::empty().boxed();
                 // If a retry is pending, the failed attempt's remaining items are useless.
                 let is_over = !is_open || (!job.cron.is_empty() && job.attempt == 0);
@@ -265,7 +265,7 @@ impl Reader {
             self.switch_to(attempt, 0).await;
         }
         // A response has no count if the tool doesn't yield, or if the worker or node is from an older release.
-        let outcome = LoggedOutcome::from_name(&job.outcome);
+        let outcome = job.last_outcome();
         let has_responded = matches!(outcome, Some(LoggedOutcome::Ok | LoggedOutcome::Raised));
         let is_complete = !has_responded && self.fetch_rest(job).await?;
         if !is_complete && (self.offset.next > 0 || self.router.may_yield(job)) {

@@ -23,11 +23,12 @@ use snakepit_proto::values::Arrays;
 use self::replay::ReplayCheck;
 use super::Router;
 use super::plan::{CallMode, CallPlan, is_resumed};
-use crate::dispatch::journal::{CallRecorder, LoggedOutcome};
+use crate::dispatch::journal::CallRecorder;
 use crate::dispatch::{on_stream_end, without_result};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
-use crate::replica::RequestContext;
+use crate::messages::outcome::LoggedOutcome;
+use crate::request::RequestContext;
 
 /// The maximum number of chunks buffered for a client.
 const BUFFERED_CHUNKS_MAX: usize = 64;

@@ -19,9 +19,10 @@ use super::BUFFERED_CHUNKS_MAX;
 use super::chunk_log::batch_id;
 use super::replay::{ChunkDigest, ReplayCheck};
 use crate::calls::Router;
-use crate::dispatch::journal::{CallJournal, LoggedOutcome, end_id, start_id};
+use crate::dispatch::journal::{CallJournal, end_id, start_id};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
+use crate::messages::outcome::LoggedOutcome;
 
 /// How often to poll the log for new chunks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -8,8 +8,8 @@ use snakepit_storage::StateStore;
 
 use super::CallJournal;
 use crate::failure::{ErrorKind, Failure, request_id_reused};
-use crate::replica::repeats;
-use crate::replica::versions::event_at;
+use crate::replica::events::event_at;
+use crate::replica::request_ids;
 
 impl CallJournal {
     /// The stored answer to a request in the call's session, read after a linearizable barrier.
@@ -36,7 +36,7 @@ impl CallJournal {
                 Ok(None) if !session_id.is_empty() => state.rows().answer_to("", &request_id),
                 answer => answer,
             };
-            answer.map_err(std::io::Error::other)
+            Ok(answer?)
         });
         read.await
     }
@@ -58,9 +58,9 @@ impl CallJournal {
 
     /// Reads an event of an earlier attempt. The error says that the attempt may have taken effect.
     pub(crate) async fn event_at(&self, position: u64) -> Result<Event, Failure> {
-        let read = move |state: &StateStore| event_at(state, position);
+        let read = move |state: &StateStore| Ok(event_at(state, position)?);
         let event = self.replica.read_blocking(read).await;
-        event.map_err(|failure| repeats::not_found(&failure))
+        event.map_err(|failure| request_ids::first_attempt_unknown(&failure))
     }
 
     /// Decodes a logged result into a response that is marked as recorded.
@@ -113,7 +113,6 @@ impl CallJournal {
     ) -> Result<Vec<u8>, Failure> {
         let context = self.replica.internal_context(&call.principal)?;
         self.replica
-            .sealer()
             .open_bytes(&context, call.session_id(), call_id, bytes)
             .await
     }

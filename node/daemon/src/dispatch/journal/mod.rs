@@ -30,8 +30,8 @@ pub(crate) use self::digests::equivalent_digests;
 pub(crate) use self::lookup::{call_lost, ended_by_other_attempt};
 pub(crate) use self::open_call::OpenCall;
 pub(crate) use self::outcome::{
-    LoggedOutcome, cancelled, end_command, end_of_failure, end_of_lost_node, end_with_result,
-    end_without_result, worker_label,
+    cancelled, end_command, end_of_failure, end_of_lost_node, end_with_result, end_without_result,
+    worker_label,
 };
 pub(crate) use self::reads::track_reads;
 pub(crate) use self::records::CallRecorder;

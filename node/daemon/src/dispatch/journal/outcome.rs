@@ -4,73 +4,12 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use snakepit_machine::{EndCall, WorkerLabel};
-use snakepit_pool::{CallError, CallErrorKind, Reads, ToolCall};
+use snakepit_pool::{CallError, Reads, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
-use tonic::{Code, Status};
 
 use super::reads::snapshot;
-use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
-
-snakepit_machine::text_enum! {
-    /// How a call ended. The log stores these names: see [`snakepit_machine::CALL_OUTCOMES`].
-    pub(crate) enum LoggedOutcome as as_str {
-        Ok = "ok",
-        /// The tool raised an exception.
-        Raised = "raised",
-        /// The call may have run, but its result is lost.
-        Lost = "lost",
-        Cancelled = "cancelled",
-        /// The call timed out.
-        Deadline = "deadline",
-        /// The call didn't run.
-        Refused = "refused",
-    }
-}
-
-impl LoggedOutcome {
-    pub(crate) fn of_result(result: &Result<ExecuteToolResponse, Failure>) -> Self {
-        match result {
-            Ok(response) if response.success => Self::Ok,
-            Ok(_) => Self::Raised,
-            Err(failure) => Self::of_failure(failure),
-        }
-    }
-
-    pub(crate) fn of_failure(failure: &Failure) -> Self {
-        match failure {
-            Failure::Call(error) => match error.kind() {
-                CallErrorKind::Unknown => Self::Lost,
-                CallErrorKind::Deadline => Self::Deadline,
-                CallErrorKind::Cancelled => Self::Cancelled,
-                CallErrorKind::Tool => Self::Raised,
-                _ => Self::Refused,
-            },
-            Failure::Remote(status) => Self::of_status(status),
-            _ if failure.maybe_done() => Self::Lost,
-            _ => Self::Refused,
-        }
-    }
-
-    /// Classifies an error from another node or from a stream.
-    pub(crate) fn of_status(status: &Status) -> Self {
-        match status.code() {
-            _ if error_kind(status) == Some(ErrorKind::Tool) => Self::Raised,
-            Code::DeadlineExceeded => Self::Deadline,
-            Code::Cancelled => Self::Cancelled,
-            _ if maybe_done(status) == Some(true) => Self::Lost,
-            _ => Self::Refused,
-        }
-    }
-
-    /// An end with only this outcome and an error type, which may be empty.
-    pub(crate) fn into_end(self, error_type: &str) -> EndCall {
-        EndCall {
-            outcome: self.as_str().to_owned(),
-            error_type: clip(error_type),
-            ..EndCall::default()
-        }
-    }
-}
+use crate::failure::Failure;
+use crate::messages::outcome::LoggedOutcome;
 
 /// Maximum length of an error's type in the log, in bytes.
 const LABEL_BYTES_MAX: usize = 256;
@@ -163,4 +102,15 @@ pub(crate) fn end_command(call: &ToolCall, mut end: EndCall) -> EndCall {
 
 pub(super) fn clip(text: &str) -> String {
     text[..text.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
+}
+
+impl LoggedOutcome {
+    /// An end with only this outcome and an error type, which may be empty.
+    pub(crate) fn into_end(self, error_type: &str) -> EndCall {
+        EndCall {
+            outcome: self.as_str().to_owned(),
+            error_type: clip(error_type),
+            ..EndCall::default()
+        }
+    }
 }

@@ -18,11 +18,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::digests::{arguments_digest, result_digest, unless_sealed};
-use super::outcome::{LoggedOutcome, add_worker, end_without_result};
+use super::outcome::{add_worker, end_without_result};
 use super::reads::snapshot;
 use super::{CallJournal, RETRY_DELAY, StreamTimer, is_temporary};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
+use crate::messages::outcome::LoggedOutcome;
 
 /// The capacity of the queue. It fills up when the log is blocked, for example by full disks.
 const RECORDS_WAITING_MAX: usize = 8_192;

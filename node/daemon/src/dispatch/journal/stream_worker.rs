@@ -10,8 +10,8 @@ use snakepit_pool::{Assigned, Assignment, ToolCall};
 use snakepit_proto::bridge::ToolChunk;
 use tonic::Status;
 
-use super::LoggedOutcome;
 use crate::messages::convert::ResponseStream;
+use crate::messages::outcome::LoggedOutcome;
 
 /// Marks the extra chunk: an encoded `CallReads` with `left_out = 0`. Every release strips chunks with reads before
 /// they reach the client.

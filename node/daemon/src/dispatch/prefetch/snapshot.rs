@@ -55,10 +55,8 @@ impl Snapshot {
             return Some(snapshot);
         }
         let id = session_id.to_owned();
-        let read = move |state: &StateStore| {
-            Ok(state.with_view(|view| Self::in_view(view, &id, &read_set)))
-        };
-        Box::pin(replica.read_blocking(read)).await.ok()?.ok()?
+        let read = replica.read_view(move |_, view| Ok(Self::in_view(view, &id, &read_set)));
+        Box::pin(read).await.ok()?.ok()?
     }
 
     /// Whether the session has more variables, and is small enough to send in full.

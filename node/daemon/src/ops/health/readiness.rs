@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::{Check, ReadyChecks, Verdict};
 use crate::listen::Certificates;
-use crate::replica::{DiskSpace, Standing};
+use crate::replica::{DiskSpace, IntegrityStatus};
 use crate::services::Node;
 
 /// Provides the checks for `/readyz`.
@@ -93,7 +93,7 @@ impl ReadyChecks for Readiness {
             _ => leader(&status, has_leader),
         };
         let missing = replica.completeness.missing().describe();
-        let (log, log_detail) = log(replica.integrity.standing());
+        let (log, log_detail) = log(replica.integrity.status());
         let (space, free_bytes) = replica.space();
         let disk_detail = format!("{} MiB are free", free_bytes >> 20);
         let offset_ms = status.clock_offset_ms;
@@ -185,11 +185,13 @@ fn connection_failure(status: &GroupStatus) -> Option<String> {
     })
 }
 
-fn log(standing: Standing) -> (Verdict, String) {
-    match standing {
-        Standing::Right => (Verdict::Ok, "matches the other nodes".into()),
+fn log(status: IntegrityStatus) -> (Verdict, String) {
+    match status {
+        IntegrityStatus::Healthy => (Verdict::Ok, "matches the other nodes".into()),
         // Clients must still reach the node, to save the remaining data.
-        Standing::ReadOnly(reason) => (Verdict::Warning, reason),
-        Standing::InDoubt(reason) | Standing::Wrong(reason) => (Verdict::Failed, reason),
+        IntegrityStatus::ReadOnly(reason) => (Verdict::Warning, reason),
+        IntegrityStatus::Suspect(reason) | IntegrityStatus::Corrupt(reason) => {
+            (Verdict::Failed, reason)
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the stored events again, to find damage on the disk, and decides how to repair it.
+//! Scrubs the stored events to detect disk corruption, and decides how to repair it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,16 +10,16 @@ use snakepit_storage::StateStore;
 use snakepit_storage::identity::write_json;
 use snakepit_storage::state_store::EventCheck;
 
-use super::{HealRecord, IntegrityChecker, Standing};
-use crate::retention::ArchiveRepair;
+use super::{HealRecord, IntegrityStatus, leave_service};
+use crate::replica::segments::ArchiveRepair;
+use crate::replica::{Replica, segments};
 
 /// Size of the stored events that are checked in each round, in bytes.
 const ROUND_BYTES: usize = 4 << 20;
-/// Time between the end of a check of all events and the next one. Disks lose data slowly, and an idle node should be
-/// idle.
+/// The pause between full scrubs. Disks degrade slowly, and an idle node should stay idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Number of rounds after which the position is stored. A check of a long log takes weeks, so it must survive restarts.
-const ROUNDS_UNSTORED_MAX: u32 = 16;
+/// Progress is saved after this many rounds. Scrubbing a long log takes weeks, so it must survive restarts.
+const UNSAVED_ROUNDS_MAX: u32 = 16;
 
 /// Damage in the stored events of this node.
 #[derive(Clone, Debug)]
@@ -35,13 +35,13 @@ pub(super) struct EventChecks {
     check: EventCheck,
     /// End of the last complete check.
     completed: Option<Instant>,
-    /// Has the next position of a long check.
+    /// Where the progress of a long scrub is saved.
     file: PathBuf,
-    rounds_unstored: u32,
+    unsaved_rounds: u32,
 }
 
 impl EventChecks {
-    /// Continue the check that an earlier process has begun. Without a readable position, it begins again.
+    /// Continues the check that an earlier process has begun. Without a readable position, it begins again.
     pub(super) fn resume(data_dir: &Path) -> Self {
         let file = data_dir.join("checked.json");
         let stored = std::fs::read(&file).ok();
@@ -53,7 +53,7 @@ impl EventChecks {
         }
     }
 
-    /// Check the next events, if it is time to do so.
+    /// Checks the next events, if it is time to do so.
     fn run(&mut self, state: &StateStore, round_bytes: usize, now: Instant) -> io::Result<()> {
         if let Some(completed) = self.completed {
             if now.saturating_duration_since(completed) < CHECK_INTERVAL {
@@ -61,13 +61,13 @@ impl EventChecks {
             }
             (self.check, self.completed) = (EventCheck::default(), None);
         }
-        self.rounds_unstored += 1;
+        self.unsaved_rounds += 1;
         if state.check_events(&mut self.check, round_bytes)? {
-            (self.completed, self.rounds_unstored) = (Some(now), 0);
+            (self.completed, self.unsaved_rounds) = (Some(now), 0);
             // Only a long check has a file.
             let _ = std::fs::remove_file(&self.file);
-        } else if self.rounds_unstored >= ROUNDS_UNSTORED_MAX {
-            self.rounds_unstored = 0;
+        } else if self.unsaved_rounds >= UNSAVED_ROUNDS_MAX {
+            self.unsaved_rounds = 0;
             if let Err(error) = write_json(&self.file, &self.check.next_position()) {
                 tracing::warn!(%error, "the position of the integrity check cannot be stored");
             }
@@ -76,98 +76,98 @@ impl EventChecks {
     }
 }
 
-impl IntegrityChecker {
-    /// Check the next stored events against their hashes. Returns damage that copies of archived segments cannot repair.
-    pub(super) async fn check_stored_events(&self, checks: &mut EventChecks) -> Option<Damage> {
-        let mut running = std::mem::take(checks);
-        let result = self.replica.read_blocking(move |state| {
-            let result = running.run(state, ROUND_BYTES, Instant::now());
-            Ok((running, result))
-        });
-        let (running, result) = result.await.ok()?;
-        *checks = running;
-        let error = result.err()?;
-        if error.kind() != io::ErrorKind::InvalidData {
-            if error.kind() == io::ErrorKind::NotFound {
-                // The segment is not on this node yet. Continue after the archived events.
-                checks.check = EventCheck::after(self.replica.state.head().archived);
-            } else {
-                tracing::error!(%error, "stored events cannot be read");
-            }
-            return None;
+/// Checks the next stored events against their hashes. Returns damage that copies of archived segments cannot repair.
+pub(super) async fn check_stored_events(
+    replica: &Replica,
+    checks: &mut EventChecks,
+) -> Option<Damage> {
+    let mut running = std::mem::take(checks);
+    let result = replica.read_blocking(move |state| {
+        let result = running.run(state, ROUND_BYTES, Instant::now());
+        Ok((running, result))
+    });
+    let (running, result) = result.await.ok()?;
+    *checks = running;
+    let error = result.err()?;
+    if error.kind() != io::ErrorKind::InvalidData {
+        if error.kind() == io::ErrorKind::NotFound {
+            // The segment is not on this node yet. Continue after the archived events.
+            checks.check = EventCheck::after(replica.state.head().archived);
+        } else {
+            tracing::error!(%error, "stored events cannot be read");
         }
-        // If only an archived segment is damaged, a copy from another node is enough.
-        match self.archive.repair_archive().await {
-            Ok(ArchiveRepair::NotNeeded) => Some(Damage {
-                position: checks.check.next_position(),
-                reason: error.to_string(),
-            }),
-            Ok(ArchiveRepair::Complete) => None,
-            Ok(ArchiveRepair::Incomplete) => {
-                checks.check = EventCheck::after(self.replica.state.head().archived);
-                None
-            }
-            Err(failure) => {
-                tracing::warn!(
-                    ?failure,
-                    "the archived segments cannot be checked; trying again"
-                );
-                None
-            }
+        return None;
+    }
+    // If only an archived segment is damaged, a copy from another node is enough.
+    match segments::repair(replica).await {
+        Ok(ArchiveRepair::NotNeeded) => Some(Damage {
+            position: checks.check.next_position(),
+            reason: error.to_string(),
+        }),
+        Ok(ArchiveRepair::Complete) => None,
+        Ok(ArchiveRepair::Incomplete) => {
+            checks.check = EventCheck::after(replica.state.head().archived);
+            None
+        }
+        Err(failure) => {
+            tracing::warn!(
+                ?failure,
+                "the archived segments cannot be checked; trying again"
+            );
+            None
         }
     }
+}
 
-    /// Replace the state if another node has an intact copy. Until there is one, only serve reads.
-    pub(super) async fn repair(&self, damage: &Damage) {
-        let status = self.replica.group.status();
-        let purged = status.purged.unwrap_or(0);
-        let others = status
-            .members
-            .iter()
-            .filter(|other| other.id != self.replica.id());
-        let checks = others.map(|other| async move {
-            let client = CopyClient::new(self.replica.group.local(), other.id, &other.address);
-            let is_intact = client.has_intact_copy(damage.position, purged).await;
-            is_intact.then_some(other.id)
-        });
-        let intact: Vec<u64> = join_all(checks).await.into_iter().flatten().collect();
-        // The other node can only be copied if it has all committed entries. This is certain if it was elected.
-        let can_heal = match status.role {
-            Role::Leader => self.hand_over(&intact).await,
-            _ => !intact.is_empty(),
-        };
-        if !can_heal {
-            return self.only_serve_reads(damage, status.members.len()).await;
-        }
-        self.leave_service(&damage.reason).await;
+/// Replaces the state if another node has an intact copy. Until one does, the node is read-only.
+pub(super) async fn repair(replica: &Replica, damage: &Damage) {
+    let status = replica.group.status();
+    let purged = status.purged.unwrap_or(0);
+    let others = status
+        .members
+        .iter()
+        .filter(|other| other.id != replica.id());
+    let checks = others.map(|other| async move {
+        let client = CopyClient::new(replica.group.local(), other.id, &other.address);
+        let is_intact = client.has_intact_copy(damage.position, purged).await;
+        is_intact.then_some(other.id)
+    });
+    let intact: Vec<u64> = join_all(checks).await.into_iter().flatten().collect();
+    // A node is only safe to copy from if it has all committed entries. Winning an election proves that.
+    let can_heal = match status.role {
+        Role::Leader => transfer_leadership(replica, &intact).await,
+        _ => !intact.is_empty(),
+    };
+    if !can_heal {
+        return become_read_only(replica, damage, status.members.len()).await;
     }
+    leave_service(replica, &damage.reason).await;
+}
 
-    /// Hand leadership over to one of these nodes. Returns whether one has taken it.
-    async fn hand_over(&self, nodes: &[u64]) -> bool {
-        for &node in nodes {
-            match self.replica.group.transfer_leader(Some(node)).await {
-                Ok(_) => return true,
-                Err(error) => {
-                    tracing::warn!(%error, node, "this node can repair itself only while another node is the leader");
-                }
+/// Hands leadership over to one of these nodes. Returns whether one has taken it.
+async fn transfer_leadership(replica: &Replica, nodes: &[u64]) -> bool {
+    for &node in nodes {
+        match replica.group.transfer_leader(Some(node)).await {
+            Ok(_) => return true,
+            Err(error) => {
+                tracing::warn!(%error, node, "this node can repair itself only while another node is the leader");
             }
         }
-        false
     }
+    false
+}
 
-    async fn only_serve_reads(&self, damage: &Damage, members: usize) {
-        if matches!(self.replica.integrity.standing(), Standing::ReadOnly(_)) {
-            return;
-        }
-        if members <= 1
-            && let Err(error) =
-                HealRecord::request(&self.replica.settings.node.data_dir, &damage.reason)
-        {
-            tracing::warn!(%error, "the damage cannot be recorded; after a restart, this node must detect it again");
-        }
-        self.replica.set_read_only(&damage.reason);
-        self.replica.group.set_trust(Trust::InDoubt).await;
+async fn become_read_only(replica: &Replica, damage: &Damage, members: usize) {
+    if matches!(replica.integrity.status(), IntegrityStatus::ReadOnly(_)) {
+        return;
     }
+    if members <= 1
+        && let Err(error) = HealRecord::request(&replica.settings.node.data_dir, &damage.reason)
+    {
+        tracing::warn!(%error, "the damage cannot be recorded; after a restart, this node must detect it again");
+    }
+    replica.set_read_only(&damage.reason);
+    replica.group.set_trust(Trust::InDoubt).await;
 }
 
 #[cfg(test)]

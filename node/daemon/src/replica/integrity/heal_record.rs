@@ -1,4 +1,4 @@
-//! The file `heal.json` in a data directory. It says whether the next start must replace the state.
+//! `heal.json` in the data directory, which tells the next start whether to replace the state with another node's copy.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use snakepit_raft::wall_clock_ms;
 
-/// Minimum time between two replacements of the state. If it is wrong again sooner, another replacement would not help.
+/// Minimum time between replacements of the state. If it is wrong again sooner, another replacement would not help.
 const HEAL_INTERVAL_MIN_MS: u64 = 10 * 60_000;
 /// Version of the format of `heal.json`.
 const VERSION: u32 = 1;
@@ -20,7 +20,7 @@ pub struct HealRecord {
     pub version: u32,
     /// Why the state must be replaced; empty if it need not be.
     pub reason: String,
-    /// When the state was last replaced, in milliseconds since 1970; 0 for never.
+    /// When the state was last replaced, in Unix milliseconds; 0 for never.
     pub healed_ms: u64,
 }
 
@@ -39,7 +39,7 @@ impl HealRecord {
         data_dir.join("heal.json")
     }
 
-    /// Read the record. Returns an empty one if the file does not exist.
+    /// Reads the record. Returns an empty one if the file does not exist.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         let bytes = match std::fs::read(Self::path(data_dir)) {
             Ok(bytes) => bytes,
@@ -61,7 +61,7 @@ impl HealRecord {
         snakepit_storage::identity::write_json(&Self::path(data_dir), self)
     }
 
-    /// Request that the state is replaced on the next start. Returns false if it was replaced in the last ten minutes,
+    /// Requests that the state is replaced on the next start. Returns false if it was replaced in the last ten minutes,
     /// because another replacement would not help.
     pub fn request(data_dir: &Path, reason: &str) -> io::Result<bool> {
         let mut record = Self::read(data_dir)?;

@@ -1,9 +1,10 @@
-//! Checks whether this node's log is correct: compares it with the logs of other nodes, and checks the stored events. A
-//! node with a wrong log refuses requests, transfers leadership, and replaces its state with a copy from another node.
+//! Verifies this node's event log, by comparing it with the other voters' logs and by scrubbing the stored events. A
+//! node with a corrupt log stops serving requests, gives up leadership, and *heals*: it replaces its state with another
+//! node's.
 
 mod events;
 mod heal_record;
-mod judge;
+mod verdict;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,53 +14,58 @@ use snakepit_raft::{CopyClient, TreeHead, Trust};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::events::{Damage, EventChecks};
+use self::events::{Damage, EventChecks, check_stored_events, repair};
 pub use self::heal_record::HealRecord;
-use self::judge::{Verdict, judge};
+use self::verdict::{Verdict, majority_verdict};
 use crate::failure::Failure;
 use crate::replica::Replica;
-use crate::retention::Archive;
 
 /// Whether a node's own data is correct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Standing {
+pub enum IntegrityStatus {
     /// No error is known.
     #[default]
-    Right,
-    /// Nodes differ, and it is unknown which of them is wrong.
-    InDoubt(String),
+    Healthy,
+    /// The logs of the nodes differ, and no majority shows which is correct.
+    Suspect(String),
     /// The data is damaged, and no other node has an intact copy. The node only serves reads.
     ReadOnly(String),
-    /// The data is wrong. The node serves no requests.
-    Wrong(String),
+    /// The data is corrupt, so the node serves no requests.
+    Corrupt(String),
 }
 
-/// The standing of this node, and whether it must heal.
+/// This node's integrity status, and the signal to heal.
 #[derive(Debug, Default)]
 pub struct Integrity {
-    standing: watch::Sender<Standing>,
+    status: watch::Sender<IntegrityStatus>,
     /// Cancelled if the state must be replaced.
     heal: CancellationToken,
 }
 
 impl Integrity {
-    /// The current standing.
-    pub fn standing(&self) -> Standing {
-        self.standing.borrow().clone()
+    pub fn status(&self) -> IntegrityStatus {
+        self.status.borrow().clone()
     }
 
-    /// Wait until the node must stop, so that its state can be replaced.
-    pub async fn wants_healing(&self) {
+    /// Waits until the node must stop, so that its state can be replaced.
+    pub async fn heal_requested(&self) {
         self.heal.cancelled().await;
     }
 
-    /// Change the standing after a comparison, which does not show that damaged data is intact again.
-    fn update(&self, standing: Standing) {
-        self.standing.send_if_modified(|current| {
-            let is_damaged = matches!(current, Standing::Wrong(_) | Standing::ReadOnly(_));
-            let changed = !is_damaged && *current != standing;
+    fn set(&self, status: IntegrityStatus) {
+        self.status.send_replace(status);
+    }
+
+    /// Applies the result of a comparison. That never clears known damage, which a comparison can't disprove.
+    fn update(&self, status: IntegrityStatus) {
+        self.status.send_if_modified(|current| {
+            let is_damaged = matches!(
+                current,
+                IntegrityStatus::Corrupt(_) | IntegrityStatus::ReadOnly(_)
+            );
+            let changed = !is_damaged && *current != status;
             if changed {
-                *current = standing;
+                *current = status;
             }
             changed
         });
@@ -69,19 +75,21 @@ impl Integrity {
 impl Replica {
     /// Fails if the data of this node is wrong.
     pub(crate) fn check_in_service(&self) -> Result<(), Failure> {
-        match &*self.integrity.standing.borrow() {
-            Standing::Wrong(reason) => Err(Failure::Unavailable(format!(
+        match &*self.integrity.status.borrow() {
+            IntegrityStatus::Corrupt(reason) => Err(Failure::Unavailable(format!(
                 "node {} is out of service: {reason}; hint: use another node",
                 self.id()
             ))),
-            Standing::Right | Standing::InDoubt(_) | Standing::ReadOnly(_) => Ok(()),
+            IntegrityStatus::Healthy
+            | IntegrityStatus::Suspect(_)
+            | IntegrityStatus::ReadOnly(_) => Ok(()),
         }
     }
 
     /// Fails if this node only serves reads.
-    pub(crate) fn check_takes_writes(&self) -> Result<(), Failure> {
-        match &*self.integrity.standing.borrow() {
-            Standing::ReadOnly(reason) => Err(Failure::Refused(format!(
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
+        match &*self.integrity.status.borrow() {
+            IntegrityStatus::ReadOnly(reason) => Err(Failure::Refused(format!(
                 "this cluster is not accepting writes because its data is damaged: {reason}; hint: read or export what \
                  you need, and restore the data directory from a copy"
             ))),
@@ -96,143 +104,126 @@ impl Replica {
             "the data of this node is damaged, and no other node has an intact copy; the node only serves reads; hint: start all nodes, or restore the data directory from a copy"
         );
         self.integrity
-            .standing
-            .send_replace(Standing::ReadOnly(reason.to_owned()));
+            .set(IntegrityStatus::ReadOnly(reason.to_owned()));
     }
 }
 
-/// The background task that checks this node's log.
-pub(crate) struct IntegrityChecker {
-    pub replica: Arc<Replica>,
-    pub archive: Arc<Archive>,
-}
-
-impl IntegrityChecker {
-    /// Check the log at regular intervals, until `stop`.
-    pub(crate) async fn run_integrity_checks(self, stop: CancellationToken) {
-        let interval = Duration::from_millis(self.replica.settings.audit.compare_interval_ms);
-        let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
-        let mut checks = EventChecks::resume(&self.replica.settings.node.data_dir);
-        let mut damage: Option<Damage> = None;
-        // So that monitoring can tell a healthy node from a missing metric.
-        metrics::gauge!("snakepit_log_differs").set(0.0);
-        metrics::gauge!("snakepit_out_of_service").set(0.0);
-        while pause().await.is_some() {
-            match self.replica.integrity.standing() {
-                Standing::Wrong(_) => continue,
-                Standing::ReadOnly(_) => {}
-                Standing::Right | Standing::InDoubt(_) => {
-                    let verdict = self.compare().await;
-                    damage = self.check_stored_events(&mut checks).await;
-                    if damage.is_none()
-                        && let Some(reason) = self.apply_verdict(verdict).await
-                    {
-                        self.leave_service(&reason).await;
-                    }
+/// Checks the log periodically, until `stop`.
+pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
+    let replica = &*replica;
+    let interval = Duration::from_millis(replica.settings.audit.compare_interval_ms);
+    let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
+    let mut checks = EventChecks::resume(&replica.settings.node.data_dir);
+    let mut damage: Option<Damage> = None;
+    // So that monitoring can tell a healthy node from a missing metric.
+    metrics::gauge!("snakepit_log_differs").set(0.0);
+    metrics::gauge!("snakepit_out_of_service").set(0.0);
+    while pause().await.is_some() {
+        match replica.integrity.status() {
+            IntegrityStatus::Corrupt(_) => continue,
+            IntegrityStatus::ReadOnly(_) => {}
+            IntegrityStatus::Healthy | IntegrityStatus::Suspect(_) => {
+                let verdict = compare(replica).await;
+                damage = check_stored_events(replica, &mut checks).await;
+                if damage.is_none()
+                    && let Some(reason) = apply_verdict(replica, verdict).await
+                {
+                    leave_service(replica, &reason).await;
                 }
             }
-            if let Some(damage) = &damage {
-                self.repair(damage).await;
-            }
+        }
+        if let Some(damage) = &damage {
+            repair(replica, damage).await;
         }
     }
+}
 
-    /// Update the standing after a comparison. If this node is wrong, returns the reason instead.
-    async fn apply_verdict(&self, mut verdict: Verdict) -> Option<String> {
-        if let Verdict::Wrong(_) = verdict {
-            // Compare again before the node leaves service.
-            verdict = self.compare().await;
+/// Updates the status after a comparison. If this node's log is the corrupt one, returns the reason instead.
+async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String> {
+    if let Verdict::Wrong(_) = verdict {
+        // Compare again before the node leaves service.
+        verdict = compare(replica).await;
+    }
+    let differing = match &verdict {
+        Verdict::Same => 0,
+        Verdict::OthersDiffer(nodes) | Verdict::Split(nodes) | Verdict::Wrong(nodes) => nodes.len(),
+    };
+    metrics::gauge!("snakepit_log_differs").set(differing as f64);
+    if let Verdict::OthersDiffer(nodes) = &verdict {
+        tracing::error!(
+            ?nodes,
+            "the logs of these nodes differ from the majority; these nodes should detect it and heal"
+        );
+    }
+    match verdict {
+        Verdict::Same | Verdict::OthersDiffer(_) => {
+            replica.integrity.update(IntegrityStatus::Healthy);
+            replica.group.set_trust(Trust::Right).await;
+            None
         }
-        let differing = match &verdict {
-            Verdict::Same => 0,
-            Verdict::OthersDiffer(nodes) | Verdict::Split(nodes) | Verdict::Wrong(nodes) => {
-                nodes.len()
-            }
-        };
-        metrics::gauge!("snakepit_log_differs").set(differing as f64);
-        if let Verdict::OthersDiffer(nodes) = &verdict {
+        Verdict::Split(nodes) => {
+            let reason =
+                format!("its log differs from that of nodes {nodes:?}, and no log has a majority");
             tracing::error!(
-                ?nodes,
-                "the logs of these nodes differ from the majority; these nodes should detect it and heal"
+                reason,
+                "this node's log may be damaged; hint: start all nodes, or verify them with `snakepit log verify`"
             );
+            replica.integrity.update(IntegrityStatus::Suspect(reason));
+            // Otherwise a third node could copy the wrong log, and the correct log would be in the minority.
+            replica.group.set_trust(Trust::InDoubt).await;
+            None
         }
-        match verdict {
-            Verdict::Same | Verdict::OthersDiffer(_) => {
-                self.replica.integrity.update(Standing::Right);
-                self.replica.group.set_trust(Trust::Right).await;
-                None
-            }
-            Verdict::Split(nodes) => {
-                let reason = format!(
-                    "its log differs from that of nodes {nodes:?}, and no log has a majority"
-                );
-                tracing::error!(
-                    reason,
-                    "this node's log may be damaged; hint: start all nodes, or verify them with `snakepit log verify`"
-                );
-                self.replica.integrity.update(Standing::InDoubt(reason));
-                // Otherwise a third node could copy the wrong log, and the correct log would be in the minority.
-                self.replica.group.set_trust(Trust::InDoubt).await;
-                None
-            }
-            Verdict::Wrong(nodes) => Some(format!(
-                "its log differs from that of nodes {nodes:?}, which are the majority"
-            )),
-        }
+        Verdict::Wrong(nodes) => Some(format!(
+            "its log differs from that of nodes {nodes:?}, which are the majority"
+        )),
     }
+}
 
-    /// Compare the log with those of the other voters, at a size that all of them have.
-    async fn compare(&self) -> Verdict {
-        let mut voters = self.replica.group.status().members;
-        voters.retain(|member| member.voter);
-        let others = voters
-            .iter()
-            .filter(|member| member.id != self.replica.id());
-        let others: Vec<_> = others
-            .map(|member| CopyClient::new(self.replica.group.local(), member.id, &member.address))
-            .collect();
-        let heads = tree_heads(&others, self.replica.state.head().position).await;
-        let Some(size) = heads.iter().map(|head| head.size).min() else {
-            return Verdict::Same;
-        };
-        let mut heads = tree_heads(&others, size).await;
-        heads.retain(|head| head.size == size);
-        let own = self.replica.read_blocking(move |state| {
-            let head = state.head();
-            Ok((head, state.tree_root(size)?))
-        });
-        let Ok((head, root)) = own.await else {
-            // Damaged data is reported by `check_stored_events`.
-            return Verdict::Same;
-        };
-        let own = TreeHead {
-            node_id: self.replica.id(),
-            size,
-            root,
-            applied: head.applied.map_or(0, |id| id.index),
-            position: head.position,
-            out_of_service: false,
-        };
-        judge(&own, &heads, voters.len())
-    }
+/// Compares the log with those of the other voters, at a size that all of them have.
+async fn compare(replica: &Replica) -> Verdict {
+    let mut voters = replica.group.status().members;
+    voters.retain(|member| member.voter);
+    let others = voters.iter().filter(|member| member.id != replica.id());
+    let others: Vec<_> = others
+        .map(|member| CopyClient::new(replica.group.local(), member.id, &member.address))
+        .collect();
+    let heads = tree_heads(&others, replica.state.head().position).await;
+    let Some(size) = heads.iter().map(|head| head.size).min() else {
+        return Verdict::Same;
+    };
+    let mut heads = tree_heads(&others, size).await;
+    heads.retain(|head| head.size == size);
+    let own = replica.read_blocking(move |state| Ok((state.head(), state.tree_root(size)?)));
+    let Ok((head, root)) = own.await else {
+        // Damaged data is reported by `check_stored_events`.
+        return Verdict::Same;
+    };
+    let own = TreeHead {
+        node_id: replica.id(),
+        size,
+        root,
+        applied: head.applied.map_or(0, |id| id.index),
+        position: head.position,
+        out_of_service: false,
+    };
+    majority_verdict(&own, &heads, voters.len())
+}
 
-    /// Refuse all requests, and heal from another node.
-    async fn leave_service(&self, reason: &str) {
-        tracing::error!(reason, "this node is taking itself out of service");
-        metrics::gauge!("snakepit_out_of_service").set(1.0);
-        self.replica
-            .integrity
-            .standing
-            .send_replace(Standing::Wrong(reason.to_owned()));
-        self.replica.group.set_trust(Trust::Wrong).await;
-        match HealRecord::request(&self.replica.settings.node.data_dir, reason) {
-            Ok(true) => self.replica.integrity.heal.cancel(),
-            Ok(false) => tracing::error!(
-                "the state was replaced recently and is wrong again; the node stays out of service; hint: replace its disk, or run a different release"
-            ),
-            Err(error) => {
-                tracing::error!(%error, "healing cannot be requested; the node stays out of service")
-            }
+/// Rejects all requests, and heal from another node.
+async fn leave_service(replica: &Replica, reason: &str) {
+    tracing::error!(reason, "this node is taking itself out of service");
+    metrics::gauge!("snakepit_out_of_service").set(1.0);
+    replica
+        .integrity
+        .set(IntegrityStatus::Corrupt(reason.to_owned()));
+    replica.group.set_trust(Trust::Wrong).await;
+    match HealRecord::request(&replica.settings.node.data_dir, reason) {
+        Ok(true) => replica.integrity.heal.cancel(),
+        Ok(false) => tracing::error!(
+            "the state was replaced recently and is wrong again; the node stays out of service; hint: replace its disk, or run a different release"
+        ),
+        Err(error) => {
+            tracing::error!(%error, "healing cannot be requested; the node stays out of service")
         }
     }
 }

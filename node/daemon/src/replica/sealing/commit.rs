@@ -8,14 +8,14 @@ use snakepit_machine::{
     ChangeAction, Commit, CommittedCall, ListItems, OpenedList, Rejection, RowsExt as _, Sealed,
     Value, VariableChange,
 };
-use snakepit_raft::Consistency;
 
-use super::{Sealer, quotes_no_value, seal_end, seal_value};
+use super::{quotes_no_value, seal_end, seal_value};
 use crate::failure::Failure;
 use crate::messages::decryptor::{item_aad, variable_aad};
-use crate::replica::RequestContext;
+use crate::replica::Replica;
+use crate::request::RequestContext;
 
-impl Sealer<'_> {
+impl Replica {
     pub(super) async fn seal_commit(
         &self,
         context: &RequestContext,
@@ -43,10 +43,7 @@ impl Sealer<'_> {
             let mut opened = self.open_list(key, session_id, name)?;
             if opened.is_err() {
                 // This node may not have the latest value yet.
-                self.replica
-                    .group
-                    .barrier(Consistency::Linearizable, context.deadline)
-                    .await?;
+                self.catch_up(context.deadline).await?;
                 opened = self.open_list(key, session_id, name)?;
             }
             match opened {
@@ -60,15 +57,15 @@ impl Sealer<'_> {
         Ok(())
     }
 
-    /// The items of a list that was encrypted as a whole, which the state machine cannot divide. A rejection if the value
-    /// is no list.
+    /// Splits a list that was encrypted as one value into sealed items, which the state machine can't do. Returns a
+    /// rejection if the value isn't a list.
     fn open_list(
         &self,
         key: &Key,
         session_id: &str,
         name: &str,
     ) -> Result<Result<Option<OpenedList>, Rejection>, Failure> {
-        let row = self.replica.state.rows().variable_named(session_id, name)?;
+        let row = self.state.rows().variable_named(session_id, name)?;
         let Some(row) = row.filter(|row| matches!(row.value, Value::Sealed(_))) else {
             return Ok(Ok(None));
         };
@@ -86,7 +83,7 @@ impl Sealer<'_> {
     }
 }
 
-/// Encrypt the value of a change. If it is invalid, [`Replica::commit`] finds the error again.
+/// Encrypts the value of a change. If it is invalid, [`Replica::commit`] finds the error again.
 fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
     match &mut change.action {
         ChangeAction::Set { value, .. } => match value {
@@ -107,7 +104,7 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
     }
 }
 
-/// Encrypt items.
+/// Encrypts items.
 fn seal_items(key: &Key, session_id: &str, name: &str, items: ListItems) -> ListItems {
     let aad = item_aad(session_id, name);
     let sealed = items.json.into_iter().map(|text| Sealed {

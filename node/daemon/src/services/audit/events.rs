@@ -56,7 +56,7 @@ async fn send_newest(
     newest::check(&request).map_err(Failure::Invalid)?;
     let found = node
         .replica
-        .read_blocking(|state| newest::search(state, request))
+        .read_blocking(|state| Ok(newest::search(state, request)?))
         .await?;
     let next = found.next.map(|position| cluster::StoredEvent {
         position,

@@ -119,19 +119,17 @@ async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
     replica
         .wait_until_applied(&scope.context, request.at_least_index)
         .await?;
-    let digest = replica.read_blocking(move |state| {
-        state.with_view(|state| {
-            let applied = state.applied()?;
-            let (position, chain_head) = state.chain_head()?;
-            let digest = state.rows_digest()?;
-            Ok(DigestResponse {
-                node_id,
-                applied_index: applied.last.map_or(0, |id| id.index),
-                position,
-                chain_head: chain_head.to_vec().into(),
-                rows_digest: digest.hash.to_vec().into(),
-                rows: digest.rows,
-            })
+    let digest = replica.read_view(move |_, state| {
+        let applied = state.applied()?;
+        let (position, chain_head) = state.chain_head()?;
+        let digest = state.rows_digest()?;
+        Ok(DigestResponse {
+            node_id,
+            applied_index: applied.last.map_or(0, |id| id.index),
+            position,
+            chain_head: chain_head.to_vec().into(),
+            rows_digest: digest.hash.to_vec().into(),
+            rows: digest.rows,
         })
     });
     Ok((0, digest.await?))

@@ -85,7 +85,7 @@ async fn read<T: Send + 'static>(
             0 => state.head().position,
             size => size,
         };
-        read(state, size)
+        Ok(read(state, size)?)
     });
     match result.await {
         Ok(result) => Ok((0, result)),

@@ -89,19 +89,17 @@ pub(crate) async fn stop_optimization(
     };
     let (replica, context) = (&scope.node.replica, &scope.context);
     replica.wait_until_applied(context, index).await?;
-    replica.sealer().session_key(context, &session_id).await?;
+    replica.session_key(context, &session_id).await?;
     let view = context.view(0);
     let read = replica.read_blocking(move |state| {
         let version = Version::read(state, position)?;
         let rules = LastRules::new(&session_id).of(state, version.variable())?;
-        Ok(
-            match view.readable_by(&session_id, &version.name, &[&rules]) {
-                Ok(readable) => version.encode_whole_value(state, readable),
-                Err(_) => Ok(None),
-            },
-        )
+        match view.readable_by(&session_id, &version.name, &[&rules]) {
+            Ok(readable) => version.encode_whole_value(state, readable),
+            Err(_) => Ok(None),
+        }
     });
-    let (final_value, payload) = read.await??.map(|shown| (shown.any, shown.payload)).unzip();
+    let (final_value, payload) = read.await?.map(|shown| (shown.any, shown.payload)).unzip();
     let response = StopOptimizationResponse {
         success: existed,
         final_value,

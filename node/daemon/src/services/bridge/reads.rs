@@ -12,9 +12,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::failure::{Failure, check_length};
 use crate::messages::convert::{self, ResponseStream, ViewContext};
-use crate::messages::{lists, readable};
-use crate::services::room::Room;
-use crate::services::rows::{self, PAGE_SIZE_MAX, page_size};
+use crate::messages::pages::{PAGE_SIZE_MAX, ResponseBudget, page_size};
+use crate::messages::{pages, readable};
 use crate::services::{Reply, Scope, watch};
 
 pub(crate) async fn get_variable(
@@ -27,9 +26,10 @@ pub(crate) async fn get_variable(
     let (identifier, allow_unsent) = (request.variable_identifier, request.allow_unsent);
     let read = scope.read_rows(session_id, move |rows, session, view| {
         let row = readable::find(rows, &session.id, &identifier)?;
-        let variable = lists::variable(view.readable(&session.id, &row)?, rows, &row, u64::MAX)?;
+        let variable =
+            convert::whole_variable(view.readable(&session.id, &row)?, rows, &row, u64::MAX)?;
         if !allow_unsent {
-            lists::check_sent(&variable, view)?;
+            convert::check_sent(&variable, view)?;
         }
         Ok(variable)
     });
@@ -77,7 +77,7 @@ fn read_batch(
     // Each identifier is in the response, also if its variable is not.
     let identifiers = request.variable_identifiers.iter();
     let identifier_bytes: usize = identifiers.map(|identifier| identifier.len() + 4).sum();
-    let mut room = Room::new(view.message_bytes_max.saturating_sub(identifier_bytes));
+    let mut budget = ResponseBudget::new(view.message_bytes_max.saturating_sub(identifier_bytes));
     for identifier in request.variable_identifiers {
         if response.variables.contains_key(&identifier) {
             continue;
@@ -88,23 +88,23 @@ fn read_batch(
         };
         // Long lists leave space for the others to say that they are unsent.
         let list_bytes_max = if request.allow_unsent {
-            room.left() / 2
+            budget.left() / 2
         } else {
             u64::MAX
         };
-        let mut variable = lists::variable(
+        let mut variable = convert::whole_variable(
             view.readable(session_id, &row)?,
             state,
             &row,
             list_bytes_max,
         )?;
         if !request.allow_unsent {
-            lists::check_sent(&variable, view)?;
+            convert::check_sent(&variable, view)?;
         }
         if !request.include_metadata {
             variable = convert::bare(variable);
         }
-        if room.take(&variable) {
+        if budget.take(&variable) {
             response.variables.insert(identifier, variable);
         } else if request.allow_unsent {
             response.unsent_variables.push(identifier);
@@ -134,10 +134,10 @@ pub(crate) async fn list_variables(
                     return Ok(None);
                 };
                 if request.without_values {
-                    readable.note_shown(row.version);
+                    readable.note_read(row.version);
                     return Ok(Some((convert::without_value(&row, view.now_ms), 0)));
                 }
-                let variable = lists::variable(readable, state, &row, u64::MAX)?;
+                let variable = convert::whole_variable(readable, state, &row, u64::MAX)?;
                 let bytes = match row.value.list_span() {
                     Some(_) => variable.encoded_len() as u64,
                     None => row.value.size_bytes(),
@@ -145,10 +145,10 @@ pub(crate) async fn list_variables(
                 Ok(Some((variable, bytes)))
             };
             let found =
-                state.find_variables(&session.id, rows::pattern(&pattern), &request.page_token)?;
+                state.find_variables(&session.id, pages::pattern(&pattern), &request.page_token)?;
             let shown =
                 found.filter_map(|row| row.map_err(Failure::from).and_then(show).transpose());
-            let (variables, is_full) = rows::fill(shown, size, view)?;
+            let (variables, is_full) = pages::fill(shown, size, view)?;
             let last = variables.last().filter(|_| is_full);
             Ok(ListVariablesResponse {
                 next_page_token: last.map(|last| last.name.clone()).unwrap_or_default(),

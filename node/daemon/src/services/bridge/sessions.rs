@@ -17,10 +17,9 @@ use snakepit_storage::StateView;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
-use crate::messages::lists;
+use crate::messages::pages::ResponseBudget;
 use crate::messages::requests::{or_default, unsigned};
 use crate::replica::is_sealed;
-use crate::services::room::Room;
 use crate::services::{Reply, Scope};
 
 /// Maximum number of variables in the response for an existing session. `ListVariables` returns all.
@@ -73,13 +72,13 @@ pub(crate) async fn initialize_session(
             .into_iter()
             .map(|tool| (tool.name.clone(), tool)),
     );
-    let (count, mut room) = (tools.len(), Room::new(context.message_bytes_max));
-    tools.retain(|name, tool| room.take_entry(name, tool));
+    let (count, mut budget) = (tools.len(), ResponseBudget::new(context.message_bytes_max));
+    tools.retain(|name, tool| budget.take_entry(name, tool));
     response.tools_left_out = (count - tools.len()) as u64;
     response.available_tools = tools;
     if !created {
         let read = scope.read_session(&session_id, |state, session, view| {
-            state.with_view(|state| initial_variables(state, session, room, view))
+            state.with_view(|state| initial_variables(state, session, budget, view))
         });
         (_, (response.initial_variables, response.variables_left_out)) = read.await?;
     }
@@ -90,7 +89,7 @@ pub(crate) async fn initialize_session(
 fn initial_variables(
     state: &StateView<'_>,
     session: &SessionRow,
-    mut room: Room,
+    mut budget: ResponseBudget,
     view: &ViewContext,
 ) -> Result<(BTreeMap<String, bridge::Variable>, u64), Failure> {
     let mut variables = BTreeMap::new();
@@ -101,8 +100,8 @@ fn initial_variables(
             return Ok((variables, left_out));
         }
         if let Ok(readable) = view.readable(&session.id, &row) {
-            let variable = lists::variable(readable, state, &row, u64::MAX)?;
-            if !room.take_entry(&row.name, &variable) {
+            let variable = convert::whole_variable(readable, state, &row, u64::MAX)?;
+            if !budget.take_entry(&row.name, &variable) {
                 return Ok((variables, left_out));
             }
             variables.insert(row.name.clone(), variable);

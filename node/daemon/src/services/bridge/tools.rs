@@ -15,7 +15,7 @@ use snakepit_proto::bridge::{
 use crate::calls::CallStream;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
-use crate::services::room::Room;
+use crate::messages::pages::ResponseBudget;
 use crate::services::{Reply, Scope};
 use crate::telemetry::trace;
 
@@ -85,7 +85,7 @@ pub(crate) async fn get_exposed_elixir_tools(
             .await?;
     }
     let mut tools = scope.node.cluster_tools();
-    let tools_left_out = Room::new(scope.context.message_bytes_max).shorten(&mut tools);
+    let tools_left_out = ResponseBudget::new(scope.context.message_bytes_max).shorten(&mut tools);
     Ok((
         0,
         GetExposedElixirToolsResponse {

@@ -18,12 +18,13 @@ use snakepit_storage::state_store::ListCursor;
 use crate::failure::{Failure, invalid_data, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::decryptor::Decryptor;
+use crate::messages::pages;
+use crate::messages::pages::page_size;
 use crate::messages::readable::{self, Readable};
 use crate::messages::requests::{expected_version, unsigned};
 use crate::replica::last_rules::LastRules;
 use crate::replica::versions;
 use crate::replica::versions::Version;
-use crate::services::rows::{self, page_size};
 use crate::services::{Reply, Scope};
 
 /// Default number of versions per page.
@@ -51,7 +52,7 @@ pub(crate) async fn get_variable_history(
             let bytes = version.value.size_bytes() + 64;
             Ok((history_entry(version, readable)?, bytes))
         });
-        let (entries, _) = rows::fill(entries, limit, view)?;
+        let (entries, _) = pages::fill(entries, limit, view)?;
         let next_before_version = match entries.last() {
             Some(last) if last.version > 1 => last.version,
             _ => 0,
@@ -134,7 +135,7 @@ pub(crate) async fn rollback_variable(
             answer
         }
         None => {
-            let decryptor = replica.sealer().decryptor();
+            let decryptor = replica.decryptor();
             let change_bytes_max = replica.settings.limits.change_bytes_max;
             let read = scope.read_session(&session_id, move |state, session, view| {
                 let row = readable::find(&state.rows(), &session.id, &identifier)?;
@@ -182,12 +183,10 @@ pub(crate) async fn rollback_variable(
     let (index, answer) = answer;
     replica.wait_until_applied(context, index).await?;
     let view = context.view(0);
-    let variable = replica
-        .read_blocking(move |state| {
-            let version = new_version(state, &session_id, &answer);
-            Ok(version.and_then(|version| restored_variable(state, &version, &view)))
-        })
-        .await??;
+    let read = replica.read_blocking(move |state| {
+        restored_variable(state, &new_version(state, &session_id, &answer)?, &view)
+    });
+    let variable = read.await?;
     let response = RollbackVariableResponse {
         success: true,
         variable: Some(variable),

@@ -15,7 +15,7 @@ use snakepit_storage::StateStore;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert;
 use crate::messages::requests::{decode_value, expected_version};
-use crate::replica::versions::event_at;
+use crate::replica::events::event_at;
 use crate::services::{Reply, Scope};
 
 async fn register_command(

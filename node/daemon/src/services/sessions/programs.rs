@@ -11,8 +11,9 @@ use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
+use crate::messages::pages;
+use crate::messages::pages::{PAGE_SIZE_MAX, page_size};
 use crate::messages::requests::{decode_value, expected_version, or_default};
-use crate::services::rows::{self, PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
 
 /// Default time until a global program expires after its last change, in seconds, as in Snakepit.
@@ -76,11 +77,11 @@ pub(crate) async fn list(
         };
         let (programs, is_full) = state.with_view(|state| {
             let found =
-                state.find_programs(&session_id, rows::pattern(&pattern), &request.page_token)?;
+                state.find_programs(&session_id, pages::pattern(&pattern), &request.page_token)?;
             let alive = found.filter(
                 |row| !matches!(row, Ok(row) if row.deadline_ms(outage_end_ms) <= view.now_ms),
             );
-            rows::fill(alive.map(|row| show(row?)), size, view)
+            pages::fill(alive.map(|row| show(row?)), size, view)
         })?;
         let last = programs.last().filter(|_| is_full);
         Ok(ListProgramsResponse {
@@ -148,6 +149,6 @@ async fn read<T: Send + 'static>(
     let replica = &scope.node.replica;
     let barrier = replica.barrier(&scope.context).await?;
     let view = scope.context.view(barrier.time_ms);
-    let result = replica.read_blocking(move |state| Ok(read(state, &view)));
-    Ok((barrier.index, result.await??))
+    let result = replica.read_blocking(move |state| read(state, &view));
+    Ok((barrier.index, result.await?))
 }

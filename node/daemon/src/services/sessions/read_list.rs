@@ -9,10 +9,11 @@ use snakepit_storage::{StateStore, StateView};
 
 use crate::failure::Failure;
 use crate::messages::convert::{self, ViewContext};
+use crate::messages::pages::{PAGE_BYTES, PAGE_SIZE_MAX};
 use crate::messages::readable::{self, Readable};
+use crate::replica::events::event_at;
 use crate::replica::last_rules::LastRules;
-use crate::replica::versions::{Version, event_at};
-use crate::services::rows::{PAGE_BYTES, PAGE_SIZE_MAX};
+use crate::replica::versions::Version;
 use crate::services::{Reply, Scope};
 
 /// Maximum size of the type and the lengths around an item in a response, in bytes.
@@ -49,8 +50,8 @@ pub(crate) async fn read_list(scope: Scope, request: ReadListRequest) -> Reply<R
         .copy_past_keys(context, &session_id)
         .await?;
     let view = context.view(barrier.time_ms);
-    let response = replica.read_blocking(move |state| Ok(read(state, &view)));
-    Ok((barrier.index, response.await??))
+    let response = replica.read_blocking(move |state| read(state, &view));
+    Ok((barrier.index, response.await?))
 }
 
 /// Where the next part begins.
@@ -303,7 +304,7 @@ impl Part {
         id: &str,
         version: u64,
     ) -> Result<ReadListResponse, Failure> {
-        readable.note_shown(version);
+        readable.note_read(version);
         Ok(ReadListResponse {
             items: readable.items(self.items)?,
             length: self.length,

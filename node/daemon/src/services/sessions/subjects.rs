@@ -4,7 +4,7 @@ use snakepit_proto::session::{
     EraseSubjectRequest, EraseSubjectResponse, ListSubjectsRequest, ListSubjectsResponse, Subject,
 };
 
-use crate::services::rows::{PAGE_SIZE_MAX, page_size};
+use crate::messages::pages::{PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
 
 pub(crate) async fn erase(
@@ -25,9 +25,10 @@ pub(crate) async fn list(
     let size = page_size("page_size", request.page_size, PAGE_SIZE_MAX)?;
     let index = scope.node.replica.barrier(&scope.context).await?.index;
     let after_name = (!request.page_token.is_empty()).then_some(request.page_token);
-    let read = scope.node.replica.read_blocking(move |state| {
-        state.with_view(|view| view.list_subjects(after_name.as_deref(), size + 1))
-    });
+    let read = scope
+        .node
+        .replica
+        .read_view(move |_, rows| Ok(rows.list_subjects(after_name.as_deref(), size + 1)?));
     let rows = read.await?;
     let mut page = ListSubjectsResponse::default();
     if rows.len() > size {

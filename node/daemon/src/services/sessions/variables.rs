@@ -70,7 +70,7 @@ fn to_response(
             let row = rows.variable_named(session_id, &name)?;
             let rules = row.as_ref().map_or("", |row| &row.access_json);
             if let Ok(readable) = view.readable_by(session_id, &name, &[rules]) {
-                readable.note_shown(version);
+                readable.note_read(version);
                 let sum = sum.map(|sum| readable.value(&sum, ANY)).transpose()?;
                 change.sum = sum.map(|shown| shown.any);
                 change.removed = readable.items(list.removed)?;

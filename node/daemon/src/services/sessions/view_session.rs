@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use snakepit_machine::types::ANY;
 use snakepit_machine::{Event, ListItems, ListKey, Payload, Row, Rows, RowsExt as _, VariableRow};
-use snakepit_proto::events;
 use snakepit_proto::session::{SessionView, VariableView, ViewSessionRequest};
 use snakepit_report::format::cut;
 use snakepit_storage::state_store::{ListCursor, is_unavailable};
 use snakepit_storage::{StateStore, StateView, StoredEvent};
 
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
 use crate::messages::convert::{self, ViewContext};
+use crate::messages::pages;
+use crate::messages::pages::ResponseBudget;
 use crate::messages::readable::{Readable, join_items};
-use crate::replica::last_rules::{Earlier, LastRules};
-use crate::replica::versions::event_at;
-use crate::services::room::Room;
-use crate::services::{Reply, Scope, rows};
+use crate::replica::events::{decode_event, event_at};
+use crate::replica::last_rules::{LastRules, PastVariable};
+use crate::services::{Reply, Scope};
 
 const PAGE_SIZE: usize = 50;
 /// Maximum number and size of the events before a moment, and after it, in which changes are searched.
@@ -36,7 +36,7 @@ pub(crate) async fn view_session(scope: Scope, request: ViewSessionRequest) -> R
         let message = "session_id is empty or too long; hint: name a session";
         return Err(Failure::Invalid(message.into()));
     }
-    let size = rows::page_size("page_size", request.page_size, PAGE_SIZE)?;
+    let size = pages::page_size("page_size", request.page_size, PAGE_SIZE)?;
     let barrier = replica.barrier(context).await?;
     let view = context.view(barrier.time_ms);
     // Without a key, the view says that a value is missing.
@@ -53,9 +53,9 @@ pub(crate) async fn view_session(scope: Scope, request: ViewSessionRequest) -> R
             size,
             lacks_events: Cell::new(false),
         };
-        Ok(viewer.session())
+        viewer.session()
     });
-    Ok((barrier.index, read.await??))
+    Ok((barrier.index, read.await?))
 }
 
 struct Viewer<'a> {
@@ -171,14 +171,15 @@ impl Viewer<'_> {
             ..SessionView::default()
         };
         let mut last_rules = LastRules::new(&session.id);
-        let mut room = Room::new(self.view.message_bytes_max.saturating_sub(CHANGES_BYTES));
+        let mut budget =
+            ResponseBudget::new(self.view.message_bytes_max.saturating_sub(CHANGES_BYTES));
         let mut bytes = 0;
         for row in variables {
             let row = row?;
-            if page.variables.len() < self.size && bytes < rows::PAGE_BYTES {
-                let rules = last_rules.of(self.state, Earlier::of(&row, position))?;
+            if page.variables.len() < self.size && bytes < pages::PAGE_BYTES {
+                let rules = last_rules.of(self.state, PastVariable::of(&row, position))?;
                 let variable = self.variable(current, &row, &rules)?;
-                if room.take(&variable) {
+                if budget.take(&variable) {
                     bytes += (variable.value_json.len() + variable.constraints_json.len()) as u64;
                     page.variables.push(variable);
                     continue;
@@ -215,7 +216,7 @@ impl Viewer<'_> {
                 });
             }
         };
-        readable.note_shown(row.version);
+        readable.note_read(row.version);
         let read = || event_at(self.state, row.position());
         let written = match row.position() > self.state.last_moved()? {
             true => Some(read()?),
@@ -311,7 +312,7 @@ fn end_of_list(
 }
 
 fn decode_all(stored: Vec<StoredEvent>) -> io::Result<Vec<Event>> {
-    let decode = |event: StoredEvent| events::decode(&event.bytes).map_err(invalid_data);
+    let decode = |event: StoredEvent| decode_event(&event);
     stored.into_iter().map(decode).collect()
 }
 

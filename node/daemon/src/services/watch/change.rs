@@ -1,19 +1,19 @@
-//! The changes that watches send, read from events.
+//! Converts events to the changes that watches send.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, OnceLock};
 
 use snakepit_machine::types::ANY;
 use snakepit_machine::{Event, Payload, RowsExt, Value, VariableRow};
 use snakepit_proto::values::Arrays;
-use snakepit_proto::{bridge, events, times};
+use snakepit_proto::{bridge, times};
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
 use crate::messages::convert;
 use crate::messages::readable::Readable;
-use crate::replica::last_rules::{Earlier, LastRules};
+use crate::replica::events::decode_event;
+use crate::replica::last_rules::{LastRules, PastVariable};
 use crate::replica::versions::new_items;
 
 /// An event that concerns the watches of its session.
@@ -139,15 +139,15 @@ fn update_metadata(payload: &Payload) -> BTreeMap<String, String> {
     }
 }
 
-/// Read a stored event. Returns its session and the change, or `None` if the session is not watched or the event does
+/// Reads a stored event. Returns its session and the change, or `None` if the session is not watched or the event does
 /// not concern watches. `last_rules` keeps what was searched for earlier events, by session.
 pub(super) fn read(
     state: &StateStore,
     stored: &StoredEvent,
     is_watched: impl FnOnce(&str) -> bool,
     last_rules: &mut BTreeMap<String, LastRules>,
-) -> io::Result<Option<(String, Change)>> {
-    let event = events::decode(&stored.bytes).map_err(invalid_data)?;
+) -> Result<Option<(String, Change)>, Failure> {
+    let event = decode_event(stored)?;
     if !is_watched(&event.session_id) {
         return Ok(None);
     }
@@ -156,24 +156,21 @@ pub(super) fn read(
         return Ok(Some((session_id, Change::Job(event.position))));
     }
     let Some(fields) = variable_fields(&event.payload) else {
-        return Ok((matches!(
+        let has_ended = matches!(
             event.payload,
             Payload::SessionDeleted(_) | Payload::SessionExpired(_)
-        ))
-        .then_some((session_id, Change::Ended(event.position))));
+        );
+        return Ok(has_ended.then_some((session_id, Change::Ended(event.position))));
     };
     // Ignore a variable that was registered with this name after the event.
-    let row = state
-        .rows()
-        .variable_named(&session_id, fields.name)
-        .map_err(io::Error::other)?
-        .filter(|row| fields.id.is_none_or(|id| *id == row.id));
+    let row = state.rows().variable_named(&session_id, fields.name)?;
+    let row = row.filter(|row| fields.id.is_none_or(|id| *id == row.id));
     let current = |field: fn(&VariableRow) -> &String| row.as_deref().map(field).cloned();
     let rules = fields.access_json.cloned().unwrap_or_default();
     let last = match (current(|row| &row.access_json), fields.id) {
         (Some(current), _) => current,
         (None, Some(id)) if fields.kind != "deleted" => {
-            let variable = Earlier {
+            let variable = PastVariable {
                 id,
                 name: fields.name,
                 rules: &rules,
@@ -186,25 +183,17 @@ pub(super) fn read(
         }
         _ => String::new(),
     };
+    // Whatever the event doesn't say comes from the current row.
+    let or_current = |text: Option<&String>, field| text.cloned().or_else(|| current(field));
+    let version = fields.version.or(row.as_ref().map(|row| row.version));
     let change = VariableChange {
-        id: fields
-            .id
-            .cloned()
-            .or_else(|| current(|row| &row.id))
-            .unwrap_or_default(),
+        id: or_current(fields.id, |row| &row.id).unwrap_or_default(),
         name: fields.name.to_owned(),
         rules: [rules, last],
-        type_name: fields
-            .type_name
-            .cloned()
-            .or_else(|| current(|row| &row.type_name))
-            .unwrap_or_default(),
+        type_name: or_current(fields.type_name, |row| &row.type_name).unwrap_or_default(),
         kind: fields.kind,
         value: fields.value.cloned(),
-        version: fields
-            .version
-            .or(row.as_ref().map(|row| row.version))
-            .unwrap_or(0),
+        version: version.unwrap_or(0),
         row,
         event,
         json_update: OnceLock::new(),

@@ -1,4 +1,5 @@
-//! One watch: finds its start, then sends updates until it ends.
+//! Runs one watch: determines where it starts, then sends each change once and in order. If it can't, it ends with an
+//! error that says where to resume.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::jobs::{self, JobWatch, ReadJob};
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::versions::event_at;
+use crate::replica::events::event_at;
 use crate::services::{Node, Reply, Scope};
 
 /// Maximum number of log entries that a client may have seen beyond those of this node.
@@ -32,7 +33,7 @@ const IDENTIFIERS_MAX: usize = 10_000;
 /// Maximum number and total size of the events in one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
-/// Time between two checks whether a leader confirms reads of this node.
+/// The time between checks whether a leader confirms reads of this node.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A watch that has started.
@@ -44,7 +45,7 @@ pub(crate) struct Started {
     pub(crate) position: u64,
 }
 
-/// Start a watch.
+/// Starts a watch.
 pub(crate) async fn watch(
     scope: Scope,
     request: WatchVariablesRequest,
@@ -141,28 +142,27 @@ fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Resul
     Ok(low)
 }
 
-/// The last event that this history certainly shares with the one in which a client has seen a log index. `None` if it is
-/// the same history.
+/// After a restore, the last event that this log certainly shares with the one in which the client saw a log index.
+/// `None` if they are the same log.
 fn shared_end(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
     let applied = state.head().applied.map_or(0, |last| last.index);
     let restores = restores_before(index);
     if index == 0 || (restores == 0 && restores_before(applied) == 0) {
         return Ok(None);
     }
-    let beginnings = state
-        .history()?
-        .map_or(&[][..], |history| &history.beginnings);
+    let history = state.history()?;
+    let beginnings = history.map_or(&[][..], |history| &history.beginnings);
     let is_known = |first: &Beginning| restores_before(first.index) == restores;
-    let Some(place) = beginnings.iter().position(is_known) else {
+    let Some(number) = beginnings.iter().position(is_known) else {
         return Ok(Some(0));
     };
-    let end = beginnings.get(place + 1).map(|next| next.position - 1);
+    let end = beginnings.get(number + 1).map(|next| next.position - 1);
     let last_index = match end {
         Some(end) if restores > 0 => event_at(state, end)?.raft_index,
         _ => applied,
     };
     // Two restores of the same events begin at random indexes, which are far apart.
-    let indexes = beginnings[place].index..=last_index + UNSEEN_ENTRIES_MAX;
+    let indexes = beginnings[number].index..=last_index + UNSEEN_ENTRIES_MAX;
     Ok(match restores == 0 || indexes.contains(&index) {
         true => end,
         false => Some(0),
@@ -205,7 +205,7 @@ impl Watch {
         }
     }
 
-    /// Send updates until the client closes the watch, or the watch fails. Changes up to `log_end` are read from the log.
+    /// Sends updates until the client closes the watch, or the watch fails. Changes up to `log_end` are read from the log.
     async fn follow(
         &mut self,
         initial: Initial,
@@ -270,7 +270,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Send the queued jobs whose state or reason has changed without an event of their own.
+    /// Sends the queued jobs whose state or reason has changed without an event of their own.
     async fn send_queued_jobs(&mut self) -> Result<(), Failure> {
         if let Some(jobs) = &self.jobs {
             for job in jobs.changed_in_queue(self.position).await? {
@@ -283,13 +283,13 @@ impl Watch {
 
     async fn send_job(&mut self, update: VariableUpdate, job: ReadJob) -> Result<(), Failure> {
         if let Some(jobs) = &mut self.jobs {
-            let job = jobs.show(job).await?;
+            let job = jobs.complete(job).await?;
             self.send(update, Some(job)).await?;
         }
         Ok(())
     }
 
-    /// Send the changes in the log up to a position.
+    /// Sends the changes in the log up to a position.
     async fn catch_up(&mut self, end: u64) -> Result<(), Failure> {
         let mut kept_rules = Default::default();
         while self.position < end {
@@ -345,34 +345,23 @@ impl Watch {
     /// `None` if the caller may not watch the variable.
     async fn update(&self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
         let rules = change.rules.each_ref().map(String::as_str);
-        let Ok(readable) = self
-            .view
-            .watchable_by(&self.session_id, &change.name, &rules)
-        else {
+        let (view, session_id) = (&self.view, &self.session_id);
+        let Ok(readable) = view.watchable_by(session_id, &change.name, &rules) else {
             return Ok(None);
         };
         let update = change.update(readable)?;
         if !change.is_list_change() || self.list_changes {
             return Ok(Some(update));
         }
-        let (session_id, view, rules) = (
-            self.session_id.clone(),
-            self.view.clone(),
-            change.rules.clone(),
-        );
+        let (session_id, view) = (session_id.clone(), view.clone());
+        let rules = change.rules.clone();
         let read = self.node.replica.read_blocking(move |state| {
-            Ok(values::with_whole_list(
-                state,
-                &session_id,
-                update,
-                &rules,
-                &view,
-            ))
+            values::with_whole_list(state, &session_id, update, &rules, &view)
         });
-        read.await?
+        read.await
     }
 
-    /// The access of a tool ends with its call.
+    /// A tool loses access when its call ends.
     fn check_call(&self) -> Result<(), Failure> {
         if self.call_token.is_empty()
             || self.node.pools.context_of_token(&self.call_token).is_some()

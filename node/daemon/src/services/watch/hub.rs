@@ -1,20 +1,18 @@
-//! Reads new events once and sends their changes to all watches of the session. Runs only while there are watches.
+//! Tails the event log once for all watches, and fans changes out by session. It only runs while there are watches.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use snakepit_config::LimitSettings;
+use snakepit_storage::{StateStore, StoredEvent};
 use tokio::sync::broadcast;
 
 use super::change::{self, Change};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
-use crate::services::{Node, Scope};
-use crate::shares::Share;
-
-/// Maximum number and total size of the events in one read.
-const READ_EVENTS: usize = 1_024;
-const READ_BYTES: usize = 4 << 20;
+use crate::quota::QuotaPermit;
+use crate::replica::events::{Subscriber, tail};
+use crate::services::Scope;
 
 /// Sends changes to watches.
 #[derive(Debug)]
@@ -26,10 +24,10 @@ pub(crate) struct Hub {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The feeds of each watched session: without and with jobs. So jobs cannot make other watches fall behind.
+    /// Two feeds per watched session, without and with jobs, so that job events can't make variable watches fall
+    /// behind.
     feeds: HashMap<String, [Option<broadcast::Sender<Arc<Change>>>; 2]>,
-    /// Position of the last event that was sent to the feeds.
-    position: u64,
+
     running: bool,
 }
 
@@ -39,7 +37,7 @@ pub(super) struct Subscription {
     /// the log.
     pub(super) changes: broadcast::Receiver<Arc<Change>>,
     /// Held because the number of watches is limited.
-    _permit: Share,
+    _permit: QuotaPermit,
 }
 
 impl Drop for Subscription {
@@ -52,21 +50,14 @@ impl Drop for Subscription {
 const WATCHES: &str = "snakepit_watches";
 
 impl Hub {
-    pub(crate) fn new(limits: &LimitSettings) -> Self {
-        Self {
+    pub(crate) fn new(limits: &LimitSettings) -> Arc<Self> {
+        Arc::new(Self {
             inner: Mutex::default(),
             updates_max: limits.watch_updates_max,
-        }
+        })
     }
 
-    /// Remove all feeds. Without its feed, a watch ends with an error.
-    pub(crate) fn stop(&self) {
-        let mut inner = self.inner.locked();
-        inner.feeds.clear();
-        inner.running = false;
-    }
-
-    /// Receive the changes of a session.
+    /// Receives the changes of a session.
     pub(super) fn subscribe(
         scope: &Scope,
         session_id: &str,
@@ -79,8 +70,7 @@ impl Hub {
         let mut inner = hub.inner.locked();
         if !inner.running {
             inner.running = true;
-            inner.position = node.replica.state.head().position;
-            tokio::spawn(send_changes(node.clone()));
+            tail(node.replica.clone(), hub.clone());
         }
         let feeds = inner.feeds.entry(session_id.to_owned()).or_default();
         let feed = feeds[usize::from(with_jobs)]
@@ -92,56 +82,14 @@ impl Hub {
     }
 }
 
-/// Send new changes to the feeds until there are no more watches.
-async fn send_changes(node: Arc<Node>) {
-    let mut applied = node.replica.group.applied_index();
-    let _demand = applied.follow();
-    loop {
-        if let Err(failure) = send_new_changes(&node).await {
-            tracing::error!(?failure, "watches cannot be served");
-            return node.watches.stop();
+impl Subscriber for Hub {
+    fn receive(&self, state: &StateStore, events: &[StoredEvent]) -> Result<(), Failure> {
+        let (mut changes, mut last_rules) = (Vec::new(), Default::default());
+        let is_watched = |session_id: &str| self.inner.locked().feeds.contains_key(session_id);
+        for event in events {
+            changes.extend(change::read(state, event, is_watched, &mut last_rules)?);
         }
-        {
-            let mut inner = node.watches.inner.locked();
-            inner.feeds.retain(|_, feeds| {
-                for feed in &mut *feeds {
-                    feed.take_if(|feed| feed.receiver_count() == 0);
-                }
-                feeds.iter().any(Option::is_some)
-            });
-            inner.running = !inner.feeds.is_empty();
-            if !inner.running {
-                return;
-            }
-        }
-        if applied.changed().await.is_err() {
-            return node.watches.stop();
-        }
-    }
-}
-
-/// Send the changes of all events that are in the log now.
-async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
-    loop {
-        let end = node.replica.state.head().position;
-        let from = node.watches.inner.locked().position + 1;
-        if from > end {
-            return Ok(());
-        }
-        let reader = node.clone();
-        let read = node.replica.read_blocking(move |state| {
-            let events = state.events(from, READ_EVENTS, READ_BYTES)?;
-            let last = events.last().map_or(end, |event| event.position);
-            let (mut changes, mut last_rules) = (Vec::new(), Default::default());
-            for event in &events {
-                let is_watched =
-                    |session_id: &str| reader.watches.inner.locked().feeds.contains_key(session_id);
-                changes.extend(change::read(state, event, is_watched, &mut last_rules)?);
-            }
-            Ok((last, changes))
-        });
-        let (last, changes) = read.await?;
-        let mut inner = node.watches.inner.locked();
+        let mut inner = self.inner.locked();
         for (session_id, change) in changes {
             let ended = matches!(change, Change::Ended(_));
             if let Some(feeds) = inner.feeds.get(&session_id) {
@@ -155,6 +103,30 @@ async fn send_new_changes(node: &Arc<Node>) -> Result<(), Failure> {
                 inner.feeds.remove(&session_id);
             }
         }
-        inner.position = last;
+        Ok(())
+    }
+
+    fn caught_up(&self, result: Result<(), Failure>) -> bool {
+        if let Err(failure) = result {
+            tracing::error!(?failure, "watches cannot be served");
+            self.stop();
+            return false;
+        }
+        let mut inner = self.inner.locked();
+        inner.feeds.retain(|_, feeds| {
+            for feed in &mut *feeds {
+                feed.take_if(|feed| feed.receiver_count() == 0);
+            }
+            feeds.iter().any(Option::is_some)
+        });
+        inner.running = !inner.feeds.is_empty();
+        inner.running
+    }
+
+    /// Drops all feeds, which ends their watches with an error.
+    fn stop(&self) {
+        let mut inner = self.inner.locked();
+        inner.feeds.clear();
+        inner.running = false;
     }
 }

@@ -1,5 +1,6 @@
-//! The jobs of a watch. Each event of a job shows it as it was then, so a job never ends before the updates with its changes.
-//! A queued job also changes without an event, for example when it gets its turn, so the watch reads those regularly.
+//! The job updates of a watch. Each event shows its job as it was at that point, so a job never appears finished before
+//! its changes to variables arrive. Queued jobs also change without events, such as when they become ready, so they are
+//! polled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +12,9 @@ use snakepit_proto::times;
 use snakepit_storage::{StateStore, StateView};
 
 use crate::failure::Failure;
-use crate::jobs::{explained_job, job_after};
-use crate::replica::versions::event_at;
+use crate::jobs::{explained_job, row_after_event};
+use crate::replica::events::event_at;
 use crate::services::Scope;
-use crate::services::jobs::reasons;
 
 /// Maximum number of jobs with which a watch begins, and of the queued jobs that it remembers.
 const JOBS_MAX: usize = 10_000;
@@ -25,7 +25,7 @@ const REREAD_MAX: usize = 100;
 pub(super) type ReadJob = (Arc<JobRow>, Job);
 
 /// What a watch remembers of the jobs of its session.
-pub(super) struct Known {
+pub(super) struct WatchedJobs {
     session_id: String,
     subject: String,
     /// The names of the queued jobs by the positions of their submits, each with the state and reason that were sent last.
@@ -34,7 +34,7 @@ pub(super) struct Known {
 
 pub(super) struct JobWatch {
     scope: Scope,
-    known: Known,
+    watched: WatchedJobs,
 }
 
 /// The update that carries a job.
@@ -51,17 +51,17 @@ fn is_queued(row: &JobRow) -> bool {
     matches!(row.state(), JobState::Waiting | JobState::Ready)
 }
 
-/// Begin a watch. If it is `with_values`, this also returns all jobs that have not succeeded, in the order of their submits.
+/// Begins a watch. If it is `with_values`, this also returns all jobs that have not succeeded, in the order of their submits.
 pub(super) fn start(
     state: &StateStore,
     rows: &StateView<'_>,
     session: &SessionRow,
     with_values: bool,
-) -> Result<(Known, Vec<ReadJob>), Failure> {
+) -> Result<(WatchedJobs, Vec<ReadJob>), Failure> {
     let open = rows.open_jobs(Some(&session.id), None)?;
     let mut found: Vec<_> = open.take(JOBS_MAX + 1).collect::<Result<_, _>>()?;
     let queued = found.iter().filter(|row| is_queued(row));
-    let known = Known {
+    let watched = WatchedJobs {
         session_id: session.id.clone(),
         subject: session.subject.clone(),
         queued: queued
@@ -69,7 +69,7 @@ pub(super) fn start(
             .collect(),
     };
     if !with_values {
-        return Ok((known, Vec::new()));
+        return Ok((watched, Vec::new()));
     }
     let ended = rows.ended_jobs(Some(&session.id), None)?;
     let ended =
@@ -85,17 +85,15 @@ pub(super) fn start(
     }
     found.sort_by_key(|row| row.submitted);
     let read = |row: Arc<JobRow>| explained_job(state, rows, &row).map(|job| (row, job));
-    Ok((
-        known,
-        found.into_iter().map(read).collect::<Result<_, _>>()?,
-    ))
+    let jobs: Result<_, _> = found.into_iter().map(read).collect();
+    Ok((watched, jobs?))
 }
 
 impl JobWatch {
-    pub(super) fn new(mut scope: Scope, known: Known) -> Self {
+    pub(super) fn new(mut scope: Scope, watched: WatchedJobs) -> Self {
         // The watch has a permit of its own.
         scope.context.permit = None;
-        Self { scope, known }
+        Self { scope, watched }
     }
 
     /// The job of an event, as it was after it.
@@ -107,9 +105,9 @@ impl JobWatch {
             let event = event_at(state, position)?;
             let row = match rows.job(&event.session_id, event.payload.job().unwrap_or_default())? {
                 Some(row) if row.last_event == position => row,
-                _ => match job_after(state, &event)? {
+                _ => match row_after_event(state, &event)? {
                     Some(row) => Arc::new(row),
-                    None => return Ok::<_, Failure>(None),
+                    None => return Ok(None),
                 },
             };
             let job = (row.clone(), explained_job(state, rows, &row)?);
@@ -121,42 +119,31 @@ impl JobWatch {
             };
             Ok(Some((update, job)))
         };
-        let replica = &self.scope.node.replica;
-        replica
-            .read_blocking(move |state| Ok(state.with_view(|rows| read(state, rows))))
-            .await?
+        self.scope.node.replica.read_view(read).await
     }
 
     /// The queued jobs that have changed since they were sent, unless they have events after `position`.
     pub(super) async fn changed_in_queue(&self, position: u64) -> Result<Vec<ReadJob>, Failure> {
-        let (node, queued) = (&self.scope.node, &self.known.queued);
+        let (node, queued) = (&self.scope.node, &self.watched.queued);
         if queued.is_empty() {
             return Ok(Vec::new());
         }
-        let id = self.known.session_id.clone();
-        let names: Vec<_> = queued
-            .values()
-            .take(REREAD_MAX)
-            .map(|it| it.0.clone())
-            .collect();
+        let id = self.watched.session_id.clone();
+        let oldest = queued.values().take(REREAD_MAX);
+        let names: Vec<_> = oldest.map(|(name, _)| name.clone()).collect();
         let read = move |state: &StateStore, rows: &StateView<'_>| {
             let (mut found, mut jobs) = (Vec::new(), Vec::new());
             for name in &names {
-                if let Some(row) = rows
-                    .open_job(&id, name)?
-                    .filter(|it| it.last_event <= position)
-                {
+                let row = rows.open_job(&id, name)?;
+                if let Some(row) = row.filter(|it| it.last_event <= position) {
                     jobs.push(explained_job(state, rows, &row)?);
                     found.push(row);
                 }
             }
-            Ok::<_, Failure>((found, jobs))
+            Ok((found, jobs))
         };
-        let read = node
-            .replica
-            .read_blocking(move |state| Ok(state.with_view(|rows| read(state, rows))));
-        let (rows, mut jobs) = read.await??;
-        reasons::add_to_ready(node, &mut jobs).await?;
+        let (rows, mut jobs) = node.replica.read_view(read).await?;
+        node.catalog.explain_ready_jobs(&mut jobs).await?;
         let has_changed = |(row, job): &ReadJob| {
             let sent = queued.get(&row.submitted);
             sent.is_some_and(|(_, [state, reason])| *state != job.state || *reason != job.reason)
@@ -164,18 +151,22 @@ impl JobWatch {
         Ok(rows.into_iter().zip(jobs).filter(has_changed).collect())
     }
 
-    /// Complete a job that is about to be sent, with its reason and the values that the caller may see.
-    pub(super) async fn show(&mut self, (row, mut job): ReadJob) -> Result<Job, Failure> {
-        let (Scope { node, context }, known) = (&self.scope, &mut self.known);
-        reasons::add_to_ready(node, std::slice::from_mut(&mut job)).await?;
-        known.queued.remove(&row.submitted);
-        if is_queued(&row) && known.queued.len() < JOBS_MAX {
+    /// Completes a job that is about to be sent, with its reason and the values that the caller may see.
+    pub(super) async fn complete(&mut self, (row, mut job): ReadJob) -> Result<Job, Failure> {
+        let (Scope { node, context }, watched) = (&self.scope, &mut self.watched);
+        node.catalog
+            .explain_ready_jobs(std::slice::from_mut(&mut job))
+            .await?;
+        watched.queued.remove(&row.submitted);
+        if is_queued(&row) && watched.queued.len() < JOBS_MAX {
             let sent = [job.state.clone(), job.reason.clone()];
-            known.queued.insert(row.submitted, (row.name.clone(), sent));
+            watched
+                .queued
+                .insert(row.submitted, (row.name.clone(), sent));
         }
         let job = node
             .jobs
-            .add_submit_and_result(context, &known.subject, (row, job));
+            .add_submit_and_result(context, &watched.subject, (row, job));
         let mut job = job.await?;
         if let Some(result) = job.result.take() {
             let dispatcher = &node.dispatcher;

@@ -1,5 +1,5 @@
-//! Watches of variables and [`jobs`]. Each watch ([`follow`]) first sends the changes that are already in the event log. The hub
-//! ([`hub`]) reads each new event once for all watches of the node.
+//! Watches of variables and [`jobs`]. Each watch ([`follow`]) first catches up from the event log, and then gets new
+//! changes from the [`hub`], which reads each event once for all watches.
 
 mod change;
 mod follow;

@@ -1,5 +1,5 @@
-//! The updates of a watch that have whole values from the rows: initial values, and lists for clients that do not know
-//! their changes.
+//! The watch updates that carry whole values: initial values, and full lists for clients that don't support list
+//! changes.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,15 @@ use snakepit_storage::{StateStore, StateView};
 
 use crate::failure::Failure;
 use crate::messages::convert::{self, ViewContext};
-use crate::messages::lists;
+use crate::messages::pages::PAGE_BYTES;
 use crate::messages::readable::{self, Readable};
 use crate::replica::Replica;
 use crate::replica::versions::Version;
-use crate::services::rows::PAGE_BYTES;
 
 /// The update with the initial value of a variable.
 pub(super) struct InitialValue {
     update: VariableUpdate,
-    /// If the value is still missing: the position of its event. Not all values of a session fit into memory.
+    /// The position of the value's event, if it is yet to be read. A session's values may not all fit in memory.
     unread: Option<u64>,
 }
 
@@ -43,13 +42,9 @@ impl InitialValue {
             {
                 put_version(state, readable, position, &mut variable)?;
             }
-            Ok::<_, Failure>(variable)
+            Ok(variable)
         };
-        update.variable = Some(
-            replica
-                .read_blocking(move |state| Ok(read(state)))
-                .await??,
-        );
+        update.variable = Some(replica.read_blocking(read).await?);
         Ok(update)
     }
 }
@@ -69,7 +64,7 @@ pub(super) fn start(
     let mut add = |readable: Readable<'_>, row: &VariableRow| {
         let unread = (bytes >= PAGE_BYTES).then(|| row.position());
         let variable = match unread {
-            None => lists::variable(readable, state, row, u64::MAX)?,
+            None => convert::whole_variable(readable, state, row, u64::MAX)?,
             Some(_) => convert::without_value(row, view.now_ms),
         };
         bytes += prost::Message::encoded_len(&variable) as u64;
@@ -114,7 +109,7 @@ fn initial_update(variable: Variable) -> VariableUpdate {
     }
 }
 
-/// Replace the new items in the update of a list by the whole list, as it is now. If the variable was deleted meanwhile,
+/// Replaces the new items in the update of a list by the whole list, as it is now. If the variable was deleted meanwhile,
 /// by the list after the change. `None` if the caller may no longer watch it.
 pub(super) fn with_whole_list(
     state: &StateStore,
@@ -134,7 +129,7 @@ pub(super) fn with_whole_list(
             return Ok::<_, Failure>(false);
         };
         match &row {
-            Some(row) => variable = lists::variable(readable, rows, row, u64::MAX)?,
+            Some(row) => variable = convert::whole_variable(readable, rows, row, u64::MAX)?,
             None => put_version(state, readable, update.position, &mut variable)?,
         }
         Ok(true)
@@ -157,7 +152,7 @@ fn put_from_rows(
     let Some(row) = rows.variable_named(session_id, &variable.name)? else {
         return Ok(false);
     };
-    let (version, shown) = match (row.value.list_span(), state.earlier_list(&row, position)?) {
+    let (version, encoded) = match (row.value.list_span(), state.earlier_list(&row, position)?) {
         (None, _) if row.position() == position => {
             (row.version, readable.value(&row.value, &row.type_name)?)
         }
@@ -172,19 +167,17 @@ fn put_from_rows(
                 convert::put_unsent(variable, list.length, position);
                 return Ok(true);
             }
-            (
-                list.version,
-                readable.value(&readable.list(items)?, &row.type_name)?,
-            )
+            let value = readable.list(items)?;
+            (list.version, readable.value(&value, &row.type_name)?)
         }
         _ => return Ok(false),
     };
-    readable.note_shown(version);
-    convert::put_value(variable, shown);
+    readable.note_read(version);
+    convert::put_value(variable, encoded);
     Ok(true)
 }
 
-/// Give a variable the value that the event at a position has made.
+/// Gives a variable the value that the event at a position has made.
 fn put_version(
     state: &StateStore,
     readable: Readable<'_>,
@@ -192,14 +185,12 @@ fn put_version(
     variable: &mut Variable,
 ) -> Result<(), Failure> {
     let version = Version::read(state, position)?;
-    match (
-        version.encode_whole_value(state, readable)?,
-        version.list_end(),
-    ) {
-        (Some(shown), _) => convert::put_value(variable, shown),
-        (None, end) => {
+    match version.encode_whole_value(state, readable)? {
+        Some(encoded) => convert::put_value(variable, encoded),
+        None => {
+            let length = version.list_end().map_or(0, |end| end.remaining);
             variable.value = None;
-            convert::put_unsent(variable, end.map_or(0, |end| end.remaining), position);
+            convert::put_unsent(variable, length, position);
         }
     }
     Ok(())

@@ -14,7 +14,6 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Preparation, open_jobs, point_at};
-use crate::failure::invalid_data;
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
@@ -199,7 +198,7 @@ impl Installer {
         }
         let release = release.clone();
         let bundle = self.replica.read_blocking(move |state| {
-            let bundle = state.rows().bundle(&release).map_err(invalid_data)?;
+            let bundle = state.rows().bundle(&release)?;
             Ok(bundle.filter(|bundle| snakepit_release::digest(bundle) == digest))
         });
         let bundle = bundle.await.map_err(Error::failed)?;

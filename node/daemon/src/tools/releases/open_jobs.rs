@@ -33,7 +33,7 @@ pub(super) async fn warnings(
     let mut narrowed: BTreeMap<_, _> = narrowed.collect();
     let (mut found, mut last) = (Vec::new(), None);
     while !narrowed.is_empty() {
-        let read = replica.read_blocking(move |state| page(state, last));
+        let read = replica.read_blocking(move |state| Ok(page(state, last)?));
         let page = read.await.unwrap_or_default();
         for job in &page {
             // A running job finishes on its old worker.

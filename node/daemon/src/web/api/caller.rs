@@ -12,7 +12,7 @@ use super::etag::Tags;
 use super::problem::Problem;
 use super::{Api, Result, request_id};
 use crate::failure::{ErrorKind, Failure, check_length};
-use crate::replica::VerifiedUser;
+use crate::request::VerifiedUser;
 use crate::services::serve::Method;
 use crate::services::{Reply, Scope};
 use crate::web::client::WebClient;

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use super::Result;
 use super::value::some;
-use crate::gate::TokenEnd;
+use crate::gate::Revocation;
 
 pub(super) trait Output {
     /// A stream must end with the token.
-    fn respond(self, end: TokenEnd) -> Response;
+    fn respond(self, end: Revocation) -> Response;
     /// The responses by their status.
     fn describe(generator: &mut SchemaGenerator) -> Value;
 }
@@ -24,7 +24,7 @@ fn with_json<T: JsonSchema>(description: &str, generator: &mut SchemaGenerator) 
 }
 
 impl Output for () {
-    fn respond(self, _: TokenEnd) -> Response {
+    fn respond(self, _: Revocation) -> Response {
         StatusCode::NO_CONTENT.into_response()
     }
 
@@ -34,7 +34,7 @@ impl Output for () {
 }
 
 impl<T: Serialize + JsonSchema> Output for Json<T> {
-    fn respond(self, _: TokenEnd) -> Response {
+    fn respond(self, _: Revocation) -> Response {
         self.into_response()
     }
 
@@ -47,7 +47,7 @@ impl<T: Serialize + JsonSchema> Output for Json<T> {
 pub(super) struct Accepted<T>(pub(super) T, pub(super) String);
 
 impl<T: Serialize + JsonSchema> Output for Accepted<T> {
-    fn respond(self, _: TokenEnd) -> Response {
+    fn respond(self, _: Revocation) -> Response {
         (
             StatusCode::ACCEPTED,
             [(header::LOCATION, self.1)],
@@ -69,7 +69,7 @@ pub(super) struct Tagged<T> {
 }
 
 impl<T: Serialize + JsonSchema> Output for Tagged<T> {
-    fn respond(self, _: TokenEnd) -> Response {
+    fn respond(self, _: Revocation) -> Response {
         let body = self.body.map(Json).ok_or(StatusCode::NOT_MODIFIED);
         (self.etag.map(|etag| [(header::ETAG, etag)]), body).into_response()
     }

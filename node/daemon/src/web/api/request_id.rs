@@ -9,7 +9,7 @@ use snakepit_proto::hex;
 use snakepit_proto::session::CommitRequest;
 use snakepit_proto::session::change::Change;
 
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
 use crate::replica::{is_sealed, stores_value_digests};
 use crate::services::Scope;
 
@@ -76,22 +76,18 @@ pub(super) async fn with_content(
     if is_sealed(session_id) && !WITHOUT_VALUES.contains(&context.name) {
         // The log keeps the id for ever. With a plain digest, anybody could try out values.
         context.check_session(session_id)?;
-        let key = replica.sealer().session_key(context, session_id).await?;
+        let key = replica.session_key(context, session_id).await?;
         let key = key.ok_or_else(|| Rejection::no_session(session_id))?;
         ids = ids.map(|id| format!("{prefix}:{:.32}", hex(&key.digest(id.as_bytes()))));
     }
     let session_id = match session_id {
-        "" => scope.node.jobs.enter_jobs(context, "").await?,
+        "" => scope.node.jobs.resolve_session(context, "").await?,
         id => id.to_owned(),
     };
     let prefix = prefix.to_owned();
-    let read = replica.read_blocking(move |state| {
-        state.with_view(|state| {
-            let session = state.session(&session_id).map_err(invalid_data)?;
-            session.map_or(Ok(Vec::new()), |session| {
-                state.answered_ids(&session, &prefix)
-            })
-        })
+    let read = replica.read_view(move |_, rows| match rows.session(&session_id)? {
+        Some(session) => Ok(rows.answered_ids(&session, &prefix)?),
+        None => Ok(Vec::new()),
     });
     let known = read.await?;
     let [by_text, by_value] = ids;

@@ -15,7 +15,7 @@ use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, KEY};
 use super::input::{self, Input, Options};
 use super::output::Output;
 use super::problem::Problem;
-use crate::gate::TokenEnd;
+use crate::gate::Revocation;
 use crate::services::serve::Method;
 
 /// After these paths, the name of a tool can follow instead of the parameter `tool`.
@@ -33,7 +33,7 @@ const PROMISES: [&str; 6] = [
 ];
 
 type Served = Result<BoxFuture<'static, Result<Response>>>;
-type Serve = dyn Fn(Caller, &str, Bytes, TokenEnd) -> Served + Send + Sync;
+type Serve = dyn Fn(Caller, &str, Bytes, Revocation) -> Served + Send + Sync;
 
 pub(super) struct Route {
     pub(super) verb: &'static str,
@@ -66,7 +66,7 @@ impl Route {
         F: Future<Output = Result<O>> + Send + 'static,
     {
         let options = Options::of::<Q>();
-        let serve = move |caller, query: &str, body, mut end: TokenEnd| -> Served {
+        let serve = move |caller, query: &str, body, mut end: Revocation| -> Served {
             let query = input::query(&options.normalize(query))?;
             let output = Box::pin(handle(caller, query, B::read(body)?));
             Ok(Box::pin(async move {
@@ -92,7 +92,13 @@ impl Route {
         }
     }
 
-    pub(super) fn serve(&self, caller: Caller, query: &str, body: Bytes, end: TokenEnd) -> Served {
+    pub(super) fn serve(
+        &self,
+        caller: Caller,
+        query: &str,
+        body: Bytes,
+        end: Revocation,
+    ) -> Served {
         (self.serve)(caller, query, body, end)
     }
 

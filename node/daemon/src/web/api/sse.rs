@@ -17,7 +17,7 @@ use super::input::truth;
 use super::output::Output;
 use super::problem::Problem;
 use crate::failure::ErrorKind;
-use crate::gate::TokenEnd;
+use crate::gate::Revocation;
 use crate::web::event_stream;
 
 /// Proxies close silent connections, and clients take silence for a dead node.
@@ -112,7 +112,7 @@ fn encode(name: Option<&str>, id: Option<String>, data: &impl Serialize) -> sse:
 }
 
 impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
-    fn respond(self, end: TokenEnd) -> Response {
+    fn respond(self, end: Revocation) -> Response {
         let (has_effect, needs_id) = (self.has_effect, self.is_for_event_source);
         let encoded = stream::unfold(Some((self.events, end, None)), move |state| async move {
             let (mut events, mut end, mut last_id) = state?;

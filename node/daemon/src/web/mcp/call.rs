@@ -25,7 +25,7 @@ use super::response::{Envelope, Fault, JSON_WAIT_MAX, Running, SILENCE_MAX, Upda
 use super::tasks::{self, Task};
 use super::{Answer, Endpoint, arguments, sessions, tools};
 use crate::gate::Admission;
-use crate::replica::VerifiedUser;
+use crate::request::VerifiedUser;
 use crate::services::bridge::tools::{execute_streaming_tool, execute_tool};
 use crate::services::serve::Method;
 use crate::web::client::{WebClient, bridge_method};

@@ -38,7 +38,7 @@ use self::mirrors::Mirrors;
 use self::response::{
     Accepted, Envelope, Fault, JSON_WAIT_MAX, Running, json_response, late_json, server_info,
 };
-use crate::gate::{Visitor, WebGate};
+use crate::gate::{WebCaller, WebGate};
 use crate::services::Node;
 use crate::web::client::WebClient;
 
@@ -100,7 +100,7 @@ impl Endpoint {
     async fn answer(
         &self,
         headers: &HeaderMap,
-        visitor: Visitor,
+        visitor: WebCaller,
         message: Message,
         accepted: Accepted,
     ) -> Result<Answer, Fault> {
@@ -120,7 +120,7 @@ impl Endpoint {
     async fn request(
         &self,
         headers: &HeaderMap,
-        visitor: Visitor,
+        visitor: WebCaller,
         (id, mut message): (String, Message),
         accepted: Accepted,
     ) -> Result<Answer, Fault> {
@@ -172,7 +172,12 @@ impl Endpoint {
         })
     }
 
-    async fn serve_one(&self, headers: &HeaderMap, visitor: Visitor, message: Message) -> Response {
+    async fn serve_one(
+        &self,
+        headers: &HeaderMap,
+        visitor: WebCaller,
+        message: Message,
+    ) -> Response {
         let accepted = Accepted::of(headers);
         match self.answer(headers, visitor, message, accepted).await {
             Ok(Answer::Nothing) => StatusCode::ACCEPTED.into_response(),
@@ -193,7 +198,7 @@ impl Endpoint {
     async fn serve_batch(
         self: Arc<Self>,
         headers: HeaderMap,
-        visitor: Visitor,
+        visitor: WebCaller,
         messages: Vec<Message>,
     ) -> Response {
         let mut all = Box::pin(async move {
@@ -213,7 +218,7 @@ impl Endpoint {
     async fn answer_whole(
         &self,
         headers: &HeaderMap,
-        visitor: Visitor,
+        visitor: WebCaller,
         message: Message,
     ) -> Option<String> {
         match self

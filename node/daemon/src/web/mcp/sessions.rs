@@ -13,7 +13,8 @@ use tonic::Status;
 
 use super::content::Content;
 use super::{ANNOTATIONS, random_id};
-use crate::replica::{VerifiedUser, is_sealed};
+use crate::replica::is_sealed;
+use crate::request::VerifiedUser;
 use crate::services::Node;
 use crate::services::bridge::sessions::{cleanup_session, initialize_session};
 use crate::services::serve::Method;

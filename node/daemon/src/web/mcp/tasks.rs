@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use serde_json::{Value as Json, json};
-use snakepit_machine::RowsExt as _;
+use snakepit_client::JobId;
 use snakepit_machine::evolve::ENDED_JOBS_KEPT_MS;
 use snakepit_machine::wording::without_hint;
+use snakepit_machine::{JobState, RowsExt as _};
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
 use snakepit_proto::headers;
 use snakepit_proto::session::{CancelJobsRequest, CommitRequest, GetJobRequest, Job};
@@ -21,9 +22,9 @@ use super::content::Content;
 use super::message::{Params, TASKS_EXTENSION};
 use super::response::{Envelope, Fault, JSON_WAIT_MAX};
 use super::{ANNOTATIONS, random_id};
-use crate::jobs::{response_of, submit_of};
+use crate::jobs::{JobExt as _, get_job_request, response_of, split_job_id, submit_of};
 use crate::messages::convert::expires_ms;
-use crate::replica::VerifiedUser;
+use crate::request::VerifiedUser;
 use crate::services::serve::Method;
 use crate::services::{Node, jobs};
 use crate::web::client::{WebClient, jobs_method};
@@ -70,8 +71,7 @@ pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
 pub(super) struct Task<'a> {
     client: &'a WebClient,
     user: Option<&'a Arc<VerifiedUser>>,
-    session_id: String,
-    name: String,
+    id: JobId,
 }
 
 impl<'a> Task<'a> {
@@ -87,15 +87,11 @@ impl<'a> Task<'a> {
             submits: vec![submit_of(call, name.clone())],
             ..CommitRequest::default()
         };
-        let response = client.request(user, (COMMIT, true), request, jobs::control::commit_jobs);
+        let response = client.request(user, (COMMIT, true), request, jobs::commit_jobs);
         let response = response.await;
         let response = response.map_err(|status| with_job_hint(&client.node, status))?;
-        Ok(Self {
-            client,
-            user,
-            session_id: response.session_id,
-            name,
-        })
+        let id = JobId::new(name, response.session_id);
+        Ok(Self { client, user, id })
     }
 
     fn with_id(
@@ -103,13 +99,10 @@ impl<'a> Task<'a> {
         user: Option<&'a Arc<VerifiedUser>>,
         id: &str,
     ) -> Result<Self, Status> {
-        match id.split_once('@') {
-            Some((name, session_id)) if !name.is_empty() && !session_id.is_empty() => Ok(Self {
-                client,
-                user,
-                session_id: session_id.to_owned(),
-                name: name.to_owned(),
-            }),
+        match split_job_id(id) {
+            Some(id) if !id.name.is_empty() && !id.session.is_empty() => {
+                Ok(Self { client, user, id })
+            }
             _ => Err(Status::not_found(format!(
                 "there is no job {id:.100}; hint: pass the whole id, which has the form NAME@SESSION"
             ))),
@@ -131,19 +124,13 @@ impl<'a> Task<'a> {
         Ok((task, limit))
     }
 
-    fn id(&self) -> String {
-        format!("{}@{}", self.name, self.session_id)
-    }
-
     async fn get(&self, wait: Duration) -> Result<Job, Status> {
         let request = GetJobRequest {
-            session_id: self.session_id.clone(),
-            name: self.name.clone(),
             wait_ms: wait.as_millis() as u64,
-            ..GetJobRequest::default()
+            ..get_job_request(&self.id)
         };
         self.client
-            .request(self.user, (GET, true), request, jobs::progress::get_job)
+            .request(self.user, (GET, true), request, jobs::get_job)
             .await
     }
 
@@ -158,7 +145,7 @@ impl<'a> Task<'a> {
         loop {
             let left = limit.saturating_sub(began_at.elapsed());
             let job = match self.get(left.min(JSON_WAIT_MAX)).await {
-                Ok(job) if !is_open(&job) => return Ok(self.result(job)),
+                Ok(job) if !job.is_open() => return Ok(self.result(job)),
                 Ok(job) => job,
                 // After a mere error, a model would call the tool again.
                 Err(status) if is_passing(&status) => {
@@ -176,8 +163,7 @@ impl<'a> Task<'a> {
     fn unfinished(&self, state: &str, status: &str) -> Content {
         let next = how_to_wait(&self.client.node);
         let message = format!("The tool has not finished. Do not call it again. {next}");
-        let value =
-            json!({"job_id": self.id(), "state": state, "status": status, "message": message});
+        let value = json!({"job_id": self.id.to_string(), "state": state, "status": status, "message": message});
         Content::of_json(&value.to_string())
     }
 
@@ -191,7 +177,7 @@ impl<'a> Task<'a> {
     /// The task of a job that was just submitted. It cannot fail, because after an error the client would lack the id.
     pub(super) fn created(&self) -> Json {
         let now_ms = wall_clock_ms();
-        let mut task = describe(&self.id(), "working", now_ms, now_ms);
+        let mut task = describe(&self.id.to_string(), "working", now_ms, now_ms);
         task["ttlMs"] = self.ttl_ms(now_ms, None).into();
         task
     }
@@ -199,7 +185,7 @@ impl<'a> Task<'a> {
     /// How long after its creation the job is kept at least. `None` if this node does not have its session yet.
     fn ttl_ms(&self, created_ms: u64, ended_ms: Option<u64>) -> Option<u64> {
         let (rows, now_ms) = (self.client.node.replica.state.rows(), wall_clock_ms());
-        let session = rows.session(&self.session_id).ok()??;
+        let session = rows.session(&self.id.session).ok()??;
         let session_end_ms = match ended_ms {
             Some(_) => expires_ms(&session, &rows, now_ms).ok()?,
             // An open job keeps its session, and its end is a use.
@@ -212,14 +198,14 @@ impl<'a> Task<'a> {
     /// The result of `tasks/get`. A failed job is a completed task, because `failed` is only for errors of the protocol.
     async fn state(&self) -> Result<String, Status> {
         let job = self.get(Duration::ZERO).await?;
-        let status = match job.state.as_str() {
-            _ if is_open(&job) => "working",
-            "cancelled" => "cancelled",
+        let status = match JobState::from_name(&job.state) {
+            _ if job.is_open() => "working",
+            Some(JobState::Cancelled) => "cancelled",
             _ => "completed",
         };
         let updated_ms = job.submitted_ms.max(job.started_ms).max(job.ended_ms);
-        let mut task = describe(&self.id(), status, job.submitted_ms, updated_ms);
-        let ended_ms = (!is_open(&job)).then_some(job.ended_ms);
+        let mut task = describe(&self.id.to_string(), status, job.submitted_ms, updated_ms);
+        let ended_ms = (!job.is_open()).then_some(job.ended_ms);
         task["ttlMs"] = self.ttl_ms(job.submitted_ms, ended_ms).into();
         if status != "completed" {
             task["statusMessage"] = status_message(&job).into();
@@ -232,11 +218,11 @@ impl<'a> Task<'a> {
 
     async fn cancel(&self) -> Result<(), Status> {
         let request = CancelJobsRequest {
-            session_id: self.session_id.clone(),
-            names: vec![self.name.clone()],
+            session_id: self.id.session.clone(),
+            names: vec![self.id.name.clone()],
             position: 0,
         };
-        let cancel = jobs::control::cancel_jobs;
+        let cancel = jobs::cancel_jobs;
         let response = self
             .client
             .request(self.user, (CANCEL, true), request, cancel);
@@ -321,10 +307,6 @@ fn with_job_hint(node: &Node, status: Status) -> Status {
     Status::unknown(format!(
         "{reason}; hint: The tool may be running with the job_id {id}. {next} Call the tool again only if there is no such job."
     ))
-}
-
-fn is_open(job: &Job) -> bool {
-    matches!(job.state.as_str(), "waiting" | "ready" | "running")
 }
 
 fn is_passing(status: &Status) -> bool {

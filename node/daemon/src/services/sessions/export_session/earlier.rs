@@ -13,7 +13,7 @@ use snakepit_storage::state_store::{ListCursor, PastSession};
 use super::{ExportBuilder, Parts};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::last_rules::{Earlier, LastRules};
+use crate::replica::last_rules::{LastRules, PastVariable};
 use crate::services::{Reply, Scope};
 
 pub(super) async fn read(
@@ -34,8 +34,8 @@ pub(super) async fn read(
         .subjects
         .copy_past_keys(context, &request.session_id)
         .await?;
-    let read = replica.read_blocking(move |state| Ok(export(state, &request, &view, parts)));
-    Ok((barrier.index, read.await??))
+    let read = replica.read_blocking(move |state| export(state, &request, &view, parts));
+    Ok((barrier.index, read.await?))
 }
 
 fn export(
@@ -87,7 +87,7 @@ fn add_rows(
         match row {
             Row::Variable(row) => {
                 let now = current_rows.variable_named(&id, &row.name)?;
-                let last = last_rules.of(state, Earlier::of(row, past.position))?;
+                let last = last_rules.of(state, PastVariable::of(row, past.position))?;
                 let rules = [
                     row.access_json.as_str(),
                     last.as_str(),

@@ -205,10 +205,10 @@ pub(crate) async fn export_parts(
         let replica = &scope.node.replica;
         let last = match last {
             Ok((_, part)) => Ok(part),
-            Err(failure) => Err(replica.status(replica.explain(failure).await)),
+            Err(failure) => Err(replica.status(replica.explain_expiry(failure).await)),
         };
-        if let (Ok(_), Some(shown)) = (&last, &scope.context.shown) {
-            shown.count_as_read();
+        if let (Ok(_), Some(reads)) = (&last, &scope.context.response_reads) {
+            reads.count_as_read();
         }
         let _ = messages.send(last).await;
     });

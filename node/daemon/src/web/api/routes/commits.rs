@@ -172,7 +172,7 @@ async fn send(
         }
         (None, false) => {
             caller
-                .write(session, request, jobs::control::commit_jobs)
+                .write(session, request, jobs::commit_jobs)
                 .await?
                 .changed
         }

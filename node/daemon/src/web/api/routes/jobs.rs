@@ -6,6 +6,7 @@ use axum::Json;
 use futures_util::stream::{self, StreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use snakepit_client::JobId;
 use snakepit_machine::{JobState, Rejection, RejectionKind};
 use snakepit_proto::session::{
     self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest, StopJobRequest,
@@ -14,7 +15,7 @@ use snakepit_proto::session::{
 use super::calls::CallResult;
 use super::submits::{Submitted, accepted};
 use crate::failure::{ErrorKind, Failure, unavailable};
-use crate::jobs::response_of;
+use crate::jobs::{JobExt as _, get_job_request, response_of, split_job_id};
 use crate::services::jobs;
 use crate::web::api::Result;
 use crate::web::api::caller::Caller;
@@ -33,43 +34,32 @@ const LOOK_LIMIT_MS: u32 = 5_000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
-pub(super) struct JobId {
-    pub(super) name: String,
-    pub(super) session: String,
-}
+pub(super) struct JobIdParam(#[schemars(with = "String")] pub(super) JobId);
 
-impl TryFrom<String> for JobId {
+impl TryFrom<String> for JobIdParam {
     type Error = &'static str;
 
     fn try_from(id: String) -> Result<Self, Self::Error> {
-        let parts = id
-            .split_once('@')
-            .filter(|(_, session)| !session.is_empty());
-        let (name, session) = parts.ok_or("it must have the form NAME@SESSION")?;
-        Ok(Self {
-            name: name.to_owned(),
-            session: session.to_owned(),
-        })
+        let id = split_job_id(&id).filter(|id| !id.session.is_empty());
+        id.map(Self).ok_or("it must have the form NAME@SESSION")
     }
 }
 
-impl JobId {
+impl JobIdParam {
     async fn read(&self, caller: &Caller, wait_ms: u64, with_submit: bool) -> Result<session::Job> {
         let request = GetJobRequest {
-            session_id: self.session.clone(),
-            name: self.name.clone(),
             wait_ms,
             with_submit,
-            ..Default::default()
+            ..get_job_request(&self.0)
         };
-        caller.read(request, jobs::progress::get_job).await
+        caller.read(request, jobs::get_job).await
     }
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct JobQuery {
-    id: JobId,
+    id: JobIdParam,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -121,15 +111,11 @@ fn arguments(submit: &session::Submit) -> Result<BTreeMap<String, Value>> {
     Ok(arguments)
 }
 
-fn is_open(job: &session::Job) -> bool {
-    JobState::from_name(&job.state).is_some_and(JobState::is_open)
-}
-
 impl Job {
     fn without_values(job: &session::Job) -> Self {
         let submit = job.submit.as_ref().filter(|_| job.refusal.is_empty());
         Self {
-            id: format!("{}@{}", job.name, job.session_id),
+            id: job.id().to_string(),
             tool: job.tool.clone(),
             state: job.state.clone(),
             reason: some(job.reason.clone()),
@@ -153,7 +139,7 @@ impl Job {
 
     pub(super) fn with_values(job: session::Job) -> Self {
         let mut shown = Self::without_values(&job);
-        if is_open(&job) {
+        if job.is_open() {
             let progress = job
                 .progress
                 .map(|value| Value::of_tool(Some(&value), &job.binary_progress));
@@ -174,7 +160,7 @@ impl Job {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GetQuery {
-    id: JobId,
+    id: JobIdParam,
     /// How long to wait for the job to finish. The node responds within 30 s regardless, so check the state.
     #[serde(default)]
     wait_ms: u64,
@@ -184,18 +170,14 @@ pub(super) struct GetQuery {
 }
 
 pub(super) async fn get(caller: Caller, query: GetQuery, (): ()) -> Result<Json<Job>> {
-    Ok(Json(Job::with_values(
-        query
-            .id
-            .read(&caller, query.wait_ms, query.arguments)
-            .await?,
-    )))
+    let job = query.id.read(&caller, query.wait_ms, query.arguments);
+    Ok(Json(Job::with_values(job.await?)))
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FollowQuery {
-    id: JobId,
+    id: JobIdParam,
     /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects, and respond with 204 once it has seen `end`, so that it stops.
     #[serde(default)]
     event_source: bool,
@@ -235,16 +217,14 @@ pub(super) async fn follow(
 /// `None` after the end of the job.
 async fn next_state(
     caller: &Caller,
-    id: &JobId,
+    id: &JobIdParam,
     last: &session::Job,
 ) -> Result<Option<session::Job>> {
-    let is_waiting = last.state == JobState::Waiting.name();
-    let wait_ms = if is_waiting {
-        WAITING_POLL_MS
-    } else {
-        RUNNING_POLL_MS
+    let wait_ms = match last.is_in(JobState::Waiting) {
+        true => WAITING_POLL_MS,
+        false => RUNNING_POLL_MS,
     };
-    while is_open(last) {
+    while last.is_open() {
         let job = match id.read(caller, wait_ms, false).await {
             Err(problem) if problem.0.kind == ErrorKind::Deadline.as_str() => {
                 return Err(unavailable("this node has no contact with a leader").into());
@@ -296,7 +276,7 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job>
         page_token: query.page,
         with_submit: query.arguments,
     };
-    let found = caller.read(request, jobs::list::list_jobs).await?;
+    let found = caller.read(request, jobs::list_jobs).await?;
     page(
         found.jobs.iter().map(Job::without_values).map(Ok),
         found.next_page_token,
@@ -309,18 +289,15 @@ pub(super) struct JobCancelled {
     cancelled: bool,
 }
 
-pub(super) async fn cancel(
-    caller: Caller,
-    JobQuery { id }: JobQuery,
-    (): (),
-) -> Result<Json<JobCancelled>> {
+pub(super) async fn cancel(caller: Caller, query: JobQuery, (): ()) -> Result<Json<JobCancelled>> {
+    let JobIdParam(id) = query.id;
     let request = CancelJobsRequest {
         session_id: id.session.clone(),
         names: vec![id.name],
         position: 0,
     };
     let response = caller
-        .write(&id.session, request, jobs::control::cancel_jobs)
+        .write(&id.session, request, jobs::cancel_jobs)
         .await?;
     Ok(Json(JobCancelled {
         cancelled: !response.cancelled.is_empty(),
@@ -333,33 +310,25 @@ pub(super) struct JobStopped {
     stopped: bool,
 }
 
-pub(super) async fn stop(
-    caller: Caller,
-    JobQuery { id }: JobQuery,
-    (): (),
-) -> Result<Json<JobStopped>> {
+pub(super) async fn stop(caller: Caller, query: JobQuery, (): ()) -> Result<Json<JobStopped>> {
+    let JobIdParam(id) = query.id;
     let request = StopJobRequest {
         session_id: id.session.clone(),
         name: id.name,
         position: 0,
     };
-    let response = caller.write(&id.session, request, jobs::control::stop_job);
+    let response = caller.write(&id.session, request, jobs::stop_job);
     let stopped = response.await?.stopped;
     Ok(Json(JobStopped { stopped }))
 }
 
-pub(super) async fn retry(
-    caller: Caller,
-    JobQuery { id }: JobQuery,
-    (): (),
-) -> Result<Accepted<Submitted>> {
+pub(super) async fn retry(caller: Caller, query: JobQuery, (): ()) -> Result<Accepted<Submitted>> {
+    let JobIdParam(id) = query.id;
     let request = RetryJobRequest {
         session_id: id.session.clone(),
         name: id.name.clone(),
         position: 0,
     };
-    caller
-        .write(&id.session, request, jobs::control::retry_job)
-        .await?;
-    Ok(accepted(format!("{}@{}", id.name, id.session)))
+    caller.write(&id.session, request, jobs::retry_job).await?;
+    Ok(accepted(id.to_string()))
 }

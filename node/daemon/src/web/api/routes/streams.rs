@@ -10,8 +10,9 @@ use snakepit_proto::session::{JobUpdate, StreamJobRequest};
 use tonic::Status;
 
 use super::calls::{CallQuery, CallResult};
-use super::jobs::{Job, JobId};
+use super::jobs::{Job, JobIdParam};
 use crate::calls::CallStream;
+use crate::jobs::split_job_id;
 use crate::services::bridge::tools::stream_tool;
 use crate::services::jobs;
 use crate::web::api::Result;
@@ -33,10 +34,10 @@ pub(super) async fn tool(
             name: name.to_owned(),
             offset: offset.to_owned(),
         };
-        let updates = caller.read(request, jobs::progress::stream_job).await;
+        let updates = caller.read(request, jobs::stream_job).await;
         let updates = updates.map_err(|problem| problem.maybe_done_if(true))?;
         let prefix = format!("{name}@");
-        let events = updates.flat_map(move |update| job_events(update, &prefix));
+        let events = updates.flat_map(move |update| update_events(update, &prefix));
         return Ok(Events::of_call(events.boxed()));
     }
     let mut request = match last.as_deref().map(parse_id).transpose()? {
@@ -68,11 +69,11 @@ pub(super) async fn tool(
             let mut prefix = String::new();
             let events = updates.flat_map(move |update| {
                 if let Ok(update) = &update
-                    && let Some((name, _)) = update.job_id.split_once('@')
+                    && let Some(id) = split_job_id(&update.job_id)
                 {
-                    prefix = format!("{name}@");
+                    prefix = format!("{}@", id.name);
                 }
-                job_events(update, &prefix)
+                update_events(update, &prefix)
             });
             events.boxed()
         }
@@ -99,7 +100,7 @@ fn chunk_event(chunk: Result<ToolChunk, Status>) -> Option<Result<Event<Value>>>
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StreamQuery {
-    id: JobId,
+    id: JobIdParam,
     /// Continue after the event with this id. `Last-Event-ID` takes precedence.
     offset: Option<String>,
     /// For a browser's `EventSource`: report temporary errors as a `problem` event with status 200, so that it reconnects, and respond with 204 once it has seen `end`, so that it stops.
@@ -110,18 +111,18 @@ pub(super) struct StreamQuery {
 pub(super) async fn job(caller: Caller, query: StreamQuery, (): ()) -> Result<Events<Value>> {
     let last = caller.last_event_id(query.offset)?.unwrap_or_default();
     let request = StreamJobRequest {
-        session_id: query.id.session,
-        name: query.id.name,
+        session_id: query.id.0.session,
+        name: query.id.0.name,
         // The stream of a serial tool puts the job's name before it.
         offset: last.rsplit('@').next().unwrap_or_default().to_owned(),
     };
-    let updates = caller.read(request, jobs::progress::stream_job).await?;
-    let events = updates.flat_map(|update| job_events(update, ""));
+    let updates = caller.read(request, jobs::stream_job).await?;
+    let events = updates.flat_map(|update| update_events(update, ""));
     Ok(Events::of_read(events.boxed(), query.event_source))
 }
 
 /// The events of an update. Their ids are their offsets, after `prefix`.
-fn job_events(
+fn update_events(
     update: Result<JobUpdate, Status>,
     prefix: &str,
 ) -> impl Stream<Item = Result<Event<Value>>> + use<> {

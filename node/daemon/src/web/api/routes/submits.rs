@@ -3,6 +3,7 @@
 use percent_encoding::utf8_percent_encode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use snakepit_client::JobId;
 use snakepit_proto::session::{CommitRequest, Submit};
 
 use super::tools::Target;
@@ -120,8 +121,6 @@ pub(super) async fn submit(
         submits: vec![submit],
         ..Default::default()
     };
-    let response = caller
-        .write(&session, request, jobs::control::commit_jobs)
-        .await?;
-    Ok(accepted(format!("{name}@{}", response.session_id)))
+    let response = caller.write(&session, request, jobs::commit_jobs).await?;
+    Ok(accepted(JobId::new(name, response.session_id).to_string()))
 }

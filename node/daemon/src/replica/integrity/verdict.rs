@@ -1,4 +1,4 @@
-//! Decides whose log is correct: the log of most voters.
+//! Decides by majority vote whose event log is correct.
 
 use snakepit_raft::TreeHead;
 use snakepit_storage::tree::Hash;
@@ -16,8 +16,8 @@ pub(crate) enum Verdict {
     Split(Vec<u64>),
 }
 
-/// Compare this node's tree with others of the same size. `others` contains only nodes that are in service.
-pub(crate) fn judge(own: &TreeHead, others: &[TreeHead], voters: usize) -> Verdict {
+/// Compares this node's tree with others of the same size. `others` contains only nodes that are in service.
+pub(crate) fn majority_verdict(own: &TreeHead, others: &[TreeHead], voters: usize) -> Verdict {
     let majority = voters / 2 + 1;
     let fingerprint = |head: &TreeHead| -> (Hash, u64) {
         // Nodes that have applied the same Raft log entry must have the same number of events.
@@ -71,24 +71,39 @@ mod tests {
     #[test]
     fn majority_is_right() {
         let (own, a, b) = (head(1, 1, 9, 5), head(2, 1, 9, 5), head(3, 1, 8, 4));
-        assert_eq!(judge(&own, &[a, b], 3), Verdict::Same);
-        assert_eq!(judge(&own, &[], 3), Verdict::Same);
+        assert_eq!(majority_verdict(&own, &[a, b], 3), Verdict::Same);
+        assert_eq!(majority_verdict(&own, &[], 3), Verdict::Same);
         let (a, b) = (head(2, 2, 9, 5), head(3, 2, 8, 5));
-        assert_eq!(judge(&own, &[a, b], 3), Verdict::Wrong(vec![2, 3]));
+        assert_eq!(
+            majority_verdict(&own, &[a, b], 3),
+            Verdict::Wrong(vec![2, 3])
+        );
         let b = head(3, 1, 8, 5);
-        assert_eq!(judge(&own, &[a, b], 3), Verdict::OthersDiffer(vec![2]));
-        assert_eq!(judge(&own, &[a], 3), Verdict::Split(vec![2]));
+        assert_eq!(
+            majority_verdict(&own, &[a, b], 3),
+            Verdict::OthersDiffer(vec![2])
+        );
+        assert_eq!(majority_verdict(&own, &[a], 3), Verdict::Split(vec![2]));
         // Each node has a different log.
         let b = head(3, 3, 8, 5);
-        assert_eq!(judge(&own, &[a, b], 3), Verdict::Split(vec![2, 3]));
+        assert_eq!(
+            majority_verdict(&own, &[a, b], 3),
+            Verdict::Split(vec![2, 3])
+        );
     }
 
     #[test]
     fn same_entry_requires_same_number_of_events() {
         let own = head(1, 1, 9, 5);
         let (a, b) = (head(2, 1, 9, 6), head(3, 1, 9, 6));
-        assert_eq!(judge(&own, &[a, b], 3), Verdict::Wrong(vec![2, 3]));
+        assert_eq!(
+            majority_verdict(&own, &[a, b], 3),
+            Verdict::Wrong(vec![2, 3])
+        );
         let later = head(3, 1, 10, 7);
-        assert_eq!(judge(&own, &[a, later], 3), Verdict::OthersDiffer(vec![2]));
+        assert_eq!(
+            majority_verdict(&own, &[a, later], 3),
+            Verdict::OthersDiffer(vec![2])
+        );
     }
 }

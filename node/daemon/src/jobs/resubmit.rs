@@ -1,20 +1,21 @@
-//! Submits an ended job again.
+//! Submits a failed or cancelled job again at a user's request, as `snakepit job retry` does. Automatic retries are
+//! decided in `runner::retry`.
 
 use snakepit_machine::{
-    Commit, CommitJobs, ISOLATION_SINCE, JobRow, JobRows as _, JobState, Rejection, RejectionKind,
-    Replace, SERIAL_GUESS, SubmitJob, check_job_name, submit_digest,
+    ISOLATION_SINCE, JobRow, JobRows as _, JobState, Rejection, RejectionKind, Replace,
+    SERIAL_GUESS, SubmitJob, check_job_name, submit_digest,
 };
 
 use super::read::submitted_at;
-use super::submit::digest_for;
+use super::submit::{digest_for, submit_command};
 use super::{Jobs, cron};
 use crate::failure::Failure;
-use crate::replica::RequestContext;
 use crate::replica::job_effects::JobEffect;
+use crate::request::RequestContext;
 
 impl Jobs {
-    /// Submit a failed or cancelled job again, for the caller. Its submitter keeps access. Unless `position` is 0,
-    /// it must be the job of this event.
+    /// Resubmits a job on behalf of the caller. Its original submitter keeps access. A nonzero `position` must be that
+    /// of the job's submit.
     pub(crate) async fn retry_job(
         &self,
         context: &RequestContext,
@@ -22,21 +23,21 @@ impl Jobs {
         name: &str,
         position: u64,
     ) -> Result<u64, Failure> {
+        let replica = &self.replica;
         check_job_name(name)?;
-        // An earlier attempt of the request may have opened the job, which refuses this one. It can do so at any moment.
-        let (index, answer) = match self.replica.stored_answer(context, session_id).await? {
+        // An earlier try of this request may reopen the job at any moment, which would make this one fail.
+        let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
             None => match self.submit_again(context, session_id, name, position).await {
-                Err(refusal @ Failure::Rejected(_)) => self
-                    .replica
-                    .stored_answer(context, session_id)
-                    .await?
-                    .ok_or(refusal)?,
+                Err(refusal @ Failure::Rejected(_)) => {
+                    let stored = replica.stored_answer(context, session_id).await?;
+                    stored.ok_or(refusal)?
+                }
                 result => return result,
             },
         };
         let effects = vec![JobEffect::retry(name, position)];
-        self.replica
+        replica
             .check_job_effects(session_id, (&context.origin, &answer), effects)
             .await?;
         Ok(index)
@@ -49,17 +50,16 @@ impl Jobs {
         name: &str,
         position: u64,
     ) -> Result<u64, Failure> {
+        let replica = &self.replica;
         let (id, name) = (session_id.to_owned(), name.to_owned());
-        let read = self
-            .replica
-            .read_session(context, session_id, move |state, _, _| {
-                let job = state.with_view(|rows| rows.job(&id, &name))?;
-                let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
-                Ok((submitted_at(state, job.submitted)?, job))
-            });
+        let read = replica.read_session(context, session_id, move |state, _, _| {
+            let job = state.with_view(|rows| rows.job(&id, &name))?;
+            let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
+            Ok((submitted_at(state, job.submitted)?, job))
+        });
         let (_, (submitted, job)) = read.await?;
         // The new job is the caller's, who can then see its arguments.
-        self.check_sees_values(context, &job)?;
+        self.check_may_read_values(context, &job)?;
         if ![0, job.submitted].contains(&position) {
             return Err(Rejection::new(RejectionKind::Conflict, format!(
                 "job {} was submitted again meanwhile, so nothing was changed; hint: check its current state",
@@ -68,16 +68,12 @@ impl Jobs {
             .into());
         }
         check_can_retry(&job)?;
-        let (mut common, principal) = (
-            self.common_fields(context, session_id).await?,
-            &context.origin.principal.name,
-        );
+        let mut common = self.common_fields(context, session_id).await?;
+        let principal = &context.origin.principal.name;
         let is_same_caller = common.user == job.user && *principal == job.principal.name;
         let digest = submit_digest(&submitted.digest);
         if job.serial && submitted.metadata.contains_key(SERIAL_GUESS) {
-            common
-                .metadata
-                .insert(SERIAL_GUESS.to_owned(), String::new());
+            common.metadata.insert(SERIAL_GUESS.into(), String::new());
         }
         let again = SubmitJob {
             name: submitted.name,
@@ -99,21 +95,14 @@ impl Jobs {
             },
             cron: submitted.cron,
             // Earlier versions would refuse the retry if one of these jobs is no longer stored.
-            when_ended: match self.replica.machine_version() {
+            when_ended: match replica.machine_version() {
                 ISOLATION_SINCE.. => submitted.when_ended,
                 _ => Vec::new(),
             },
             ..common
         };
-        let body = CommitJobs {
-            commit: Commit {
-                session_id: session_id.to_owned(),
-                ..Commit::default()
-            },
-            submit: vec![again],
-            end: None,
-        };
-        Ok(self.replica.commit_jobs(context, body).await?.0)
+        let body = submit_command(session_id, vec![again]);
+        Ok(replica.commit_jobs(context, body).await?.0)
     }
 }
 

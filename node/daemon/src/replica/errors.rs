@@ -1,25 +1,42 @@
-//! Tells the callers of an expired session when it ended, and how to get it back.
-
-use std::io;
+//! Adds what the replica knows to errors: the leader's address, and when a missing session expired.
 
 use snakepit_machine::{Payload, stored};
+use snakepit_proto::headers;
 use snakepit_report::format::time;
 use snakepit_storage::StateStore;
+use tonic::{Code, Status};
 
 use super::Replica;
-use crate::failure::{Failure, invalid_data};
+use crate::failure::Failure;
+use crate::replica::events::decode_event;
 
 impl Replica {
-    /// Completes the error for a missing session if it has expired. Only such errors read something: one event.
-    pub(crate) async fn explain(&self, failure: Failure) -> Failure {
+    /// Converts a failure to a gRPC status. If another node may serve the request, it contains the address of the leader.
+    pub(crate) fn status(&self, failure: Failure) -> Status {
+        let is_remote = matches!(failure, Failure::Remote(_));
+        let mut status = failure.into_status();
+        if status.code() == Code::Unavailable && !is_remote {
+            let group = self.group.status();
+            let address = group
+                .leader
+                .and_then(|leader| Some(group.address_of(leader)?.client.clone()));
+            if let Some(value) = address.and_then(|address| address.parse().ok()) {
+                status.metadata_mut().insert(headers::LEADER, value);
+            }
+        }
+        status
+    }
+
+    /// If a session is missing because it expired, adds when that happened and how to get it back. Reads one event.
+    pub(crate) async fn explain_expiry(&self, failure: Failure) -> Failure {
         self.explain_with(failure, |position| {
             format!("`snakepit session fork ID --at {position} --as ID` brings it back")
         })
         .await
     }
 
-    /// Like [`Self::explain`], for a request about existing jobs. A fork would not have them.
-    pub(crate) async fn explain_for_jobs(&self, failure: Failure) -> Failure {
+    /// Like [`Self::explain_expiry`], for a request about existing jobs. A fork would not have them.
+    pub(crate) async fn explain_expiry_for_jobs(&self, failure: Failure) -> Failure {
         let hint = "its jobs have expired with it; `snakepit job show` still reads them from the event log";
         self.explain_with(failure, |_| hint.to_owned()).await
     }
@@ -48,11 +65,11 @@ impl Replica {
 }
 
 /// When a session has expired, and the last position at which it existed. `None` if it has not.
-fn expiry(state: &StateStore, session_id: &str) -> io::Result<Option<(u64, u64)>> {
+fn expiry(state: &StateStore, session_id: &str) -> Result<Option<(u64, u64)>, Failure> {
     let Some(last) = state.last_session_event(session_id)? else {
         return Ok(None);
     };
-    let event = snakepit_proto::events::decode(&last.bytes).map_err(invalid_data)?;
+    let event = decode_event(&last)?;
     Ok(match event.payload {
         Payload::SessionExpired(stored::SessionExpired { deadline_ms }) => {
             Some((deadline_ms, event.position - 1))

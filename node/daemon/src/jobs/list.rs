@@ -1,22 +1,23 @@
-//! Lists jobs: first the open ones, and then the ended ones.
+//! Lists jobs in pages: open jobs first, then finished ones. A page is limited by count, by size and by the rows
+//! scanned.
 
 use std::io;
 use std::sync::Arc;
 
+use snakepit_client::JobId;
 use snakepit_machine::{
     ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobRow, JobRows as _, JobState, Rejection, RowsExt as _,
     attempt_node,
 };
-use snakepit_proto::session::{ListJobsRequest, ListJobsResponse, ToolJobs};
+use snakepit_proto::session::{Job, ListJobsRequest, ListJobsResponse, ToolJobs};
 use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
-use super::reasons;
+use super::Jobs;
+use super::read::job_message;
 use crate::failure::Failure;
-use crate::jobs::job_state;
-use crate::replica::{JOBS_PREFIX, VerifiedUser};
-use crate::services::room::Room;
-use crate::services::rows::page_size;
-use crate::services::{Reply, Scope};
+use crate::jobs::split_job_id;
+use crate::messages::pages::{ResponseBudget, page_size};
+use crate::request::{JOBS_PREFIX, RequestContext, VerifiedUser};
 
 /// In a filter, this stands for all states of open jobs.
 const OPEN: &str = "open";
@@ -29,75 +30,70 @@ const TOOLS_MAX: usize = 1_000;
 /// Maximum size of the jobs on a page, in bytes.
 const PAGE_BYTES: usize = 2 << 20;
 
-pub(crate) async fn list_jobs(scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
-    let (node, context) = (&scope.node, &scope.context);
-    if !request.session_id.is_empty() {
-        node.jobs.enter_jobs(context, &request.session_id).await?;
-    } else if context.call.is_some() {
-        return Err(Failure::denied(
-            "a tool cannot list the jobs of all sessions; hint: name its session".into(),
-        ));
+impl Jobs {
+    /// Reads one page. Also returns the states that the request selects.
+    ///
+    /// A prefetched job has a running attempt but is shown as ready, so a page of ready jobs includes running ones. The
+    /// caller must find out which have really started, and remove those unless `Running` is selected.
+    pub(crate) async fn list_jobs(
+        &self,
+        context: &RequestContext,
+        request: ListJobsRequest,
+    ) -> Result<(u64, ListJobsResponse, Vec<JobState>), Failure> {
+        if !request.session_id.is_empty() {
+            self.resolve_session(context, &request.session_id).await?;
+        } else if context.call.is_some() {
+            return Err(Failure::denied(
+                "a tool cannot list the jobs of all sessions; hint: name its session".into(),
+            ));
+        }
+        let selected = states(&request.states)?;
+        let mut states = selected.clone();
+        states.extend(
+            selected
+                .contains(&JobState::Ready)
+                .then_some(JobState::Running),
+        );
+        // The other half of the message is for the tools, and for the reasons that are added later.
+        let bytes_max = PAGE_BYTES.min(context.message_bytes_max / 2);
+        let search = Search {
+            state: self.replica.state.clone(),
+            states,
+            size: page_size("page_size", request.page_size, PAGE_SIZE)?,
+            user: context.user.clone(),
+            bytes_max,
+            request,
+        };
+        let barrier = self.replica.barrier(context).await?;
+        let read = self
+            .replica
+            .read_view(move |_, rows| search.page(rows, barrier.time_ms));
+        let (mut page, sources) = read.await?;
+        // Add the arguments, and leave the jobs that no longer fit for the next page.
+        let mut budget = ResponseBudget::new(bytes_max);
+        for (number, mut source) in sources.into_iter().enumerate() {
+            // Listings don't include results.
+            Arc::make_mut(&mut source.row).ending = None;
+            let read = (source.row, std::mem::take(&mut page.jobs[number]));
+            let job = self.add_submit_and_result(context, &source.subject, read);
+            page.jobs[number] = job.await?;
+            if !budget.take(&page.jobs[number]) {
+                page.jobs.truncate(number);
+                page.next_page_token = source.token;
+                break;
+            }
+        }
+        Ok((barrier.index, page, selected))
     }
-    let (mut states, size) = (
-        states(&request.states)?,
-        page_size("page_size", request.page_size, PAGE_SIZE)?,
-    );
-    // A prefetched job has a running attempt, but shows as ready. Both filters select it.
-    let hides_running = states.contains(&JobState::Ready) && !states.contains(&JobState::Running);
-    states.extend(hides_running.then_some(JobState::Running));
-    let search = Search {
-        state: node.replica.state.clone(),
-        states,
-        size,
-        user: context.user.clone(),
-        // The other half is for the tools, and for the reasons that are added later.
-        bytes_max: PAGE_BYTES.min(context.message_bytes_max / 2),
-        request,
-    };
-    let bytes_max = search.bytes_max;
-    let barrier = node.replica.barrier(context).await?;
-    let read = node
-        .replica
-        .read_blocking(move |state| Ok(state.with_view(|rows| search.page(rows, barrier.time_ms))));
-    let (mut page, sources) = read.await??;
-    add_submits(&scope, &mut page, sources, Room::new(bytes_max)).await?;
-    reasons::add(node, &mut page.jobs).await?;
-    page.jobs
-        .retain(|job| !hides_running || job.state != JobState::Running.name());
-    Ok((barrier.index, page))
 }
 
-/// What it takes to add the arguments to a job on a page.
-struct Source {
+/// What is needed to add the arguments to a listed job.
+struct ArgumentSource {
     row: Arc<JobRow>,
-    /// Of its session.
+    /// The subject of its session.
     subject: String,
     /// The token of a page that begins with it.
     token: String,
-}
-
-/// Add the arguments to the jobs, and leave those that no longer fit to the next page.
-async fn add_submits(
-    scope: &Scope,
-    page: &mut ListJobsResponse,
-    sources: Vec<Source>,
-    mut room: Room,
-) -> Result<(), Failure> {
-    for (number, mut source) in sources.into_iter().enumerate() {
-        // Lists have no results.
-        Arc::make_mut(&mut source.row).ending = None;
-        let read = (source.row, std::mem::take(&mut page.jobs[number]));
-        let jobs = &scope.node.jobs;
-        page.jobs[number] = jobs
-            .add_submit_and_result(&scope.context, &source.subject, read)
-            .await?;
-        if !room.take(&page.jobs[number]) {
-            page.jobs.truncate(number);
-            page.next_page_token = source.token;
-            break;
-        }
-    }
-    Ok(())
 }
 
 fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
@@ -122,7 +118,7 @@ fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
         .collect())
 }
 
-/// The place of a job in the list. A page begins after it.
+/// A job's position in the listing. A page starts after it.
 #[derive(Debug, Default, PartialEq)]
 struct Cursor {
     /// Only ended jobs have one.
@@ -133,10 +129,7 @@ struct Cursor {
 
 impl Cursor {
     fn token(&self) -> String {
-        let epoch = self
-            .epoch
-            .map(|epoch| epoch.to_string())
-            .unwrap_or_default();
+        let epoch = self.epoch.map_or(String::new(), |epoch| epoch.to_string());
         format!("{epoch}/{}@{}", self.name, self.session_id)
     }
 
@@ -145,17 +138,17 @@ impl Cursor {
             return Some(Self::default());
         }
         let (epoch, id) = token.split_once('/')?;
-        let (name, session_id) = id.split_once('@')?;
+        let JobId { name, session } = split_job_id(id)?;
         let epoch = (!epoch.is_empty()).then(|| epoch.parse());
-        let fits = name.len() <= JOB_NAME_BYTES_MAX && session_id.len() <= ID_BYTES_MAX;
+        let fits = name.len() <= JOB_NAME_BYTES_MAX && session.len() <= ID_BYTES_MAX;
         fits.then_some(Self {
             epoch: epoch.transpose().ok()?,
-            session_id: session_id.to_owned(),
-            name: name.to_owned(),
+            session_id: session,
+            name,
         })
     }
 
-    /// The place after all jobs of a session, among the open or among the ended ones.
+    /// The position after all of a session's open jobs, or all of its finished ones.
     fn after_session(session_id: &str, has_ended: bool) -> Self {
         Self {
             epoch: has_ended.then_some(u64::MAX),
@@ -166,7 +159,7 @@ impl Cursor {
 }
 
 /// Jobs with their epochs.
-type Found<'a> = Box<dyn Iterator<Item = io::Result<(Option<u64>, Arc<JobRow>)>> + 'a>;
+type JobIter<'a> = Box<dyn Iterator<Item = io::Result<(Option<u64>, Arc<JobRow>)>> + 'a>;
 
 struct Search {
     state: Arc<StateStore>,
@@ -182,7 +175,7 @@ impl Search {
         &self,
         rows: &StateView<'_>,
         now_ms: u64,
-    ) -> Result<(ListJobsResponse, Vec<Source>), Failure> {
+    ) -> Result<(ListJobsResponse, Vec<ArgumentSource>), Failure> {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
         let cursor = Cursor::of_token(token).ok_or_else(|| {
             Failure::Invalid(
@@ -190,20 +183,15 @@ impl Search {
                     .into(),
             )
         })?;
-        let mut page = ListJobsResponse::default();
+        let (mut page, user) = (ListJobsResponse::default(), self.user.as_ref());
         if !session_id.is_empty() {
             let session = rows.session(session_id)?;
             let is_alive = session.map(|session| rows.is_alive(&*session, now_ms));
-            // Callers do not create the sessions for jobs without one.
+            // Jobs sessions are created on demand, so a missing one is just empty.
             if is_alive.transpose()? != Some(true) && !session_id.starts_with(JOBS_PREFIX) {
                 return Err(Rejection::no_session(session_id).into());
             }
-        } else if token.is_empty()
-            && self
-                .user
-                .as_ref()
-                .is_none_or(|user| user.sessions.is_empty())
-        {
+        } else if token.is_empty() && user.is_none_or(|user| user.sessions.is_empty()) {
             for tool in rows.tools_with_jobs()?.take(TOOLS_MAX) {
                 let (tool, jobs) = tool?;
                 page.tools.push(ToolJobs {
@@ -213,7 +201,7 @@ impl Search {
                     running: jobs.running,
                 });
             }
-            Room::new(self.bytes_max / 2).shorten(&mut page.tools);
+            ResponseBudget::new(self.bytes_max / 2).shorten(&mut page.tools);
         }
         let sources = self.fill(rows, cursor, &mut page)?;
         Ok((page, sources))
@@ -224,8 +212,9 @@ impl Search {
         rows: &StateView<'_>,
         mut cursor: Cursor,
         page: &mut ListJobsResponse,
-    ) -> Result<Vec<Source>, Failure> {
-        let (mut room, mut searched, mut sources) = (Room::new(self.bytes_max), 0, Vec::new());
+    ) -> Result<Vec<ArgumentSource>, Failure> {
+        let (mut budget, mut searched, mut sources) =
+            (ResponseBudget::new(self.bytes_max), 0, Vec::new());
         let mut found = self.find(rows, &cursor)?;
         loop {
             let Some((epoch, row)) = found.next().transpose()? else {
@@ -239,32 +228,23 @@ impl Search {
                 found = self.find(rows, &cursor)?;
                 continue;
             };
-            if self
-                .user
-                .as_ref()
-                .is_some_and(|user| !user.may_use_jobs(&row.session_id))
-            {
-                // No page ends here, because its token would name a session of others.
-                found = self.find(
-                    rows,
-                    &Cursor::after_session(&row.session_id, epoch.is_some()),
-                )?;
+            if !self.may_list(&row.session_id) {
+                // Never end a page here, because its token would reveal another user's session.
+                let after = Cursor::after_session(&row.session_id, epoch.is_some());
+                found = self.find(rows, &after)?;
                 continue;
             }
-            let job = self
-                .selects(&row)
-                .then(|| job_state(rows, &row))
-                .transpose()?;
-            let is_full = job
-                .as_ref()
-                .is_some_and(|job| page.jobs.len() == self.size || !room.take(job));
+            let job = self.selects(&row).then(|| job_message(rows, &row));
+            let job = job.transpose()?;
+            let overflows = |job: &Job| page.jobs.len() == self.size || !budget.take(job);
+            let is_full = job.as_ref().is_some_and(overflows);
             if is_full || searched == SEARCHED_MAX {
                 page.next_page_token = cursor.token();
                 return Ok(sources);
             }
             if self.request.with_submit && job.is_some() {
                 let session = rows.session(&row.session_id)?;
-                sources.push(Source {
+                sources.push(ArgumentSource {
                     row: row.clone(),
                     subject: session.map(|it| it.subject.clone()).unwrap_or_default(),
                     token: cursor.token(),
@@ -284,8 +264,13 @@ impl Search {
         self.states.contains(&row.state()) && ["", &row.tool].contains(&&*self.request.tool)
     }
 
+    fn may_list(&self, session_id: &str) -> bool {
+        let user = self.user.as_ref();
+        user.is_none_or(|user| user.may_use_jobs(session_id))
+    }
+
     /// The open jobs after a place, or the ended ones, as far as the request can select them.
-    fn find<'a>(&self, rows: &'a StateView<'_>, after: &Cursor) -> Result<Found<'a>, Failure> {
+    fn find<'a>(&self, rows: &'a StateView<'_>, after: &Cursor) -> Result<JobIter<'a>, Failure> {
         let session_id = Some(&*self.request.session_id).filter(|id| !id.is_empty());
         let wants = |is_wanted: fn(JobState) -> bool| {
             self.request.node == 0 && self.states.iter().copied().any(is_wanted)
@@ -315,18 +300,13 @@ impl Search {
             let node = self.request.node;
             if (node == 0 || attempt_node(&call_id) == Some(node))
                 && ["", &session_id].contains(&&*self.request.session_id)
-                && self
-                    .user
-                    .as_ref()
-                    .is_none_or(|user| user.may_use_jobs(&session_id))
+                && self.may_list(&session_id)
                 && (&session_id, &name) > (&after.session_id, &after.name)
             {
                 jobs.extend(rows.open_job(&session_id, &name)?);
             }
         }
-        jobs.sort_by(|one, other| {
-            (&one.session_id, &one.name).cmp(&(&other.session_id, &other.name))
-        });
+        jobs.sort_by(|a, b| (&a.session_id, &a.name).cmp(&(&b.session_id, &b.name)));
         Ok(jobs)
     }
 }

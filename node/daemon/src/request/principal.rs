@@ -2,20 +2,20 @@
 
 use snakepit_machine::Principal;
 
-use super::options::RequestOptions;
+use super::RequestOptions;
 
 /// The principal of a request. `node_user` is the Unix user who runs the node, if it serves only that user.
-pub(super) fn of_request(options: &RequestOptions, node_user: Option<&str>) -> Principal {
+pub(crate) fn request_principal(options: &RequestOptions, node_user: Option<&str>) -> Principal {
     match (&options.call, &options.user) {
-        (Some(call), _) => of_call(&call.principal, node_user),
+        (Some(call), _) => call_principal(&call.principal, node_user),
         (None, Some(user)) => user.principal(&options.principal),
         (None, None) => declared(&options.principal, node_user),
     }
 }
 
-/// The principal who made a tool call. Nodes of earlier releases do not say whether they have verified it. So this node
-/// also accepts the name of the user who runs it, as they do.
-pub(super) fn of_call(principal: &Principal, node_user: Option<&str>) -> Principal {
+/// The principal behind a tool call. Older nodes don't say whether they verified it, so the node's own Unix user is
+/// accepted by name, as they do.
+pub(crate) fn call_principal(principal: &Principal, node_user: Option<&str>) -> Principal {
     if principal.verified {
         return principal.clone();
     }
@@ -94,7 +94,7 @@ mod tests {
                 principal: declared.to_owned(),
                 ..request
             };
-            let Principal { name, verified } = of_request(&options, node_user);
+            let Principal { name, verified } = request_principal(&options, node_user);
             let mark = if verified { "" } else { " (not verified)" };
             assert_eq!(format!("{name}{mark}"), expected, "{caller}: {declared:?}");
         }

@@ -1,4 +1,5 @@
-//! Ends a response when the token of its request ends. This serves all streams: watches, logs and offers of tools.
+//! Ends a response when its request's token expires or is revoked. This covers all streams: watches, logs and tool
+//! offers.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,24 +10,24 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 
-/// Ends together with a token, with the error for its requests.
-pub(crate) type TokenEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
+/// Resolves to an error once a token no longer authorizes a request.
+pub(crate) type Revocation = Pin<Box<dyn Future<Output = Status> + Send>>;
 
 /// A response body that ends with an error when the token ends.
-pub(super) fn until_end(body: Body, end: TokenEnd) -> Body {
-    Body::new(LimitedBody {
+pub(super) fn until_revoked(body: Body, revoked: Revocation) -> Body {
+    Body::new(RevocableBody {
         body,
-        end: Some(end),
+        revoked: Some(revoked),
     })
 }
 
-struct LimitedBody {
+struct RevocableBody {
     body: Body,
-    /// `None` after the token has ended.
-    end: Option<TokenEnd>,
+    /// `None` once it has resolved.
+    revoked: Option<Revocation>,
 }
 
-impl http_body::Body for LimitedBody {
+impl http_body::Body for RevocableBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -34,13 +35,13 @@ impl http_body::Body for LimitedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(end) = &mut self.end else {
+        let Some(revoked) = &mut self.revoked else {
             return Poll::Ready(None);
         };
-        let Poll::Ready(status) = end.as_mut().poll(context) else {
+        let Poll::Ready(status) = revoked.as_mut().poll(context) else {
             return Pin::new(&mut self.body).poll_frame(context);
         };
-        self.end = None;
+        self.revoked = None;
         // This also stops the work on the response.
         self.body = Body::empty();
         // An error would reset the stream, and the client would not learn the reason.
@@ -52,7 +53,7 @@ impl http_body::Body for LimitedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.end.is_none() || self.body.is_end_stream()
+        self.revoked.is_none() || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -93,10 +94,10 @@ mod tests {
 
     #[test]
     fn a_stream_ends_with_the_status_of_its_token() {
-        let mut body = until_end(Body::new(Endless), Box::pin(pending()));
+        let mut body = until_revoked(Body::new(Endless), Box::pin(pending()));
         assert_eq!(next(&mut body).unwrap().into_data().unwrap(), "more");
-        let end = Box::pin(ready(Status::unauthenticated("ended")));
-        let mut body = until_end(Body::new(Endless), end);
+        let revoked = Box::pin(ready(Status::unauthenticated("ended")));
+        let mut body = until_revoked(Body::new(Endless), revoked);
         let trailers = next(&mut body).unwrap().into_trailers().unwrap();
         assert_eq!(trailers["grpc-status"], "16");
         assert_eq!(trailers["grpc-message"], "ended");

@@ -1,8 +1,8 @@
-//! Recognises requests of foreign web pages. A browser runs as the same Unix user as the node, so each page in it would
-//! have the rights of this user.
+//! Detects requests from cross-origin web pages. A browser runs as the same Unix user as the node, so any page would
+//! otherwise get that user's permissions.
 //!
-//! The owner of a page can also make the page's host name resolve to this machine (DNS rebinding). For the browser, the
-//! node then has the same origin as the page. But the header `Host` contains the page's host name.
+//! A page's owner can also make its host name resolve to this machine (DNS rebinding). The browser then treats the node
+//! as same-origin, but the `Host` header still has the page's host name.
 
 use std::net::IpAddr;
 
@@ -29,7 +29,7 @@ fn text<'a>(request: &'a Parts, header: &str) -> Option<&'a str> {
 /// Whether a browser says that a page of another origin sends the request.
 pub(super) fn has_other_origin(request: &Parts) -> bool {
     let text = |header| text(request, header);
-    // A page can link to the node. It cannot read what the link opens, and this changes nothing.
+    // Links to the node are harmless: the page can't read the response, and a GET changes nothing.
     let is_link = request.method == Method::GET && text("sec-fetch-dest") == Some("document");
     match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
         (Some(site), _) if !matches!(site, "same-origin" | "none") => !is_link,
@@ -40,8 +40,8 @@ pub(super) fn has_other_origin(request: &Parts) -> bool {
     }
 }
 
-/// Why a request may come from a foreign page, if it may. `own_address` is the address at which others reach the node.
-pub(super) fn sign(request: &Parts, own_address: &str) -> Option<&'static str> {
+/// Why a request may be cross-origin, if it may. `own_address` is the node's advertised address.
+pub(super) fn rejection_reason(request: &Parts, own_address: &str) -> Option<&'static str> {
     let host = text(request, "host");
     let is_own = |host| name_of(host).is_some_and(|name| Some(name) == name_of(own_address));
     if host.is_some_and(|host| !is_local_host(host) && !is_own(host)) {
@@ -105,8 +105,8 @@ mod tests {
                 request = request.header(name, value);
             }
             let (request, ()) = request.body(()).unwrap().into_parts();
-            let sign = sign(&request, "node.example:7301");
-            assert_eq!(sign.is_none(), is_allowed, "{method} {headers}");
+            let rejection_reason = rejection_reason(&request, "node.example:7301");
+            assert_eq!(rejection_reason.is_none(), is_allowed, "{method} {headers}");
         }
     }
 }

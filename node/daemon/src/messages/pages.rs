@@ -1,0 +1,123 @@
+//! Keeps responses within their size limit. Lists are filled against a [`ResponseBudget`] and split into pages, so that
+//! a node never builds a message that it can't send.
+
+use std::sync::Once;
+
+use prost::Message;
+use snakepit_machine::ID_BYTES_MAX;
+
+use super::convert::ViewContext;
+use crate::failure::Failure;
+
+/// Space for the fields of a response besides its lists, in bytes.
+const FIELDS_BYTES: usize = 512;
+/// Maximum size of the tags and lengths around an item or an entry of a map, in bytes.
+const ITEM_BYTES: usize = 16;
+
+/// What is left of the space in a response.
+#[derive(Debug)]
+pub(crate) struct ResponseBudget {
+    left: usize,
+    is_empty: bool,
+}
+
+impl ResponseBudget {
+    /// The space in a response of at most this size.
+    pub(crate) fn new(message_bytes_max: usize) -> Self {
+        Self {
+            left: message_bytes_max.saturating_sub(FIELDS_BYTES),
+            is_empty: true,
+        }
+    }
+
+    /// The number of bytes that are left.
+    pub(crate) fn left(&self) -> u64 {
+        self.left as u64
+    }
+
+    /// Takes the space for an item, if it fits. The first one always does, so that each page makes progress.
+    pub(crate) fn take(&mut self, item: &impl Message) -> bool {
+        self.take_entry("", item)
+    }
+
+    /// Like [`Self::take`], for an entry of a map.
+    pub(crate) fn take_entry(&mut self, key: &str, item: &impl Message) -> bool {
+        let bytes = key.len() + item.encoded_len() + ITEM_BYTES;
+        let fits = bytes <= self.left || self.is_empty;
+        if fits {
+            (self.left, self.is_empty) = (self.left.saturating_sub(bytes), false);
+        }
+        fits
+    }
+
+    /// Keeps the first items that fit. Returns the number of the others.
+    pub(crate) fn shorten(&mut self, items: &mut Vec<impl Message>) -> u64 {
+        let count = items.iter().take_while(|item| self.take(*item)).count();
+        items.drain(count..).count() as u64
+    }
+}
+
+/// Maximum number of rows on a page.
+pub(crate) const PAGE_SIZE_MAX: usize = 1_000;
+/// Total size of values after which a page ends.
+pub(crate) const PAGE_BYTES: u64 = 8 << 20;
+
+/// The pattern of a request, where none means all names.
+pub(crate) fn pattern(requested: &str) -> &str {
+    if requested.len() > ID_BYTES_MAX {
+        static WARNING: Once = Once::new();
+        let bytes = requested.len();
+        WARNING.call_once(|| tracing::warn!(bytes, "a pattern is longer than any id can be"));
+    }
+    if requested.is_empty() { "*" } else { requested }
+}
+
+/// One page of messages, and whether others may follow. Each message comes with the size of its value.
+pub(crate) fn fill<M: Message>(
+    messages: impl Iterator<Item = Result<(M, u64), Failure>>,
+    size: usize,
+    view: &ViewContext,
+) -> Result<(Vec<M>, bool), Failure> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut budget = ResponseBudget::new(view.message_bytes_max);
+    for message in messages {
+        let (message, value_bytes) = message?;
+        if !budget.take(&message) {
+            return Ok((page, true));
+        }
+        page.push(message);
+        bytes += value_bytes;
+        if page.len() == size || bytes >= PAGE_BYTES {
+            return Ok((page, true));
+        }
+    }
+    Ok((page, false))
+}
+
+/// The size of a page from a request, where 0 means `default`.
+pub(crate) fn page_size(field: &str, size: i32, default: usize) -> Result<usize, Failure> {
+    match usize::try_from(size) {
+        Ok(0) => Ok(default),
+        Ok(size) if size <= PAGE_SIZE_MAX => Ok(size),
+        _ => Err(Failure::Invalid(format!(
+            "{field} is {size}; hint: use 1 to {PAGE_SIZE_MAX}, or 0 for {default}"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_end_before_the_limit_but_have_an_item() {
+        let shortened = |sizes: &[usize]| {
+            let mut items: Vec<_> = sizes.iter().map(|size| "x".repeat(*size)).collect();
+            let left_out = ResponseBudget::new(FIELDS_BYTES + 1_000).shorten(&mut items);
+            (items.len(), left_out)
+        };
+        assert_eq!(shortened(&[400, 400, 400, 1]), (2, 2));
+        assert_eq!(shortened(&[5_000, 1]), (1, 1));
+        assert_eq!(shortened(&[]), (0, 0));
+    }
+}

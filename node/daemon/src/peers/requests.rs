@@ -1,0 +1,171 @@
+//! Short requests to other nodes: about subject keys, releases, running calls and advisory leases.
+
+use std::time::Duration;
+
+use snakepit_keys::KeyId;
+use snakepit_proto::cluster::{
+    GetReleasesRequest, PlanReleaseRequest, PlanReleaseResponse, RolloutProgress,
+};
+use snakepit_proto::peer::keys_client::KeysClient;
+use snakepit_proto::peer::{
+    CallStateRequest, CallStateResponse, DropKeyRequest, GetKeyRequest, GetKeysRequest,
+    PutKeyRequest, TurnRequest, TurnResponse,
+};
+use snakepit_raft::PeerChannel;
+use tonic::{Code, Status};
+
+use super::{Peers, RESPONSE_TIMEOUT};
+
+/// Maximum number of keys that are read with one request.
+pub(crate) const KEYS_PER_REQUEST_MAX: usize = 256;
+/// Maximum wait for the response to a request about a key.
+const KEY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of requests to delete a key on a node, and the pause between two of them.
+const DROP_ATTEMPTS_MAX: u32 = 20;
+const DROP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// For a plan, the node must run Python.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that installs a release and starts workers is busy, and must not be taken for one that is down.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Peers {
+    /// Stores the key of a subject on another node.
+    pub async fn put_key(&self, node: u64, key: &[u8]) -> Result<(), Status> {
+        let key = bytes::Bytes::copy_from_slice(key);
+        let request = PutKeyRequest { key };
+        let mut client = self.keys_client(node)?;
+        with_timeout(KEY_TIMEOUT, client.put_key(request))
+            .await
+            .map(drop)
+    }
+
+    /// Reads those of these keys from another node that it has.
+    pub async fn get_keys(&self, node: u64, ids: &[KeyId]) -> Result<Vec<bytes::Bytes>, Status> {
+        let key_ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+        let mut client = self.keys_client(node)?;
+        let request = GetKeysRequest {
+            key_ids: key_ids.clone(),
+        };
+        match with_timeout(KEY_TIMEOUT, client.get_keys(request)).await {
+            // Earlier releases give one key at a time.
+            Err(status) if status.code() == Code::Unimplemented => {}
+            result => return Ok(result?.keys),
+        }
+        let mut keys = Vec::new();
+        for key_id in key_ids {
+            let response = with_timeout(KEY_TIMEOUT, client.get_key(GetKeyRequest { key_id }));
+            keys.push(response.await?.key);
+        }
+        Ok(keys)
+    }
+
+    /// Deletes the key of an erased subject on another node. Returns whether that node confirms that the key is gone.
+    pub async fn drop_key(&self, node: u64, key_id: &KeyId) -> bool {
+        let Ok(mut client) = self.keys_client(node) else {
+            return false;
+        };
+        for _ in 0..DROP_ATTEMPTS_MAX {
+            let key_id = key_id.to_string();
+            let request = DropKeyRequest { key_id };
+            match with_timeout(KEY_TIMEOUT, client.drop_key(request)).await {
+                Ok(response) if response.gone => return true,
+                // The node has not applied the erasure from the log yet.
+                Ok(_) => tokio::time::sleep(DROP_RETRY_INTERVAL).await,
+                Err(_) => return false,
+            }
+        }
+        false
+    }
+
+    /// `None` if the node does not respond.
+    pub(crate) async fn rollout_progress(
+        &self,
+        node: u64,
+        pool: &str,
+        rollout: &str,
+    ) -> Option<RolloutProgress> {
+        let mut client = self.peer(node).ok()?.releases.clone();
+        let request = client.progress(GetReleasesRequest {
+            pool: pool.to_owned(),
+            rollout: rollout.to_owned(),
+        });
+        with_timeout(PROGRESS_TIMEOUT, request).await.ok()
+    }
+
+    /// The plan of the first node that can run the pool.
+    pub(crate) async fn plan_release(
+        &self,
+        request: &PlanReleaseRequest,
+    ) -> Option<PlanReleaseResponse> {
+        for (node, peer) in &*self.all() {
+            let mut client = peer.releases.clone();
+            if self.is_reachable(*node)
+                && let Ok(plan) = with_timeout(PLAN_TIMEOUT, client.plan(request.clone())).await
+            {
+                return Some(plan);
+            }
+        }
+        None
+    }
+
+    /// Whether a node has accepted or runs a call that has not ended. `None` if the node does not respond.
+    pub async fn has_call(&self, node: u64, call_id: &str) -> Option<bool> {
+        Some(self.call_state(node, call_id, false).await?.known)
+    }
+
+    /// What a node knows about a call. `None` if the node does not respond.
+    pub async fn call_state(
+        &self,
+        node: u64,
+        call_id: &str,
+        with_progress: bool,
+    ) -> Option<CallStateResponse> {
+        let request = CallStateRequest {
+            call_id: call_id.to_owned(),
+            with_progress,
+            with_unstarted_jobs: false,
+        };
+        self.ask_call_state(node, request).await
+    }
+
+    /// The ids of the jobs that a node has claimed but not started. Empty if the node does not respond.
+    pub async fn unstarted_jobs(&self, node: u64) -> Vec<String> {
+        let request = CallStateRequest {
+            with_unstarted_jobs: true,
+            ..CallStateRequest::default()
+        };
+        let state = self.ask_call_state(node, request).await;
+        state.unwrap_or_default().unstarted_jobs
+    }
+
+    async fn ask_call_state(
+        &self,
+        node: u64,
+        request: CallStateRequest,
+    ) -> Option<CallStateResponse> {
+        let mut client = self.peer(node).ok()?.client.clone();
+        let response = with_timeout(RESPONSE_TIMEOUT, client.call_state(request));
+        response.await.ok()
+    }
+
+    /// Asks the leader for an advisory lease. `None` if it doesn't respond, or if its release predates leases.
+    pub async fn turn(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
+        let mut client = self.peer(node).ok()?.client.clone();
+        Some(client.turn(request).await.ok()?.into_inner())
+    }
+
+    fn keys_client(&self, node: u64) -> Result<KeysClient<PeerChannel>, Status> {
+        Ok(self.peer(node)?.keys.clone())
+    }
+}
+
+pub(super) async fn with_timeout<T>(
+    timeout: Duration,
+    response: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Status> {
+    tokio::time::timeout(timeout, response)
+        .await
+        .map_err(|_| Status::deadline_exceeded("the node does not answer"))?
+        .map(tonic::Response::into_inner)
+}

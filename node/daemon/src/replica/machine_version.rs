@@ -1,0 +1,113 @@
+//! Checks which version of the state machine the cluster uses, so that no node proposes what older members can't apply.
+//!
+//! The version only rises when an entry is written. A check may therefore propose a command just to raise it.
+
+use std::time::{Duration, Instant};
+
+use snakepit_machine::{
+    Body, Command, JOBS_SINCE, Origin, RowsExt as _, TouchSession, VALUE_DIGESTS_SINCE,
+};
+use snakepit_raft::ProposeError;
+
+use super::Replica;
+use crate::failure::Failure;
+use crate::locks::Locked as _;
+use crate::request::RequestContext;
+
+impl Replica {
+    /// The version of the state machine that the cluster uses, as far as this node knows.
+    pub(crate) fn machine_version(&self) -> u32 {
+        self.state.head().machine_version
+    }
+
+    /// Whether the cluster uses at least this version of the state machine. It rises only with a write, so this may make
+    /// one to the session.
+    pub(crate) async fn supports(
+        &self,
+        context: &RequestContext,
+        session_id: &str,
+        version: u32,
+    ) -> bool {
+        let is_supported = || self.machine_version() >= version;
+        if is_supported() {
+            return true;
+        }
+        let touch = Body::TouchSession(TouchSession {
+            session_id: session_id.to_owned(),
+        });
+        let origin = Origin {
+            node: self.id(),
+            ..Origin::default()
+        };
+        let touched = self.propose_with_origin(context, origin, touch).await;
+        if let Ok((index, _)) = touched {
+            let _ = self.wait_until_applied(context, index).await;
+        }
+        is_supported()
+    }
+
+    /// Fails while any member's release predates jobs. As leader, it couldn't even decode their commands.
+    pub(crate) async fn check_supports_jobs(
+        &self,
+        context: &RequestContext,
+    ) -> Result<(), Failure> {
+        if self.machine_version() >= JOBS_SINCE {
+            return Ok(());
+        }
+        let index = self.propose_no_op(context.deadline).await?;
+        self.wait_until_applied(context, index).await?;
+        match self.machine_version() {
+            JOBS_SINCE.. => Ok(()),
+            version => Err(ProposeError::Unsupported(format!(
+                "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
+            ))
+            .into()),
+        }
+    }
+
+    /// Tries to raise the version before a command that names a worker. Returns whether the cluster now records code
+    /// identity. While older nodes remain, this tries at most once a second.
+    pub(super) async fn raise_version_for_code(
+        &self,
+        context: &RequestContext,
+        command: &Command,
+    ) -> bool {
+        let names_worker = !command.origin.worker.is_empty()
+            || matches!(command.body, Body::EndCall(_) | Body::RecordCalls(_));
+        let tried_at = *self.code_unsupported_at.locked();
+        if !names_worker || tried_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
+            return false;
+        }
+        let Ok(index) = self.propose_no_op(context.deadline).await else {
+            return false;
+        };
+        let _ = self.wait_until_applied(context, index).await;
+        let is_supported = self.machine_version() >= snakepit_machine::CODE_SINCE;
+        if !is_supported {
+            *self.code_unsupported_at.locked() = Some(Instant::now());
+        }
+        is_supported
+    }
+
+    /// Proposes a command that changes nothing, and returns its log index. Every release knows it, and rejects it.
+    pub(super) async fn propose_no_op(
+        &self,
+        deadline: tokio::time::Instant,
+    ) -> Result<u64, ProposeError> {
+        let session_id = String::new();
+        let body = Body::TouchSession(TouchSession { session_id });
+        let origin = Origin::default();
+        let proposed = self.group.propose(Command { origin, body }, deadline);
+        Ok(proposed.await?.index)
+    }
+}
+
+/// Whether new requests may be stored with a digest of their JSON values rather than their text. An older node would
+/// mistake an exact retry for a different request, so this waits until all nodes support it.
+pub(crate) async fn stores_value_digests(replica: &Replica, context: &RequestContext) -> bool {
+    match replica.machine_version() {
+        // A new cluster has no version until its first write.
+        0 => Box::pin(replica.supports(context, "", VALUE_DIGESTS_SINCE)).await,
+        version => version >= VALUE_DIGESTS_SINCE,
+    }
+}

@@ -1,0 +1,208 @@
+//! Describes a request apart from its message: who sent it, what they may access, and when it times out.
+//!
+//! Every protocol builds the same [`RequestContext`], so the layers above don't know how a request arrived.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `options` | Parses the request's headers |
+//! | `user` | Authenticated users, and the sessions that they may access |
+//! | `roles` | Roles and their permissions |
+//! | `principal` | The name that the event log records as the sender |
+
+mod options;
+mod principal;
+mod roles;
+mod user;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use snakepit_keys::KeyStore;
+use snakepit_machine::Origin;
+use snakepit_pool::{CallContext, Reads};
+use snakepit_proto::values::Arrays;
+use snakepit_raft::Consistency;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::options::RequestOptions;
+pub(crate) use self::principal::{call_principal, request_principal};
+pub(crate) use self::roles::{INVITATION, Permission, is_allowed, role_names, roles_with};
+pub(crate) use self::user::{
+    JOBS_CONFIG, JOBS_PREFIX, VerifiedUser, has_jobs_config, jobs_session,
+};
+use crate::failure::Failure;
+use crate::quota::QuotaPermit;
+use crate::telemetry::correlation::CorrelationId;
+use crate::telemetry::lost_updates;
+use crate::telemetry::trace::TraceContext;
+
+/// Everything about a request except its message.
+#[derive(Debug)]
+pub struct RequestContext {
+    /// Name of the gRPC method.
+    pub name: &'static str,
+    /// Who sent the request, and through which tool call.
+    pub origin: Arc<Origin>,
+    /// The user who sent the request, if the node has verified one.
+    pub user: Option<Arc<VerifiedUser>>,
+    /// How fresh the data must be.
+    pub consistency: Consistency,
+    /// Whether the caller specified the consistency.
+    pub has_consistency: bool,
+    /// The format in which the caller receives embeddings and tensors.
+    pub arrays: Arrays,
+    /// When the request ends, shortly before the caller stops waiting.
+    pub deadline: Instant,
+    /// The timeout that the caller gave. Tool calls may exceed `request_timeout_ms`.
+    pub timeout: Option<Duration>,
+    /// Id of a tool call, so that a retry gets the response to the first attempt; may be empty.
+    pub idempotency_key: String,
+    /// Whether a call may only wait for a job that an earlier try submitted, and must not submit one.
+    pub(crate) resumes_job: bool,
+    /// Connects everything that belongs to the same piece of work. Empty if the caller sent none and calls no tool.
+    pub(crate) correlation_id: CorrelationId,
+    /// The trace context for all work on this request: the span of this node if it records spans, otherwise that of the
+    /// caller. Empty if there is no trace.
+    pub trace: TraceContext,
+    /// The tool call that sent the request, if any.
+    pub call: Option<CallContext>,
+    /// The token that names this call until it ends; may be empty.
+    pub(crate) call_token: String,
+    /// The caller's jobs session, set once this request has been granted access to it.
+    pub(crate) own_jobs: OnceLock<String>,
+    /// Whether a job may access sessions besides its own. If so, `user` is the job's user, whose restrictions apply.
+    pub(crate) has_all_sessions: bool,
+    /// Whether a read extends the life of its session.
+    pub(crate) touches_session: bool,
+    /// Whether it came over HTTP or MCP, whose callers read results as plain JSON.
+    pub(crate) reads_json: bool,
+    /// Tracks the variables in the response, if the sender is a tool call whose reads are journaled.
+    pub(crate) response_reads: Option<ResponseReads>,
+    /// The keys for decrypting sealed values.
+    pub(crate) keys: Arc<KeyStore>,
+    /// Maximum size of a list that is sent as one value, in bytes.
+    pub(crate) value_bytes_max: u64,
+    /// Maximum size of a response, in bytes.
+    pub(crate) message_bytes_max: usize,
+    /// Counts the request against the concurrency limit. `None` for requests that are served in any state, and for
+    /// those from this node or a running tool: work that already holds a permit needs them in order to finish.
+    pub(crate) permit: Option<RequestPermit>,
+    /// Signalled once the command is in the proposal queue, so that the next command of a pipeline can follow it.
+    pub(crate) queued: Option<CancellationToken>,
+}
+
+/// A permit for one request, shared by the tasks that work on it.
+pub(crate) type RequestPermit = Arc<QuotaPermit>;
+
+impl RequestContext {
+    /// The name of the verified user; empty if there is none.
+    pub(crate) fn user_name(&self) -> &str {
+        self.user.as_ref().map_or("", |user| &user.name)
+    }
+
+    /// Like [`Reads::note_writes`](snakepit_pool::Reads::note_writes), if a tool call sent the request.
+    pub(crate) fn note_writes(&self, version_of: impl Fn(&str) -> Option<u64>) -> Vec<String> {
+        let reads = self.call.as_ref().and_then(|call| call.reads.as_ref());
+        reads.map_or_else(Vec::new, |reads| reads.note_writes(version_of))
+    }
+
+    /// Like [`Self::note_writes`], and report the variables whose changes by others may be lost.
+    pub(crate) fn report_writes(&self, version_of: impl Fn(&str) -> Option<u64>) {
+        for name in self.note_writes(version_of) {
+            lost_updates::report(&self.origin.tool, &name);
+        }
+    }
+
+    /// Fails if the user may not use a session, or if a tool uses a session other than that of its call. Data that
+    /// belongs to no session is allowed.
+    pub(crate) fn check_session(&self, session_id: &str) -> Result<(), Failure> {
+        if self.own_jobs.get().is_some_and(|own| own == session_id) {
+            return Ok(());
+        }
+        if let Some(user) = &self.user
+            && !user.may_use(session_id)
+        {
+            let hint = match user.is_other_users_jobs_session(session_id) {
+                true => {
+                    "it holds another user's jobs, so submit shared jobs to an ordinary session"
+                        .into()
+                }
+                false => format!("its sessions are {}", user.sessions.join(", ")),
+            };
+            return Err(Failure::denied(format!(
+                "user {} may not use session {session_id:?}; hint: {hint}",
+                user.name
+            )));
+        }
+        match &self.call {
+            _ if self.has_all_sessions => Ok(()),
+            Some(call) if !session_id.is_empty() && session_id != call.session_id => {
+                Err(Failure::denied(format!(
+                    "tool {} was called with session {:?} and cannot use session {session_id:?}; hint: call it with that session, or connect to a node as a client",
+                    call.tool, call.session_id
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the sender is a tool. While waiting, it would hold a worker and a serial slot that the job may need.
+    pub(crate) fn check_may_wait(&self) -> Result<(), Failure> {
+        match &self.call {
+            None => Ok(()),
+            Some(call) => Err(Failure::Refused(format!(
+                "tool {} cannot wait for a job, because that could deadlock; hint: submit the job, then submit the next step with when_ended",
+                call.tool
+            ))),
+        }
+    }
+}
+
+/// The variables in one response to a tool, which the call journal records as reads. Clones share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct ResponseReads {
+    in_response: Arc<Reads>,
+    read_by_call: Arc<Reads>,
+}
+
+impl ResponseReads {
+    /// `None` if the call's reads aren't journaled.
+    pub(crate) fn for_call(call: &CallContext) -> Option<Self> {
+        let read_by_call = call.reads.clone()?;
+        Some(Self {
+            in_response: Arc::default(),
+            read_by_call,
+        })
+    }
+
+    /// The response will contain this version of a variable.
+    pub(crate) fn note(&self, session_id: &str, name: &str, version: u64) {
+        self.in_response.note(session_id, name, version);
+    }
+
+    /// Adds the variables to the call's reads. Only a complete response counts, because the tool sees no other.
+    pub(crate) fn count_as_read(&self) {
+        self.read_by_call.add(self.in_response.snapshot());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_responses_count_as_read() {
+        let reads = Arc::new(Reads::default());
+        let call = CallContext {
+            reads: Some(reads.clone()),
+            ..CallContext::default()
+        };
+        let response = ResponseReads::for_call(&call).unwrap();
+        response.note("s", "x", 1);
+        assert!(reads.snapshot().noted.is_empty());
+        response.clone().count_as_read();
+        assert_eq!(reads.snapshot().noted[0].name, "x");
+        assert!(ResponseReads::for_call(&CallContext::default()).is_none());
+    }
+}

@@ -1,0 +1,193 @@
+//! Parses the headers of a request. They have the same names in every protocol.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::HeaderMap;
+use snakepit_machine::ID_BYTES_MAX;
+use snakepit_pool::CallContext;
+use snakepit_proto::headers;
+use snakepit_proto::values::Arrays;
+use snakepit_raft::Consistency;
+
+use super::VerifiedUser;
+use crate::failure::{Failure, check_length};
+use crate::telemetry::correlation;
+use crate::telemetry::trace::TraceContext;
+
+/// A request times out 10% before the caller's deadline, up to this margin. Otherwise the caller would give up first,
+/// and never learn whether the request took effect.
+const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(100);
+
+/// Values of the header [`headers::CONSISTENCY`].
+const CONSISTENCIES: [(&str, Consistency); 3] = [
+    ("linearizable", Consistency::Linearizable),
+    ("lease", Consistency::Lease),
+    ("stale", Consistency::Stale),
+];
+/// Values of the header [`headers::ARRAYS`].
+const ARRAYS: [(&str, Arrays); 2] = [("json", Arrays::Json), ("raw", Arrays::Raw)];
+
+/// Everything about a request except its message. The default is a request of this node itself.
+#[derive(Debug, Default)]
+pub(crate) struct RequestOptions {
+    /// Who sent the request, if the node has verified it.
+    pub user: Option<Arc<VerifiedUser>>,
+    /// The tool call that sent the request, if any.
+    pub call: Option<CallContext>,
+    /// The token that names this call; may be empty.
+    pub call_token: String,
+    /// Whether a read should leave its session's expiry time unchanged.
+    pub skips_touch: bool,
+    /// Whether a job asks to use all sessions of its user. The gate has checked that its worker may.
+    pub wants_all_sessions: bool,
+    /// The name that the caller declares; may be empty.
+    pub principal: String,
+    /// Id of the request, so that a retry takes effect only once; may be empty.
+    pub request_id: String,
+    /// Whether an earlier attempt of the request may have taken effect.
+    pub is_retry: bool,
+    /// Whether a call may only wait for the job that an earlier attempt has submitted.
+    pub resumes_job: bool,
+    /// The optimization whose locks the request holds; may be empty.
+    pub optimization_id: String,
+    /// How long the request may take. The caller waits a little longer.
+    pub timeout: Option<Duration>,
+    /// How fresh the data must be, if the caller specified it.
+    pub consistency: Option<Consistency>,
+    /// The format in which the caller receives embeddings and tensors.
+    pub arrays: Arrays,
+    /// Id of a tool call, so that a retry gets the response to the first attempt; may be empty.
+    pub idempotency_key: String,
+    /// Connects everything that belongs to the same piece of work; may be empty.
+    pub correlation_id: String,
+    /// The trace and the current span of the caller; may be empty.
+    pub trace: TraceContext,
+}
+
+impl RequestOptions {
+    /// Whether a request asks to use other sessions than that of its call.
+    pub(crate) fn wants_all_sessions(request: &HeaderMap) -> bool {
+        request.get(headers::SESSIONS).is_some_and(|it| it == "all")
+    }
+
+    /// Reads the headers of a request. They do not prove who sent it, so `user` and `call` are empty.
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Failure> {
+        let retry = headers::text(headers, headers::REPEAT)?;
+        Ok(Self {
+            user: None,
+            call: None,
+            call_token: headers::text(headers, headers::CALL_TOKEN)?
+                .unwrap_or_default()
+                .into_owned(),
+            skips_touch: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
+            wants_all_sessions: Self::wants_all_sessions(headers),
+            principal: id_header(headers, headers::PRINCIPAL)?,
+            request_id: id_header(headers, headers::REQUEST_ID)?,
+            is_retry: matches!(retry.as_deref(), Some("yes" | "job")),
+            resumes_job: retry.as_deref() == Some("job"),
+            optimization_id: id_header(headers, headers::OPTIMIZATION_ID)?,
+            timeout: grpc_timeout(headers)?.map(subtract_margin),
+            consistency: choice(headers, headers::CONSISTENCY, &CONSISTENCIES)?,
+            arrays: choice(headers, headers::ARRAYS, &ARRAYS)?.unwrap_or_default(),
+            idempotency_key: id_header(headers, headers::IDEMPOTENCY_KEY)?,
+            correlation_id: correlation::of_headers(headers)?,
+            trace: TraceContext::of(headers),
+        })
+    }
+}
+
+fn subtract_margin(timeout: Duration) -> Duration {
+    timeout - (timeout / 10).min(DEADLINE_MARGIN_MAX)
+}
+
+/// The name or the id in a header; empty if the header is missing.
+fn id_header(headers: &HeaderMap, name: &str) -> Result<String, Failure> {
+    let id = headers::text(headers, name)?.unwrap_or_default();
+    check_length(name, &id, ID_BYTES_MAX)?;
+    Ok(id.into_owned())
+}
+
+/// The value that a header selects; `None` if the header is missing.
+fn choice<T: Copy>(
+    headers: &HeaderMap,
+    name: &str,
+    choices: &[(&str, T)],
+) -> Result<Option<T>, Failure> {
+    let Some(text) = headers::text(headers, name)? else {
+        return Ok(None);
+    };
+    let choice = choices.iter().find(|(choice, _)| *choice == text);
+    choice.map(|(_, value)| Some(*value)).ok_or_else(|| {
+        let choices: Vec<_> = choices.iter().map(|(choice, _)| *choice).collect();
+        let choices = choices.join(", ");
+        Failure::Invalid(format!("{name} is {text}; hint: use one of {choices}"))
+    })
+}
+
+/// `grpc-timeout`: up to eight digits and a unit, see the gRPC specification.
+fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Failure> {
+    let Some(value) = headers::text(headers, "grpc-timeout")? else {
+        return Ok(None);
+    };
+    let invalid = || {
+        Failure::Invalid(format!(
+            "grpc-timeout is {value}; hint: use up to eight digits and one of H M S m u n"
+        ))
+    };
+    let (number, unit) = value
+        .split_at_checked(value.len().saturating_sub(1))
+        .filter(|(number, _)| (1..=8).contains(&number.len()))
+        .ok_or_else(invalid)?;
+    let number: u64 = number.parse().map_err(|_| invalid())?;
+    let timeout = match unit {
+        "H" => Duration::from_secs(number * 3_600),
+        "M" => Duration::from_secs(number * 60),
+        "S" => Duration::from_secs(number),
+        "m" => Duration::from_millis(number),
+        "u" => Duration::from_micros(number),
+        "n" => Duration::from_nanos(number),
+        _ => return Err(invalid()),
+    };
+    Ok(Some(timeout))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(name: &'static str, value: &str) -> Result<RequestOptions, Failure> {
+        let mut headers = HeaderMap::new();
+        headers.insert(name, value.parse().unwrap());
+        RequestOptions::from_headers(&headers)
+    }
+
+    #[test]
+    fn timeouts_are_parsed_and_end_before_the_deadline() {
+        let timeout = |value| parse("grpc-timeout", value).map(|options| options.timeout);
+        assert_eq!(timeout("100m").unwrap(), Some(Duration::from_millis(90)));
+        assert_eq!(timeout("2S").unwrap(), Some(Duration::from_millis(1_900)));
+        for invalid in ["", "m", "1x", "123456789S", "-1S"] {
+            assert!(timeout(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn missing_headers_have_defaults() {
+        let options = RequestOptions::from_headers(&HeaderMap::new()).unwrap();
+        assert_eq!(options.consistency, None);
+        assert_eq!(options.arrays, Arrays::Json);
+        assert_eq!(options.timeout, None);
+        assert!(options.user.is_none() && options.call.is_none() && !options.is_retry);
+    }
+
+    #[test]
+    fn choices_name_the_allowed_values() {
+        let stale = parse(headers::CONSISTENCY, "stale").unwrap();
+        assert_eq!(stale.consistency, Some(Consistency::Stale));
+        let error = parse(headers::CONSISTENCY, "fresh")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("linearizable, lease, stale"), "{error}");
+    }
+}

@@ -1,0 +1,198 @@
+//! Authenticated users, and the sessions that they may access.
+//!
+//! A job that is submitted without a session is stored in its user's *jobs session*, which other clients can't access.
+
+use std::fmt;
+use std::sync::Arc;
+
+use snakepit_machine::{
+    ID_BYTES_MAX, Principal, RowsError, RowsExt as _, SessionConfig, UserRow, glob,
+};
+use snakepit_storage::StateStore;
+
+use super::is_allowed;
+use crate::request::Permission;
+
+/// The prefix of the ids of jobs sessions.
+pub(crate) const JOBS_PREFIX: &str = "jobs:";
+
+/// Identifies a jobs session. A client can create an ordinary session with the same id, but not with this config: in
+/// every release, clients set the cache TTL in whole seconds, and it can't be changed later.
+pub(crate) const JOBS_CONFIG: SessionConfig = SessionConfig {
+    enable_caching: false,
+    cache_ttl_ms: 1,
+    enable_telemetry: false,
+};
+
+/// Whether a session has [`JOBS_CONFIG`]. `None` if it does not exist.
+pub(crate) fn has_jobs_config(
+    store: &StateStore,
+    session_id: &str,
+) -> Result<Option<bool>, RowsError> {
+    let cached = store.cached_rows().session(session_id);
+    let session = cached.or_else(|_| store.rows().session(session_id))?;
+    Ok(session.map(|session| session.config == JOBS_CONFIG))
+}
+
+/// The id of a user's jobs session. The name is empty for callers without a token.
+pub(crate) fn jobs_session(user: &str) -> String {
+    match user {
+        "" => format!("{JOBS_PREFIX}local"),
+        // Keep this user apart from callers without a token. User names can't contain underscores.
+        "local" => format!("{JOBS_PREFIX}local_"),
+        user => format!("{JOBS_PREFIX}{user}"),
+    }
+}
+
+/// A user whom this node has verified, for example by a token. The check of a connection adds it to the extensions of
+/// each request.
+#[derive(Clone, Default)]
+pub struct VerifiedUser {
+    /// The name of the user.
+    pub name: String,
+    /// The names of the user's roles.
+    pub roles: Vec<String>,
+    /// Patterns of the sessions that the user may use; empty means all sessions.
+    pub sessions: Vec<String>,
+    /// Used to recognize other users' jobs sessions. `None` if this user may access all of them.
+    pub store: Option<Arc<StateStore>>,
+}
+
+impl fmt::Debug for VerifiedUser {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {:?} {:?}", self.name, self.roles, self.sessions)
+    }
+}
+
+impl PartialEq for VerifiedUser {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.name, &self.roles, &self.sessions) == (&other.name, &other.roles, &other.sessions)
+    }
+}
+
+impl VerifiedUser {
+    /// The user name of callers with the node key. No stored user can have it.
+    pub(crate) const NODE_KEY: &str = "node-key";
+
+    pub(crate) fn from_row(name: &str, row: &UserRow) -> Self {
+        Self {
+            name: name.to_owned(),
+            roles: row.roles.clone(),
+            sessions: row.sessions.clone(),
+            store: None,
+        }
+    }
+
+    /// Whether one of the user's roles grants a permission.
+    pub(crate) fn can(&self, permission: Permission) -> bool {
+        is_allowed(&self.roles, permission)
+    }
+
+    /// Restricts the user to their own jobs session, if their roles require that.
+    pub(crate) fn with_store(self, store: &Arc<StateStore>) -> Self {
+        // Auditors are exempt, because they can only read.
+        let is_restricted = self.can(Permission::Write) && !self.can(Permission::Grant);
+        Self {
+            store: is_restricted.then(|| store.clone()),
+            ..self
+        }
+    }
+
+    /// Whether the user may use a session. Data that belongs to no session is allowed.
+    pub(crate) fn may_use(&self, session_id: &str) -> bool {
+        let matches = |pattern: &String| glob::matches(pattern, session_id);
+        (session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches))
+            && !self.is_other_users_jobs_session(session_id)
+    }
+
+    /// Whether the user may access a session's jobs. Their own jobs session is only accessible in this way, because an
+    /// ordinary session may once have had its id, and that history is still readable.
+    pub(crate) fn may_use_jobs(&self, session_id: &str) -> bool {
+        self.may_use(session_id)
+            || (session_id == jobs_session(&self.name)
+                && self.is_jobs_session(session_id) == Some(true))
+    }
+
+    /// Whether this is another user's jobs session, and off limits to this user.
+    pub(crate) fn is_other_users_jobs_session(&self, session_id: &str) -> bool {
+        session_id.starts_with(JOBS_PREFIX)
+            && session_id != jobs_session(&self.name)
+            && self.is_jobs_session(session_id) != Some(false)
+    }
+
+    /// `None` if the session can't be read.
+    fn is_jobs_session(&self, session_id: &str) -> Option<bool> {
+        match &self.store {
+            Some(store) if session_id.len() <= ID_BYTES_MAX => {
+                Some(has_jobs_config(store, session_id).ok()? == Some(true))
+            }
+            _ => Some(false),
+        }
+    }
+
+    /// The user for a tool's requests, without session restrictions: those come from the call, whoever runs the worker.
+    pub(crate) fn for_tools(&self) -> Self {
+        Self {
+            sessions: Vec::new(),
+            store: None,
+            ..self.clone()
+        }
+    }
+
+    /// The principal for a request that declares a name. The user's own name comes first, which prevents impersonation.
+    pub(crate) fn principal(&self, declared: &str) -> Principal {
+        let name = match declared {
+            "" => self.name.clone(),
+            declared => format!("{}/{declared}", self.name),
+        };
+        Principal {
+            name,
+            verified: true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_verified_user_comes_first() {
+        let user = VerifiedUser {
+            name: "billing".into(),
+            ..VerifiedUser::default()
+        };
+        let name = |declared| {
+            let principal = user.principal(declared);
+            assert!(principal.verified);
+            principal.name
+        };
+        assert_eq!(name(""), "billing");
+        assert_eq!(name("ann"), "billing/ann");
+    }
+
+    #[test]
+    fn patterns_limit_the_sessions_of_a_user() {
+        let user = |sessions: &[&str]| VerifiedUser {
+            name: "ann".into(),
+            sessions: sessions.iter().map(|&pattern| pattern.into()).collect(),
+            ..VerifiedUser::default()
+        };
+        assert!(user(&[]).may_use("any"));
+        let limited = user(&["team-a/*", "shared"]);
+        for (session_id, allowed) in [
+            ("team-a/1", true),
+            ("shared", true),
+            ("", true),
+            ("b", false),
+            ("jobs:ann", false),
+        ] {
+            assert_eq!(limited.may_use(session_id), allowed, "{session_id}");
+        }
+    }
+
+    #[test]
+    fn no_user_has_the_jobs_of_callers_without_a_token() {
+        assert_ne!(jobs_session("local"), jobs_session(""));
+    }
+}

@@ -1,0 +1,229 @@
+//! The handlers of the `Jobs` service. The logic is in `crate::jobs`; `crate::tools` checks submits against their tools
+//! and explains why jobs are waiting.
+
+use snakepit_client::JobId;
+use snakepit_machine::{
+    Body, Commit, CommitJobs, JobRows as _, JobState, PauseJobs, StopOutcome, SubmitJob,
+};
+use snakepit_proto::bridge::WatchVariablesRequest;
+use snakepit_proto::session::*;
+use snakepit_proto::values;
+use snakepit_proto::values::Arrays;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::serve::service;
+use super::sessions::variables::respond;
+use super::{Reply, Scope, watch};
+use crate::failure::Failure;
+use crate::jobs::{JobExt as _, MarkedSubmit, Serial, check_arguments_size, name_job_in_error};
+use crate::messages::convert::ResponseStream;
+use crate::messages::requests;
+
+service! {
+    impl jobs_server::Jobs {
+        type WatchWithJobsStream = ResponseStream<WatchUpdate>;
+        type StreamJobStream = ResponseStream<JobUpdate>;
+    }
+    "CommitJobs" commit_jobs(CommitRequest) -> CommitJobsResponse = commit_jobs;
+    "GetJob" get_job(GetJobRequest) -> Job = get_job;
+    "ListJobs" list_jobs(ListJobsRequest) -> ListJobsResponse = list_jobs;
+    "RetryJob" retry_job(RetryJobRequest) -> RetryJobResponse = retry_job;
+    "CancelJobs" cancel_jobs(CancelJobsRequest) -> CancelJobsResponse = cancel_jobs;
+    "PauseJobs" pause_jobs(PauseJobsRequest) -> PauseJobsResponse = pause_jobs;
+    "StopJob" stop_job(StopJobRequest) -> StopJobResponse = stop_job;
+    "WatchWithJobs" watch_with_jobs(WatchVariablesRequest) -> ResponseStream<WatchUpdate> = watch_with_jobs;
+    "GetStep" get_step(GetStepRequest) -> GetStepResponse = get_step;
+    "PutStep" put_step(PutStepRequest) -> PutStepResponse = put_step;
+    "StreamJob" stream_job(StreamJobRequest) -> ResponseStream<JobUpdate> = stream_job;
+}
+
+pub(crate) async fn commit_jobs(
+    scope: Scope,
+    mut request: CommitRequest,
+) -> Reply<CommitJobsResponse> {
+    let (replica, context) = (&scope.node.replica, &scope.context);
+    let (jobs, catalog) = (&scope.node.jobs, &scope.node.catalog);
+    let session_id = jobs.resolve_session(context, &request.session_id).await?;
+    let submits = std::mem::take(&mut request.submits);
+    let commit = requests::commit(request)?;
+    let has_session = !commit.session_id.is_empty();
+    if !has_session && (submits.is_empty() || commit != Commit::default()) {
+        return Err(Failure::Invalid(
+            "a request without a session can only submit jobs; hint: name the session, or send only submits".into(),
+        ));
+    }
+    for submit in &submits {
+        // Check the size before the submits are cloned.
+        let bytes = submit.parameters.values().map(|any| any.value.len()).sum();
+        check_arguments_size(&submit.name, bytes, replica.settings.limits.value_bytes_max)?;
+    }
+    jobs.check_own_name(context, &session_id, &submits, false)?;
+    let submits = match catalog.mark_submits(submits.clone(), has_session).await {
+        Ok(marked) => marked,
+        Err(refusal) => {
+            // The tool may have changed since an earlier try of this request. If so, propose anyway to get the stored
+            // answer.
+            let stored = replica.stored_answer(context, &session_id).await?;
+            stored.ok_or(refusal)?;
+            let serial = match has_session {
+                true => Serial::Provisional,
+                false => Serial::No,
+            };
+            let mark = |submit| MarkedSubmit { submit, serial };
+            submits.into_iter().map(mark).collect()
+        }
+    };
+    let mut response = CommitJobsResponse {
+        session_id,
+        ..CommitJobsResponse::default()
+    };
+    if !has_session {
+        let (index, _) = jobs.submit_jobs(context, "", submits).await?;
+        return Ok((index, response));
+    }
+    let body = CommitJobs {
+        submit: jobs.new_jobs(context, &commit.session_id, submits).await?,
+        commit,
+        end: None,
+    };
+    let id_of = |job: &SubmitJob| JobId::new(&job.name, &response.session_id);
+    let first = body.submit.first().map(id_of);
+    let committed = replica.commit_jobs(context, body).await;
+    let (index, answer) = committed.map_err(|failure| name_job_in_error(failure, first))?;
+    response.changed = respond(&scope, &response.session_id, answer)?.changed;
+    Ok((index, response))
+}
+
+pub(crate) async fn retry_job(scope: Scope, request: RetryJobRequest) -> Reply<RetryJobResponse> {
+    let (jobs, context) = (&scope.node.jobs, &scope.context);
+    let session_id = jobs.resolve_session(context, &request.session_id).await?;
+    let index = jobs.retry_job(context, &session_id, &request.name, request.position);
+    Ok((index.await?, RetryJobResponse {}))
+}
+
+pub(crate) async fn cancel_jobs(
+    scope: Scope,
+    request: CancelJobsRequest,
+) -> Reply<CancelJobsResponse> {
+    let (jobs, context) = (&scope.node.jobs, &scope.context);
+    let session_id = jobs.resolve_session(context, &request.session_id).await?;
+    let (names, outcome) = (request.names, StopOutcome::Cancelled);
+    let (index, cancelled) = jobs
+        .cancel_jobs(context, &session_id, names, request.position, outcome)
+        .await?;
+    Ok((index, CancelJobsResponse { cancelled }))
+}
+
+pub(crate) async fn stop_job(scope: Scope, request: StopJobRequest) -> Reply<StopJobResponse> {
+    let (jobs, context) = (&scope.node.jobs, &scope.context);
+    let session_id = jobs.resolve_session(context, &request.session_id).await?;
+    let (names, outcome) = (vec![request.name], StopOutcome::Requested);
+    let (index, open) = jobs
+        .cancel_jobs(context, &session_id, names, request.position, outcome)
+        .await?;
+    let stopped = !open.is_empty();
+    Ok((index, StopJobResponse { stopped }))
+}
+
+async fn pause_jobs(scope: Scope, request: PauseJobsRequest) -> Reply<PauseJobsResponse> {
+    let (replica, PauseJobsRequest { node, paused }) = (&scope.node.replica, request);
+    // If a mistyped id were accepted, an operator would go on to stop a node that is still starting jobs.
+    if paused && node != 0 {
+        replica.barrier(&scope.context).await?;
+        let members = replica.group.status().members;
+        if members.iter().all(|member| member.id != node) {
+            return Err(Failure::Invalid(format!(
+                "node {node} is not a member of the cluster; hint: `snakepit cluster status` lists the members"
+            )));
+        }
+    }
+    let body = PauseJobs {
+        node,
+        paused,
+        reason: String::new(),
+    };
+    let (index, _) = scope.propose_done(Body::PauseJobs(body)).await?;
+    let read = async {
+        replica.wait_until_applied(&scope.context, index).await?;
+        let read = replica.read_blocking(|state| Ok(state.rows().pauses()?));
+        read.await
+    };
+    let pauses = read
+        .await
+        .map_err(|failure| failure.partly_done(str::to_owned))?;
+    let response = PauseJobsResponse {
+        all_paused: pauses.all,
+        paused_nodes: pauses.nodes.into_iter().collect(),
+    };
+    Ok((index, response))
+}
+
+/// One job, with its result or its progress.
+pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Reply<Job> {
+    let (node, context) = (&scope.node, &mut scope.context);
+    request.session_id = node
+        .jobs
+        .resolve_session(context, &request.session_id)
+        .await?;
+    let (index, mut job) = node.jobs.get_job(context, &request).await?;
+    node.catalog
+        .explain_jobs(std::slice::from_mut(&mut job))
+        .await?;
+    if let Some(result) = job.result.take() {
+        job.result = Some(node.dispatcher.convert_arrays(result, context.arrays).await);
+    }
+    if job.is_in(JobState::Running)
+        && job.refusal.is_empty()
+        && let Some(progress) = node.dispatcher.job_progress(job.node, &job.call_id).await
+    {
+        match progress.value {
+            // Progress is small, so this is quick.
+            Some(raw) if context.arrays == Arrays::Json && values::is_raw(&raw) => {
+                let json = values::without_raw(&raw, &progress.binary_value);
+                job.progress = json.ok().map(|(any, _)| any);
+            }
+            value => (job.progress, job.binary_progress) = (value, progress.binary_value),
+        }
+    }
+    Ok((index, job))
+}
+
+pub(crate) async fn list_jobs(scope: Scope, request: ListJobsRequest) -> Reply<ListJobsResponse> {
+    let (index, mut page, states) = scope.node.jobs.list_jobs(&scope.context, request).await?;
+    scope.node.catalog.explain_jobs(&mut page.jobs).await?;
+    if !states.contains(&JobState::Running) {
+        page.jobs.retain(|job| !job.is_in(JobState::Running));
+    }
+    Ok((index, page))
+}
+
+/// The items of a job, and its outcome.
+pub(crate) async fn stream_job(
+    Scope { node, context }: Scope,
+    mut request: StreamJobRequest,
+) -> Reply<ResponseStream<JobUpdate>> {
+    request.session_id = node
+        .jobs
+        .resolve_session(&context, &request.session_id)
+        .await?;
+    Ok((0, node.router.stream_job(context, request).await?))
+}
+
+async fn watch_with_jobs(
+    scope: Scope,
+    request: WatchVariablesRequest,
+) -> Reply<ResponseStream<WatchUpdate>> {
+    let (index, started) = watch::watch(scope, request, true).await?;
+    Ok((index, Box::pin(ReceiverStream::new(started.updates))))
+}
+
+async fn get_step(scope: Scope, request: GetStepRequest) -> Reply<GetStepResponse> {
+    let (jobs, context) = (&scope.node.jobs, &scope.context);
+    let result = jobs.get_step(context, request.digest.into()).await?;
+    Ok((0, GetStepResponse { result }))
+}
+
+async fn put_step(scope: Scope, request: PutStepRequest) -> Reply<PutStepResponse> {
+    let (index, existed) = scope.node.jobs.put_step(&scope.context, request).await?;
+    Ok((index, PutStepResponse { existed }))
+}

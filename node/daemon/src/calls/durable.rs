@@ -75,7 +75,6 @@ impl Router {
         context.check_may_wait()?;
         let _permit = self.replica.watch_permit(context)?;
         let job = self.submit_call(&mut call, context).await?;
-
         let request_id = start_id(&call.call_id);
         // Release the request's permit, or waiting calls could starve the requests that their jobs need in order to
         // finish.

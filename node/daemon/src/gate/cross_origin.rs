@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_pages_can_only_link_to_a_node() {
+    fn cross_origin_pages_can_only_link_to_a_node() {
         #[rustfmt::skip]
         let requests = [
             ("POST", "host=localhost:1", true),

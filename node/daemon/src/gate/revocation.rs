@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_ends_with_the_status_of_its_token() {
+    fn a_stream_ends_when_its_token_is_revoked() {
         let mut body = until_revoked(Body::new(Endless), Box::pin(pending()));
         assert_eq!(next(&mut body).unwrap().into_data().unwrap(), "more");
         let revoked = Box::pin(ready(Status::unauthenticated("ended")));

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_forms_are_refused() {
+    fn malformed_tokens_are_rejected() {
         let basic = |text: String| format!("Basic {}", STANDARD.encode(text));
         let values = [
             "TOKEN",

@@ -2,23 +2,16 @@
 //! whose row was pruned while an open job still depends on them.
 
 use std::io;
-use std::sync::Arc;
 
-use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
     Event, JobEnding, JobOutcome, JobPlace, JobRow, JobRows as _, Payload, Postponement,
     RowsExt as _,
 };
-use snakepit_proto::session::{GetJobRequest, Job};
-use snakepit_storage::state_store::is_unreachable;
 use snakepit_storage::{StateStore, StateView};
 
 use crate::failure::{Failure, invalid_data};
-use crate::jobs::Jobs;
-use crate::jobs::read::job_message;
 use crate::replica::events::{event_at, find_last_event};
 use crate::replica::sealing::is_sealed;
-use crate::request::{JOBS_PREFIX, RequestContext};
 
 /// A job's row just after one of its events, as far as responses show it. `None` if the event doesn't determine the
 /// job's state. No event records when a serial job reaches the front of its queue, so any job that was due counts as
@@ -135,54 +128,8 @@ fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
 /// How many events of a session are searched for the end of a job.
 const SEARCHED_EVENTS_MAX: usize = 100_000;
 
-impl Jobs {
-    /// A job that had this name when its session expired, with the values that the caller may see.
-    pub(super) async fn expired_job(
-        &self,
-        context: &RequestContext,
-        request: &GetJobRequest,
-        now_ms: u64,
-    ) -> Result<Option<Job>, Failure> {
-        let (id, name) = (request.session_id.clone(), request.name.clone());
-        let read = self.replica.read_blocking(move |state| {
-            let Some(row) = last_row_before_expiry(state, &id, &name, now_ms)? else {
-                return Ok(None);
-            };
-            let subject = subject_of(state, &row)?;
-            Ok(Some((row, subject)))
-        });
-        let (row, subject) = match read.await {
-            Ok(Some(found)) => found,
-            // This node may lack the segment, and the job may never have existed. An unreachable archive is only
-            // temporary, so that error is passed on.
-            Err(Failure::Storage(error))
-                if error.kind() == io::ErrorKind::NotFound && !is_unreachable(&error) =>
-            {
-                return Ok(None);
-            }
-            other => return other.map(|_| None),
-        };
-        let visible = self.check_may_read_values(context, &row);
-        // With the session gone, nothing else would keep other users from seeing its jobs.
-        if visible.is_err() && row.session_id.starts_with(JOBS_PREFIX) {
-            return Ok(None);
-        }
-        let key = self.key_if_visible(visible, subject.as_deref()).await;
-        let mut job = job_message(&self.replica.state.rows(), &row)?;
-        // Drop the stored hint, which may suggest a retry.
-        job.reason = match without_hint(&job.reason) {
-            "" => "its session has expired".to_owned(),
-            why => format!(
-                "{why}; its session has expired, so it cannot be retried; hint: submit a new job"
-            ),
-        };
-        let read = self.add_values_with(key, request, (Arc::new(row), job));
-        read.await.map(Some)
-    }
-}
-
 /// The last row of a job. `None` unless the last job with this name has ended in a session that has expired since.
-fn last_row_before_expiry(
+pub(super) fn last_row_before_expiry(
     state: &StateStore,
     id: &str,
     name: &str,
@@ -213,7 +160,7 @@ fn last_row_before_expiry(
 }
 
 /// The subject whose key sealed the values of a job. A later session with the same id can have another one.
-fn subject_of(state: &StateStore, job: &JobRow) -> Result<Option<String>, Failure> {
+pub(super) fn subject_of(state: &StateStore, job: &JobRow) -> Result<Option<String>, Failure> {
     if !is_sealed(&job.session_id) {
         return Ok(None);
     }

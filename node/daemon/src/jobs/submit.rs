@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_call_is_an_equal_submit() {
+    fn a_retried_call_is_an_equal_submit() {
         let submit = |timeout_ms: &str| {
             let metadata = [
                 ("timeout_ms", timeout_ms),

@@ -1,5 +1,6 @@
-//! Waits for a job to finish, and converts its outcome to the response of a call.
+//! Reads a job for a request, optionally waiting for it to finish, and converts its outcome to the response of a call.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +9,18 @@ use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_machine::{JobRow, JobState, RejectionKind, check_job_name};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
+use snakepit_storage::state_store::is_unreachable;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
+use super::past::{last_row_before_expiry, subject_of};
 use super::{JobExt as _, Jobs};
 use crate::failure::{ErrorKind, Failure, marked_status};
 use crate::jobs::get_job_request;
+use crate::jobs::read::job_message;
 use crate::messages::outcome::LoggedOutcome::{Deadline, Lost};
 use crate::replica::events::Subscriber as _;
-use crate::request::RequestContext;
+use crate::request::{JOBS_PREFIX, RequestContext};
 
 /// The longest single wait. Each one starts with a barrier, so a partitioned node doesn't wait forever.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -52,6 +56,50 @@ impl Jobs {
         }
         let index = barrier.index.max(self.replica.group.applied_index().get());
         Ok((index, self.add_values(context, request, read).await?))
+    }
+
+    /// A job that had this name when its session expired, with the values that the caller may see.
+    async fn expired_job(
+        &self,
+        context: &RequestContext,
+        request: &GetJobRequest,
+        now_ms: u64,
+    ) -> Result<Option<Job>, Failure> {
+        let (id, name) = (request.session_id.clone(), request.name.clone());
+        let read = self.replica.read_blocking(move |state| {
+            let Some(row) = last_row_before_expiry(state, &id, &name, now_ms)? else {
+                return Ok(None);
+            };
+            let subject = subject_of(state, &row)?;
+            Ok(Some((row, subject)))
+        });
+        let (row, subject) = match read.await {
+            Ok(Some(found)) => found,
+            // This node may lack the segment, and the job may never have existed. An unreachable archive is only
+            // temporary, so that error is passed on.
+            Err(Failure::Storage(error))
+                if error.kind() == io::ErrorKind::NotFound && !is_unreachable(&error) =>
+            {
+                return Ok(None);
+            }
+            other => return other.map(|_| None),
+        };
+        let visible = self.check_may_read_values(context, &row);
+        // With the session gone, nothing else would keep other users from seeing its jobs.
+        if visible.is_err() && row.session_id.starts_with(JOBS_PREFIX) {
+            return Ok(None);
+        }
+        let key = self.key_if_visible(visible, subject.as_deref()).await;
+        let mut job = job_message(&self.replica.state.rows(), &row)?;
+        // Drop the stored hint, which may suggest a retry.
+        job.reason = match without_hint(&job.reason) {
+            "" => "its session has expired".to_owned(),
+            why => format!(
+                "{why}; its session has expired, so it cannot be retried; hint: submit a new job"
+            ),
+        };
+        let read = self.add_values_with(key, request, (Arc::new(row), job));
+        read.await.map(Some)
     }
 
     /// Reads a job when it has ended, or at `until`.
@@ -96,7 +144,6 @@ impl Jobs {
             }
         };
         let job = ended.await.map_err(|failure: Failure| {
-            
             let message = |message: &str| {
                 format!(
                     "{}; the call was submitted as job {id}; hint: `snakepit job wait {id}` gets its result",

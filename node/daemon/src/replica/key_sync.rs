@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_added_subjects_spare_the_full_check() {
+    fn only_added_subjects_skip_the_full_check() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         let put = |name: &str| {

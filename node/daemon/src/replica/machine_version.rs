@@ -4,9 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use snakepit_machine::{
-    Body, Command, JOBS_SINCE, Origin, RowsExt as _, TouchSession, VALUE_DIGESTS_SINCE,
-};
+use snakepit_machine::{Body, Command, JOBS_SINCE, Origin, TouchSession, VALUE_DIGESTS_SINCE};
 use snakepit_raft::ProposeError;
 
 use super::Replica;

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use snakepit_machine::RowsExt as _;
 use snakepit_proto::cluster::LogBackupRequest;
 use snakepit_proto::files::{Readers, replace};
 use snakepit_storage::StateStore;

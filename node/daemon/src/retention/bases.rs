@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct Bases {
     maker: BaseMaker,
-    running: Option<(JoinHandle<Ending>, DropGuard)>,
+    running: Option<(JoinHandle<AttemptResult>, DropGuard)>,
     not_before: Option<Instant>,
     has_failed: bool,
     /// Why no base can be made, for the status of the archive.
@@ -31,7 +31,7 @@ pub(crate) struct Bases {
 }
 
 /// When the next attempt may begin, and the result of this one.
-type Ending = (Instant, io::Result<()>);
+type AttemptResult = (Instant, io::Result<()>);
 
 impl Bases {
     /// Whether an attempt has ended since the last call. Then the next round may have to upload its last events.
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lasting_failures_of_bases_are_reported_until_one_succeeds() {
+    fn persistent_failures_are_reported_until_a_base_succeeds() {
         let mut bases = Bases::default();
         let (outage, damage) = (Some(ErrorKind::TimedOut), Some(ErrorKind::InvalidData));
         let reported = [outage, outage, None, damage, None].map(|kind| {

@@ -208,10 +208,8 @@ pub(crate) async fn list_sessions(
     let barrier = replica.barrier(&scope.context).await?;
     let user = scope.context.user.clone();
     let read = replica.read_view(move |store, state| {
-        let (mut page, mut budget) = (
-            ListSessionsResponse::default(),
-            ResponseBudget::new(RESPONSE_BYTES_MAX),
-        );
+        let mut page = ListSessionsResponse::default();
+        let mut budget = ResponseBudget::new(RESPONSE_BYTES_MAX);
         for row in state.find_sessions(pages::pattern(&request.pattern), &request.page_token)? {
             let row = row?;
             let is_alive = state.is_alive(&row, barrier.time_ms)?;
@@ -219,8 +217,7 @@ pub(crate) async fn list_sessions(
             if !(is_alive && is_allowed && is_selected(store, &row, &request, barrier.time_ms)?) {
                 continue;
             }
-            let session = convert::session(row, state, barrier.time_ms);
-            let session = session?;
+            let session = convert::session(row, state, barrier.time_ms)?;
             if !budget.take(&session) {
                 return Ok(page);
             }
@@ -413,11 +410,10 @@ impl Node {
         session_id: &str,
     ) -> Result<BTreeMap<String, ToolSpec>, Failure> {
         let id = session_id.to_owned();
-        let read = self
-            .replica
-            .read_view(move |_, rows| Ok(rows.list_tools(&id)?));
-        read.await?
-            .into_iter()
+        let replica = &self.replica;
+        let read = replica.read_view(move |_, rows| Ok(rows.list_tools(&id)?));
+        let rows = read.await?;
+        rows.into_iter()
             .map(|row| Ok((row.name, ToolSpec::decode(row.spec.as_slice())?)))
             .collect()
     }

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_node_does_not_read_its_events_again_and_again() {
+    fn an_idle_node_pauses_between_scrubs() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         create_sessions(&state, 300);

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_is_not_replaced_again_and_again() {
+    fn healing_is_rate_limited() {
         let dir = tempfile::tempdir().unwrap();
         let request_after = |healed_ms: u64| {
             let record = HealRecord {

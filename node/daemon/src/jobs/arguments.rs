@@ -1,5 +1,5 @@
-//! Validates a submit's arguments against its tool's parameters. Otherwise a misspelled option would be passed as an
-//! argument, and the job would start immediately and fail unnoticed.
+//! Validates a job's arguments against its tool's parameters at submission. Without this check, a misspelled option
+//! would be passed on as an argument, and the job would start immediately and fail unnoticed.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use snakepit_proto::session::Submit;
 
 use crate::failure::Failure;
 
-/// Maximum number of names in a message.
+/// Maximum number of names listed in an error message.
 const NAMES_MAX: usize = 20;
-/// Maximum length of a name in a message, in characters.
+/// Names in error messages are truncated to this many characters.
 const NAME_CHARS_MAX: usize = 64;
 
-/// The options of a submit, and what other queues call them. `snakepit.testing` has the same table.
+/// Each submit option, with the names that other job queues use for it. `snakepit.testing` has the same table.
 const OPTIONS: &[(&str, &str)] = &[
     ("job_name", "name id job_id task_id idempotency_key"),
     ("replace_job", "replace"),
@@ -28,10 +28,10 @@ const OPTIONS: &[(&str, &str)] = &[
     ("timeout_s", "timeout timeout_ms time_limit deadline"),
     ("pool", "queue"),
 ];
-/// Options that only a tool can have.
+/// Options that are set on a tool, not on a submit.
 const TOOL_OPTIONS: &[&str] = &["serial", "running_max", "rate"];
 
-/// The parameters of a tool that takes no other arguments.
+/// The parameters of a tool that rejects unknown arguments.
 #[derive(Debug)]
 pub(crate) struct Parameters {
     names: BTreeSet<String>,
@@ -40,7 +40,8 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    /// `None` if the tool may take other arguments, or does not say.
+    /// Reads the parameters from a tool's schema. Returns `None` if the tool may accept other arguments, or if its
+    /// schema doesn't say.
     pub(crate) fn of(spec: &ToolSpec) -> Option<Self> {
         let schema: Json = serde_json::from_str(&spec.input_schema_json).ok()?;
         if !spec.exact_arguments
@@ -65,7 +66,7 @@ impl Parameters {
             && (earlier.needs_session || !self.needs_session)
     }
 
-    /// What is wrong with the arguments, and a hint. It quotes no values.
+    /// Returns what is wrong with the arguments, and a hint. Neither quotes argument values.
     pub(crate) fn problem(&self, submit: &Submit, has_session: bool) -> Option<(String, String)> {
         if self.needs_session && !has_session {
             let hint = "use session.submit or --session, or let the tool take Session | None";
@@ -109,7 +110,7 @@ impl Parameters {
     }
 }
 
-/// Fails if no version of the tool takes the arguments. Without versions, nothing is known, and all arguments pass.
+/// Fails if no version of the tool accepts the arguments. If no version is known, any arguments pass.
 pub(crate) fn check(
     submit: &Submit,
     has_session: bool,
@@ -128,7 +129,7 @@ pub(crate) fn check(
     }
 }
 
-/// Names for a message.
+/// Formats names as a comma-separated list for an error message, truncating long lists and long names.
 pub(crate) fn listed(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let names = names.into_iter().take(NAMES_MAX + 1).enumerate();
     let names = names.map(|(index, name)| match index {

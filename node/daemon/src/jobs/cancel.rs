@@ -1,4 +1,5 @@
-//! Cancels and stops open jobs: by name, or all of a session's before it is deleted.
+//! Cancels and stops open jobs, either by name or, before a session is deleted, all of its jobs. An unknown name is an
+//! error rather than a no-op.
 
 use snakepit_machine::wording::without_hint;
 use snakepit_machine::{
@@ -12,12 +13,12 @@ use crate::failure::{Failure, request_id_reused};
 use crate::replica::job_effects::id_reused;
 use crate::request::RequestContext;
 
-/// Maximum number of jobs that one request names.
+/// Maximum number of jobs that one request can name.
 const NAMES_MAX: usize = 100;
 
 impl Jobs {
-    /// Cancels jobs, or asks them to stop. A nonzero `submitted` restricts this to the job that was submitted at that
-    /// position. Returns the names of the jobs that were open.
+    /// Cancels jobs, or asks them to stop. A nonzero `submitted` only matches the job submitted at that event position.
+    /// Returns the log index and the names of the jobs that were still open.
     pub(crate) async fn cancel_jobs(
         &self,
         context: &RequestContext,
@@ -33,7 +34,7 @@ impl Jobs {
             )));
         }
         names.iter().try_for_each(|name| check_job_name(name))?;
-        // The state machine skips unknown jobs, but a wrong name must not look like a job that has ended.
+        // The state machine ignores unknown jobs, so check here: a typo must not look like a job that already finished.
         let now_ms = self.replica.catch_up(context.deadline).await?.time_ms;
         let (id, asked) = (session_id.to_owned(), names.clone());
         let known = self.replica.read_view(move |_, rows| {
@@ -53,7 +54,7 @@ impl Jobs {
             name => format!("it was {what} by {name}"),
         };
         if let Err(unknown) = known.await {
-            // An earlier attempt of the request may have found the job.
+            // If this is a retry, the job may have existed when the original request ran.
             let stored = self.replica.stored_answer(context, session_id).await?;
             stored.ok_or(unknown)?;
         }
@@ -72,7 +73,7 @@ impl Jobs {
         }
     }
 
-    /// Deletes a session. If only its open jobs prevent this, they are cancelled first.
+    /// Deletes a session. If open jobs block the deletion, cancels them and tries again.
     pub(crate) async fn delete_session(
         &self,
         context: &RequestContext,
@@ -100,7 +101,7 @@ impl Jobs {
         }))
     }
 
-    /// Cancels the open jobs of a session, a batch at a time. The deadline of the request limits this.
+    /// Cancels a session's open jobs in batches, within the request's deadline.
     async fn cancel_all(&self, context: &RequestContext, session_id: &str) -> Result<(), Failure> {
         self.replica.catch_up(context.deadline).await?;
         // The client's request id is reserved for the deletion.
@@ -109,7 +110,7 @@ impl Jobs {
             is_repeat: false,
             ..(*context.origin).clone()
         };
-        // Jobs that wait for others go first. Otherwise, they would start when those are cancelled.
+        // Cancel dependent jobs first. Otherwise, cancelling their dependencies would start them.
         for only_dependents in [true, false] {
             let mut after = String::new();
             loop {
@@ -127,7 +128,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// The names of the next open jobs, as many as one command can stop.
+    /// Returns the next batch of open job names after `after`, as many as one command can stop.
     async fn open_names(
         &self,
         session_id: &str,

@@ -1,4 +1,5 @@
-//! Parses cron schedules, and computes their next run. The time zone database is compiled in, so that all nodes agree.
+//! Parses cron schedules and computes their next run time. The time zone database is compiled in, so all nodes get the
+//! same result.
 
 use std::fmt::Display;
 
@@ -10,7 +11,7 @@ use crate::failure::{Failure, check_length};
 
 /// Minute, hour, day of the month, month, and day of the week.
 const FIELDS: usize = 5;
-/// What each field allows.
+/// Each field's name and allowed values, for error messages.
 const ALLOWED: [(&str, &str); FIELDS] = [
     ("minute", "0 to 59"),
     ("hour", "0 to 23"),
@@ -18,9 +19,9 @@ const ALLOWED: [(&str, &str); FIELDS] = [
     ("month", "1 to 12 or JAN to DEC"),
     ("weekday", "0 to 7 or SUN to SAT"),
 ];
-/// The first and the last value of each field. Sunday is also 7, but that is no further day.
+/// Each field's first and last value. Weekday 7 is an alias for Sunday (0), so it doesn't count.
 const BOUNDS: [(usize, usize); FIELDS] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
-/// The names of the values of each field, from its first value on.
+/// Each field's symbolic values, in order from its first value.
 const NAMES: [&str; FIELDS] = [
     "",
     "",
@@ -28,7 +29,7 @@ const NAMES: [&str; FIELDS] = [
     "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC",
     "SUN MON TUE WED THU FRI SAT",
 ];
-/// Names of common schedules, and their fields.
+/// Schedule aliases and their expansions.
 const SHORT_FORMS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
@@ -38,11 +39,11 @@ const SHORT_FORMS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
 ];
-/// Maximum length of a text, in bytes.
+/// Maximum length of a cron expression, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// Expands `@daily`, `0/5` and `22-6`. Jobs store the expanded form, because older nodes also compute their run times
-/// and understand nothing else. Other schedules are unchanged.
+/// Expands non-standard syntax such as `@daily`, `0/5` and `22-6`, and leaves other schedules unchanged. Jobs store the
+/// expanded form, because older nodes also compute run times and only understand standard syntax.
 pub(super) fn standard_form(text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         return text;
@@ -71,7 +72,7 @@ pub(super) fn standard_form(text: String) -> String {
     }
 }
 
-/// The ranges for a start with a step, or for a range that wraps around. Its step continues across the wrap.
+/// Rewrites `START/STEP` or a wrap-around range as ordinary ranges. The step carries over across the wrap.
 fn standard_range(index: usize, part: &str) -> Option<String> {
     let (first, last) = BOUNDS[index];
     let (range, step_text) = part.split_at(part.find('/').unwrap_or(part.len()));
@@ -95,7 +96,7 @@ fn standard_range(index: usize, part: &str) -> Option<String> {
     ))
 }
 
-/// The value of a number or a name in a field.
+/// Parses a number or a symbolic name in the field at `index`.
 fn value(index: usize, text: &str) -> Option<usize> {
     let (first, last) = BOUNDS[index];
     let mut names = NAMES[index].split_whitespace();
@@ -106,13 +107,13 @@ fn value(index: usize, text: &str) -> Option<usize> {
     }
 }
 
-/// A number without a sign. `+` has a meaning of its own before a weekday.
+/// Parses an unsigned number. A leading `+` is rejected, because it has a special meaning in the weekday field.
 fn number(text: &str) -> Option<usize> {
     let number = text.parse::<u16>().ok().filter(|_| !text.starts_with('+'));
     number.map(usize::from)
 }
 
-/// The next run after `after_ms` of a schedule in [`standard_form`]. Times are Unix milliseconds.
+/// Returns the first run time after `after_ms` for a schedule in [`standard_form`]. Times are Unix milliseconds.
 pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
     check_length("cron", text, TEXT_BYTES_MAX)?;
     let invalid = |problem: &dyn Display| {
@@ -130,7 +131,7 @@ pub(crate) fn next_ms(text: &str, after_ms: u64) -> Result<u64, Failure> {
         }
         _ => return Err(invalid(&wrong_count(&words))),
     };
-    // With this rule, `30 2,14 * * *` also runs once on each day on which the clocks change.
+    // This rule makes `30 2,14 * * *` run exactly once at each time on days with a daylight saving transition.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard);
     let pattern = parser.build().parse(&words[..FIELDS].join(" "));
     let pattern = pattern
@@ -177,7 +178,7 @@ fn wrong_count(words: &[&str]) -> String {
     }
 }
 
-/// Explains the first field that is wrong. The parser does not name it.
+/// Describes the first invalid field, which the parser's own error doesn't identify.
 fn wrong_field(words: &[&str]) -> Option<String> {
     let index = (0..FIELDS).find(|index| !is_field(*index, words[*index]))?;
     let (word, (name, allowed)) = (words[index], ALLOWED[index]);
@@ -186,7 +187,7 @@ fn wrong_field(words: &[&str]) -> Option<String> {
     ))
 }
 
-/// Whether a word can be the field at this place.
+/// Whether `word` is valid in the field at `index`.
 fn is_field(index: usize, word: &str) -> bool {
     let mut fields = ["*"; FIELDS];
     fields[index] = word;
@@ -208,7 +209,7 @@ mod tests {
         time.as_millisecond().unsigned_abs()
     }
 
-    /// Check the times that follow the first one, each computed from the one before it.
+    /// Asserts that each of `times` is the next run after the one before it.
     #[track_caller]
     fn assert_times(text: &str, times: &[&str]) {
         for pair in times.windows(2) {
@@ -253,7 +254,7 @@ mod tests {
         for (text, times) in cases {
             assert_times(text, &times);
         }
-        // The run has started late, in the repeated hour.
+        // The previous run started late, during the repeated hour.
         let times = ["2027-10-31T02:10+01", "2027-11-01T02:30+01"];
         assert_times("30 2 * * * Europe/Berlin", &times);
     }

@@ -1,4 +1,4 @@
-//! Follows a job's state on behalf of a stream. Every read checks that the client may still see the job's values.
+//! Follows a job's state on behalf of a stream. Every read rechecks that the client may see the job's values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::failure::Failure;
 use crate::jobs::get_job_request;
 use crate::request::RequestContext;
 
-/// The interval between barriers, and the timeout of each. Without them, a partitioned node would keep its readers
-/// forever.
+/// The interval between read barriers, and each barrier's timeout. Without barriers, streams would hang forever on a
+/// partitioned node.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct FollowedJob {
@@ -23,16 +23,17 @@ pub(crate) struct FollowedJob {
     context: RequestContext,
     request: GetJobRequest,
     waiter: Waiter,
-    /// The time of the last barrier.
+    /// The cluster time at the last barrier.
     now_ms: u64,
     next_barrier: Instant,
-    /// The log index of the submit, which replaces the first barrier.
+    /// The submit's log index. The first read waits for it instead of a barrier.
     submit_index: Option<u64>,
 }
 
 impl FollowedJob {
     pub(crate) fn new(jobs: Arc<Jobs>, mut context: RequestContext, id: JobId) -> Self {
-        // Release the permit, or readers could starve the requests that their jobs need in order to finish.
+        // Release the request permit, or open streams could starve the requests that their jobs need in order to
+        // finish.
         context.permit = None;
         Self {
             request: get_job_request(&id),
@@ -45,18 +46,17 @@ impl FollowedJob {
         }
     }
 
-    /// For a job that this request has submitted at this log index.
+    /// Records that this request submitted the job at log index `index`, which saves the first barrier.
     pub(crate) fn submitted_at(mut self, index: u64) -> Self {
         self.submit_index = Some(index);
         self
     }
 
-    /// The id of the job.
     pub(crate) fn id(&self) -> JobId {
         JobId::new(&self.request.name, &self.request.session_id)
     }
 
-    /// The job, with the result of its last attempt.
+    /// Reads the job, including the result of its last attempt.
     pub(crate) async fn read(&mut self) -> Result<Job, Failure> {
         let (jobs, now) = (&self.jobs, Instant::now());
         self.context.deadline = now + BARRIER_INTERVAL;
@@ -85,14 +85,14 @@ impl FollowedJob {
         jobs.add_values_with(Ok(key.await?), request, read).await
     }
 
-    /// Fails if the subject of a sealed session has been erased.
+    /// Fails if the session is sealed and its subject has been erased.
     pub(crate) async fn check_not_erased(&self) -> Result<(), Failure> {
         let (replica, session_id) = (&self.jobs.replica, &self.request.session_id);
         let key = replica.session_key(&self.context, session_id);
         key.await.map(drop)
     }
 
-    /// Waits until it is time for another read, but not beyond `deadline`.
+    /// Waits until the job may have changed, the next barrier is due, or `deadline` passes.
     pub(crate) async fn changed(&mut self, deadline: Option<Instant>) -> Result<(), Failure> {
         let until = deadline.map_or(self.next_barrier, |end| end.min(self.next_barrier));
         let changed = timeout_at(until, self.waiter.changed()).await;

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::request::RequestContext;
 
 impl Jobs {
-    /// Replaces the random keys of new jobs, if an attempt submits them.
+    /// Replaces the new jobs' random keys with derived ones, if the request comes from a job attempt.
     pub(super) async fn derive_keys(
         &self,
         context: &RequestContext,
@@ -23,14 +23,14 @@ impl Jobs {
             return Ok(());
         };
         if self.replica.state.rows().attempt(attempt)?.is_none() {
-            // Another node may have begun it a moment ago.
+            // The attempt may have just started on another node.
             self.replica.catch_up(context.deadline).await?;
         }
         // If the attempt is over, the state machine will fence the request.
         let Some(parent) = self.replica.state.rows().job_of_call(call_id)? else {
             return Ok(());
         };
-        // The node itself commits the end of an atomic tool.
+        // An atomic tool's final commit comes from the node, not from the tool call.
         let ends_parent = context.call.is_none() && attempt == call_id;
         let sealing_key = self.replica.session_key(context, session_id).await?;
         let parent_key = parent.idempotency_key();
@@ -39,14 +39,15 @@ impl Jobs {
     }
 }
 
-/// `ends_parent` means that the jobs are committed together with their parent's success, which happens only once.
+/// Derives each job's key. `ends_parent` means that the jobs commit together with their parent's success, which happens
+/// only once.
 fn derive(parent_key: &str, ends_parent: bool, sealing_key: Option<&Key>, jobs: &mut [SubmitJob]) {
     let mut numbers = BTreeMap::new();
     for job in jobs {
         let (parent, tool) = (parent_key.as_bytes(), job.tool.as_bytes());
         if ends_parent && may_be_random(&job.name) {
             let mut work = hash(&[tool, &job.arguments]).into_bytes();
-            // Keys are never sealed, and must not let others test guesses about arguments.
+            // Idempotency keys are logged in plaintext, so use a keyed hash to prevent guessing the arguments.
             if let Some(key) = sealing_key {
                 work = key.digest(&work);
             }
@@ -64,7 +65,8 @@ fn may_be_random(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The log keeps these hashes as keys and names, so they must stay the same in all releases.
+/// Hashes length-prefixed parts. The log stores the results as keys and names, so they must never change between
+/// releases.
 pub(crate) fn hash(parts: &[&[u8]]) -> String {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
@@ -80,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    /// The keys of jobs, each given by its name and its arguments. An empty name is a random one.
+    /// Derives the keys for `(name, arguments)` pairs. An empty name is replaced with a random one.
     fn keys(
         parent: &str,
         ends_parent: bool,
@@ -120,7 +122,7 @@ mod tests {
 
         let mut all = first;
         all.extend(keys("q", true, Replace::Never, &jobs));
-        // A plain tool can submit these any number of times.
+        // A plain tool can submit these repeatedly, so each submit needs its own key.
         for _ in 0..2 {
             all.extend(keys("p", false, Replace::Never, &jobs[1..]));
             all.extend(keys("p", false, Replace::Always, &jobs));

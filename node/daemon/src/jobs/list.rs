@@ -1,5 +1,5 @@
-//! Lists jobs in pages: open jobs first, then finished ones. A page is limited by count, by size and by the rows
-//! scanned.
+//! Lists jobs in pages: open jobs first, then finished ones. Each page is bounded by job count, size and rows scanned,
+//! and never reveals sessions that the caller can't access.
 
 use std::io;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::jobs::split_job_id;
 use crate::messages::pages::{ResponseBudget, page_size};
 use crate::request::{JOBS_PREFIX, RequestContext, VerifiedUser};
 
-/// In a filter, this stands for all states of open jobs.
+/// The filter value that matches all open states.
 const OPEN: &str = "open";
-/// Number of jobs on a page, unless the request says otherwise.
+/// The default number of jobs per page.
 const PAGE_SIZE: usize = 100;
-/// Maximum number of jobs that are read for one page.
+/// Maximum number of jobs scanned for one page.
 const SEARCHED_MAX: usize = 10_000;
-/// Maximum number of tools whose jobs are counted.
+/// Maximum number of tools in the per-tool job counts.
 const TOOLS_MAX: usize = 1_000;
 /// Maximum size of the jobs on a page, in bytes.
 const PAGE_BYTES: usize = 2 << 20;
@@ -54,7 +54,7 @@ impl Jobs {
                 .contains(&JobState::Ready)
                 .then_some(JobState::Running),
         );
-        // The other half of the message is for the tools, and for the reasons that are added later.
+        // Reserve half of the message for the per-tool counts and for reasons that are added later.
         let bytes_max = PAGE_BYTES.min(context.message_bytes_max / 2);
         let search = Search {
             state: self.replica.state.clone(),
@@ -69,7 +69,7 @@ impl Jobs {
             .replica
             .read_view(move |_, rows| search.page(rows, barrier.time_ms));
         let (mut page, sources) = read.await?;
-        // Add the arguments, and leave the jobs that no longer fit for the next page.
+        // Add the arguments. Jobs that no longer fit move to the next page.
         let mut budget = ResponseBudget::new(bytes_max);
         for (number, mut source) in sources.into_iter().enumerate() {
             // Listings don't include results.
@@ -87,12 +87,12 @@ impl Jobs {
     }
 }
 
-/// What is needed to add the arguments to a listed job.
+/// The data needed to load a listed job's arguments.
 struct ArgumentSource {
     row: Arc<JobRow>,
-    /// The subject of its session.
+    /// The subject of the job's session.
     subject: String,
-    /// The token of a page that begins with it.
+    /// The token for a page that starts with this job.
     token: String,
 }
 
@@ -121,7 +121,7 @@ fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
 /// A job's position in the listing. A page starts after it.
 #[derive(Debug, Default, PartialEq)]
 struct Cursor {
-    /// Only ended jobs have one.
+    /// The retention epoch of a finished job; `None` for open jobs.
     epoch: Option<u64>,
     session_id: String,
     name: String,
@@ -148,7 +148,7 @@ impl Cursor {
         })
     }
 
-    /// The position after all of a session's open jobs, or all of its finished ones.
+    /// Returns a cursor that skips the rest of a session's open jobs or, with `has_ended`, its finished jobs.
     fn after_session(session_id: &str, has_ended: bool) -> Self {
         Self {
             epoch: has_ended.then_some(u64::MAX),
@@ -158,7 +158,7 @@ impl Cursor {
     }
 }
 
-/// Jobs with their epochs.
+/// Yields each job with its epoch, as in [`Cursor`].
 type JobIter<'a> = Box<dyn Iterator<Item = io::Result<(Option<u64>, Arc<JobRow>)>> + 'a>;
 
 struct Search {
@@ -187,7 +187,7 @@ impl Search {
         if !session_id.is_empty() {
             let session = rows.session(session_id)?;
             let is_alive = session.map(|session| rows.is_alive(&*session, now_ms));
-            // Jobs sessions are created on demand, so a missing one is just empty.
+            // Jobs sessions are created on demand, so treat a missing one as empty.
             if is_alive.transpose()? != Some(true) && !session_id.starts_with(JOBS_PREFIX) {
                 return Err(Rejection::no_session(session_id).into());
             }
@@ -269,7 +269,8 @@ impl Search {
         user.is_none_or(|user| user.may_use_jobs(session_id))
     }
 
-    /// The open jobs after a place, or the ended ones, as far as the request can select them.
+    /// Iterates over the open or the finished jobs after a cursor, depending on its epoch. Skips the scan if the
+    /// request's filter can't match any of them.
     fn find<'a>(&self, rows: &'a StateView<'_>, after: &Cursor) -> Result<JobIter<'a>, Failure> {
         let session_id = Some(&*self.request.session_id).filter(|id| !id.is_empty());
         let wants = |is_wanted: fn(JobState) -> bool| {
@@ -293,7 +294,8 @@ impl Search {
         })
     }
 
-    /// The running jobs after a place. They are few, so they are not searched among all that wait.
+    /// Returns the running jobs after a cursor. There are few, so this reads the attempts instead of scanning all open
+    /// jobs.
     fn running(&self, rows: &StateView<'_>, after: &Cursor) -> Result<Vec<Arc<JobRow>>, Failure> {
         let mut jobs = Vec::new();
         for (call_id, session_id, name) in self.state.attempts()? {

@@ -1,4 +1,4 @@
-//! Submits, reads and cancels jobs, for every protocol. Running them is up to `runner`.
+//! Submits, reads and cancels jobs, for every protocol. The `runner` module runs them.
 //!
 //! Inside the daemon, a job is identified by a [`JobId`], and its state is a [`JobState`]. [`JobExt`] reads both from
 //! messages.
@@ -51,7 +51,7 @@ use self::waiters::Waiters;
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
 
-/// The jobs in the replicated data.
+/// The entry point for all job requests on this node.
 #[derive(Debug)]
 pub(crate) struct Jobs {
     replica: Arc<Replica>,
@@ -67,13 +67,13 @@ impl Jobs {
     }
 }
 
-/// Splits `NAME@SESSION`. Either part may be empty; what that means is up to the caller.
+/// Splits `NAME@SESSION`. Either part may be empty, and the caller decides what that means.
 pub(crate) fn split_job_id(text: &str) -> Option<JobId> {
     let (name, session) = text.split_once('@')?;
     Some(JobId::new(name, session))
 }
 
-/// A request for a job's state and result that doesn't wait.
+/// Builds a non-blocking request for a job's state and result.
 pub(crate) fn get_job_request(id: &JobId) -> GetJobRequest {
     GetJobRequest {
         session_id: id.session.clone(),

@@ -13,9 +13,9 @@ use crate::failure::{Failure, invalid_data};
 use crate::replica::events::{event_at, find_last_event};
 use crate::replica::sealing::is_sealed;
 
-/// A job's row just after one of its events, as far as responses show it. `None` if the event doesn't determine the
-/// job's state. No event records when a serial job reaches the front of its queue, so any job that was due counts as
-/// ready.
+/// Rebuilds a job's row as of one of its events, filling in only the fields that responses use. Returns `None` if the
+/// event doesn't determine the job's state. No event records when a serial job reaches the front of its queue, so any
+/// job that was due counts as ready.
 pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<Option<JobRow>> {
     let time_ms = event.time_ms;
     let queued = |wake_ms| match wake_ms > time_ms {
@@ -80,7 +80,7 @@ pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<O
     Ok(Some(row))
 }
 
-/// A job's events, newest first: from the one at `position` back to `after`, which is excluded. Ends after an error.
+/// Iterates over a job's events, newest first, from `position` back to but excluding `after`. Stops after an error.
 pub(crate) fn job_events(
     state: &StateStore,
     mut position: u64,
@@ -94,7 +94,7 @@ pub(crate) fn job_events(
     })
 }
 
-/// Fills in the last attempt, from the events since it started.
+/// Fills in the details of the last attempt by walking back to its start event.
 fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
     let mut why = None;
     for event in job_events(state, row.last_event, row.submitted) {
@@ -125,10 +125,11 @@ fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
     Ok(())
 }
 
-/// How many events of a session are searched for the end of a job.
+/// Maximum number of a session's events to search for the one that finished a job.
 const SEARCHED_EVENTS_MAX: usize = 100_000;
 
-/// The last row of a job. `None` unless the last job with this name has ended in a session that has expired since.
+/// Rebuilds a job's final row. Returns `None` unless the latest job with this name finished in a session that has since
+/// expired.
 pub(super) fn last_row_before_expiry(
     state: &StateStore,
     id: &str,
@@ -137,11 +138,11 @@ pub(super) fn last_row_before_expiry(
 ) -> Result<Option<JobRow>, Failure> {
     let rows = state.rows();
     let (from, mut has_expired) = match rows.session(id)? {
-        // A new session has taken the id. Its own events need no search.
+        // A new session has reused the id, so start the search before its events.
         Some(session) if rows.is_alive(&*session, now_ms)? => {
             (state.position_at(session.created_ms)?, false)
         }
-        // If the session still has a row, it has expired but that isn't logged yet.
+        // If the session still has a row, it has expired but the expiry isn't logged yet.
         session => (u64::MAX, session.is_some()),
     };
     let (mut searched, mut is_found) = (0, false);
@@ -159,7 +160,8 @@ pub(super) fn last_row_before_expiry(
     Ok(end.map_or(Ok(None), |end| row_after_event(state, &end))?)
 }
 
-/// The subject whose key sealed the values of a job. A later session with the same id can have another one.
+/// Returns the subject whose key encrypted a job's values. A later session with the same id may have a different
+/// subject.
 pub(super) fn subject_of(state: &StateStore, job: &JobRow) -> Result<Option<String>, Failure> {
     if !is_sealed(&job.session_id) {
         return Ok(None);
@@ -169,21 +171,21 @@ pub(super) fn subject_of(state: &StateStore, job: &JobRow) -> Result<Option<Stri
     Ok(session.map(|session| session.subject.clone()))
 }
 
-/// The last row of a pruned job. `None` unless an open job names it in `when_ended`.
+/// Rebuilds a pruned job's final row. Returns `None` unless an open job lists it in `when_ended`.
 pub(super) fn pruned_dependency(
     state: &StateStore,
     rows: &StateView<'_>,
     session_id: &str,
     name: &str,
 ) -> Result<Option<JobRow>, Failure> {
-    // Rows are deleted only at the start of an epoch, from the third one on.
+    // Finished jobs are only pruned when a retention epoch starts, and not before the third epoch.
     let epochs = rows.session_jobs(session_id)?.ended;
     if epochs.epoch < 2 {
         return Ok(None);
     }
     for open in rows.open_jobs(Some(session_id), None)? {
         let open = open?;
-        // A submit can only name jobs that are stored.
+        // A submit can only depend on jobs that still have rows, so only submits before the last pruning matter.
         if open.submitted_ms <= epochs.began_ms
             && let Payload::JobSubmitted(job) = event_at(state, open.submitted)?.payload
             && job.when_ended.iter().any(|needed| needed == name)

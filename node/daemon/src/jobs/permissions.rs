@@ -9,14 +9,14 @@ use crate::request::{
 };
 
 impl Jobs {
-    /// The user for whom a request acts; empty if its caller has had no token.
+    /// Returns the user on whose behalf a request acts, or an empty string if the caller had no token.
     pub(super) fn user_of(&self, context: &RequestContext) -> Result<String, Failure> {
         let (principal, call_id) = (&context.origin.principal, &context.origin.call_id);
         let name = principal.name.split('/').next().unwrap_or_default();
         if !principal.verified || name == VerifiedUser::NODE_KEY {
             return Ok(String::new());
         }
-        // The Unix user who runs a node is verified too, and a user of the cluster can have the same name.
+        // The Unix user who runs the node is also verified, and may have the same name as a cluster user.
         let rows = self.replica.state.rows();
         let is_user = if call_id.is_empty() {
             context.user.is_some()
@@ -29,9 +29,9 @@ impl Jobs {
         Ok(if is_user { name } else { "" }.to_owned())
     }
 
-    /// The session that a job request refers to: the one it names, or else the caller's jobs session. Fails if the
-    /// caller may not access it. A tool without a session may use its caller's, to submit follow-up jobs and read
-    /// earlier results.
+    /// Resolves the session that a job request refers to: the one it names, or else the caller's jobs session. Fails if
+    /// the caller may not access it. A tool without a session may use its caller's jobs session, to submit follow-up
+    /// jobs and read earlier results.
     pub(crate) async fn resolve_session(
         &self,
         context: &RequestContext,
@@ -45,7 +45,7 @@ impl Jobs {
                 session_id.clone_from(&own);
             }
             if has_jobs_config(&self.replica.state, &session_id)? != Some(true) {
-                // Another node may have created or deleted it a moment ago.
+                // The session may have just been created or deleted through another node.
                 self.replica.barrier(context).await?;
             }
             let is_free = self.is_free_for_jobs(&session_id)?;
@@ -62,26 +62,26 @@ impl Jobs {
         Ok(session_id)
     }
 
-    /// Whether no ordinary session has this id.
+    /// Whether this id can be used for a jobs session, which is true unless an ordinary session has it.
     pub(super) fn is_free_for_jobs(&self, session_id: &str) -> Result<bool, Failure> {
         Ok(has_jobs_config(&self.replica.state, session_id)? != Some(false))
     }
 
-    /// Fails if the caller may not see the arguments, the progress and the result of a job. Its tool may have read
-    /// variables that other users of the session may not read.
+    /// Fails if the caller may not see a job's arguments, progress and result. Access to the session isn't enough,
+    /// because the tool may have read variables that the session's other users can't.
     pub(super) fn check_may_read_values(
         &self,
         context: &RequestContext,
         job: &JobRow,
     ) -> Result<(), Failure> {
-        // Auditors and callers that need no token could read the values in the log anyway. Tools can't.
+        // Auditors and callers that need no token could read the values from the event log anyway. Tools can't.
         let reads_log = |user: &VerifiedUser| user.can(Permission::Audit);
         if (context.call.is_none() && context.user.as_deref().is_none_or(reads_log))
             || job.belongs_to(&self.user_of(context)?)
         {
             return Ok(());
         }
-        // A job that somebody else has retried still needs the results of its submitter's other jobs.
+        // A job that another user retried still needs the results of its original submitter's other jobs.
         let rows = self.replica.state.rows();
         let reader = rows.job_of_call(&context.origin.call_id)?;
         if reader.is_some_and(|reader| job.belongs_to(reader.submitter())) {
@@ -94,7 +94,7 @@ impl Jobs {
         )))
     }
 
-    /// Why a job of this user must not start in this session; `None` if it may.
+    /// Returns why user `name` may no longer run a job in this session, or `None` if they may.
     pub(crate) fn reason_to_deny_start(
         &self,
         name: &str,

@@ -24,14 +24,14 @@ use crate::replica::events::{cached_event_at, event_at};
 use crate::replica::sealing::{arguments_aad, open_with};
 use crate::request::{JOBS_PREFIX, RequestContext};
 
-/// Limits of a job's history: attempts, events that are read for them, and bytes of results that are read.
+/// Limits on a job's attempt history: attempts returned, events read, and result bytes read.
 const ATTEMPTS_MAX: usize = 100;
 const EVENTS_MAX: usize = 1_000;
 const RESULTS_BYTES_MAX: usize = 32 << 20;
-/// Maximum length of an error's message in the history, in bytes.
+/// Maximum length of an error message in the attempt history, in bytes.
 const MESSAGE_BYTES_MAX: usize = 1_024;
 
-/// A job without its values.
+/// Converts a job's row to a message, without arguments or result.
 pub(super) fn job_message(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
     let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
     let last_reason = ending.map_or("", |ending| &ending.reason);
@@ -78,21 +78,22 @@ pub(super) fn job_message(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsErr
     })
 }
 
-/// Like [`job_message`], with a reason that may take reads of events.
+/// Like [`job_message`], but may read events to give a more detailed reason.
 pub(crate) fn explained_job(
     state: &StateStore,
     rows: &impl Rows,
     row: &JobRow,
 ) -> Result<Job, RowsError> {
     let mut job = job_message(rows, row)?;
-    // The state is known even if these events are in a segment that this node lacks.
+    // Ignore errors: the state is known even if the events are in a segment that this node is missing.
     if let Ok(Some(reason)) = reason_from_events(state, rows, row) {
         job.reason = reason;
     }
     Ok(job)
 }
 
-/// What a job waits for. A cron job whose last run has failed says this first, because lists cut long reasons.
+/// Describes what a job is waiting for. If a cron job's last run failed, that comes first, because listings truncate
+/// long reasons.
 fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
     let is_between_runs = !row.cron.is_empty() && row.attempts == 0;
     let last = row.ending.as_ref().filter(|_| is_between_runs);
@@ -111,7 +112,7 @@ fn ended_as(ending: &JobEnding, outcome: LoggedOutcome) -> bool {
     ending.call_outcome == outcome.as_str()
 }
 
-/// What the row of a waiting job does not say: why a node has returned it, or which job it awaits.
+/// Looks up what a waiting job's row doesn't record: why a node returned it to the queue, or which job it depends on.
 fn reason_from_events(
     state: &StateStore,
     rows: &impl Rows,
@@ -127,7 +128,7 @@ fn reason_from_events(
         }
         Some(wait @ JobWait::Jobs(count)) => {
             for name in submitted_at(state, row.submitted)?.when_ended {
-                // A later job with this name is not awaited.
+                // A newer job that reuses the name isn't a dependency.
                 let open = rows.open_job(&row.session_id, &name)?;
                 if open.is_some_and(|open| open.submitted < row.submitted) {
                     return Ok(Some(match count {
@@ -142,7 +143,8 @@ fn reason_from_events(
     Ok(None)
 }
 
-/// A job's session. Jobs sessions are an implementation detail, so if one is missing, the error names the job instead.
+/// Returns a job's session, unless it has expired. Jobs sessions are an implementation detail, so if one is missing,
+/// the error names the job instead.
 pub(super) fn live_session(
     rows: &impl Rows,
     session_id: &str,
@@ -156,7 +158,7 @@ pub(super) fn live_session(
     }
 }
 
-/// The event that submitted a job.
+/// Reads the submit event at `position`.
 pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stored::JobSubmitted> {
     match event_at(state, position)?.payload {
         Payload::JobSubmitted(submitted) => Ok(submitted),
@@ -164,8 +166,8 @@ pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stor
     }
 }
 
-/// The fast path: a cached job whose state needs no events. These reads share no snapshot, so only a hit can be
-/// trusted.
+/// The fast path: reads a job from the row cache, if its state needs no events. These reads don't share a snapshot, so
+/// a miss doesn't prove that the job is absent.
 fn cached_job(
     state: &StateStore,
     request: &GetJobRequest,
@@ -179,7 +181,7 @@ fn cached_job(
 }
 
 impl Jobs {
-    /// Reads a job's local row and state. This extends its session's TTL.
+    /// Reads a job from the local rows, without a barrier. This extends its session's TTL.
     pub(super) async fn read_job(
         &self,
         context: &RequestContext,
@@ -205,7 +207,7 @@ impl Jobs {
         Ok((row, job))
     }
 
-    /// Adds the result of a job and what the request asks for, as far as the caller may see it.
+    /// Adds a job's result and any requested details, if the caller may see them.
     pub(super) async fn add_values(
         &self,
         context: &RequestContext,
@@ -219,7 +221,8 @@ impl Jobs {
         self.add_values_with(key, request, (row, job)).await
     }
 
-    /// Adds the arguments and the result to a job of a list or a watch. `subject` is that of its session, or empty.
+    /// Adds the arguments and the result to a job in a listing or a watch. `subject` is the session's subject, or
+    /// empty.
     pub(crate) async fn add_submit_and_result(
         &self,
         context: &RequestContext,
@@ -236,7 +239,8 @@ impl Jobs {
         self.add_values_with(key, &request, (row, job)).await
     }
 
-    /// The key of a subject, unless the check whether the caller may read the job's values has failed.
+    /// Returns the subject's key, if there is a subject. `visible` is the result of the permission check, and its error
+    /// is passed on.
     pub(super) async fn key_if_visible(
         &self,
         visible: Result<(), Failure>,
@@ -249,8 +253,8 @@ impl Jobs {
         }
     }
 
-    /// Like [`Self::add_values`], given the session's key or the reason why the caller may not read values. If a
-    /// request for details needs events that are unavailable, it gets the rest along with a `refusal`.
+    /// Like [`Self::add_values`], but takes the session's key, or the reason why the caller may not read values. If the
+    /// requested details need events that are unavailable, the job is returned without them and with `refusal` set.
     pub(super) async fn add_values_with(
         &self,
         key: Result<Option<Arc<Key>>, Failure>,
@@ -267,7 +271,7 @@ impl Jobs {
             Err(failure) => return Err(failure),
         };
         let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
-        // Only show a lost attempt's output in the details. Clients that wait for a result must not mistake it for one.
+        // A lost attempt's output only appears with the history, so that waiting clients don't mistake it for a result.
         let ending = ending.filter(|it| request.with_history || !ended_as(it, LoggedOutcome::Lost));
         let result_at = ending.map_or(0, |ending| ending.call_position);
         let (with_submit, with_history) = (request.with_submit, request.with_history);
@@ -315,7 +319,7 @@ impl Jobs {
         self.replica.read_blocking(read).await
     }
 
-    /// The arguments of a stored job.
+    /// Reads a job's arguments from its submit event.
     pub(crate) async fn arguments_of(&self, row: &JobRow) -> Result<Submit, Failure> {
         let position = row.submitted;
         let read = move |state: &StateStore| Ok(submitted_at(state, position)?);
@@ -324,7 +328,7 @@ impl Jobs {
         Ok(super::submit_of(request.await?, &*row.name))
     }
 
-    /// The call that runs a job. After an erasure, this fails with a rejection.
+    /// Builds the tool call that runs a job. Fails with a rejection if the session's subject was erased.
     pub(crate) async fn job_request(
         &self,
         session_id: &str,
@@ -346,9 +350,9 @@ impl Jobs {
     }
 }
 
-/// Decodes the values of a job. It exists only for those who may see them.
+/// Decrypts and decodes a job's values. Only construct one after checking that the caller may see them.
 struct Values {
-    /// The key of a sealed session.
+    /// The session's key, if it is sealed.
     key: Option<Arc<Key>>,
 }
 
@@ -364,7 +368,7 @@ impl Values {
         Ok(ExecuteToolRequest::decode(&*bytes)?)
     }
 
-    /// `None` if the attempt has ended without a response.
+    /// Returns `None` if the attempt ended without a response.
     fn response(&self, ended: &stored::CallEnded) -> Result<Option<ExecuteToolResponse>, Failure> {
         if ended.result.is_empty() {
             return Ok(None);
@@ -381,7 +385,7 @@ fn call_ended_at(state: &StateStore, position: u64) -> io::Result<stored::CallEn
     }
 }
 
-/// The options of a job, and its arguments if the caller may see them.
+/// Reconstructs a job's submit: its options, plus its arguments if the caller may see them.
 fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<Submit, Failure> {
     let submitted = submitted_at(state, row.submitted)?;
     let arguments = values.map(|values| values.arguments(&row.session_id, &row.name, &submitted));
@@ -407,7 +411,7 @@ fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<S
     })
 }
 
-/// Adds the most recent attempts, oldest first. Attempts whose tool certainly never started are omitted.
+/// Adds the most recent attempts, oldest first. Attempts whose tool is known not to have started are omitted.
 fn add_history(
     state: &StateStore,
     row: &JobRow,
@@ -415,7 +419,7 @@ fn add_history(
     attempts: &mut Vec<JobAttempt>,
 ) -> Result<(), Failure> {
     let mut bytes = 0;
-    // The events are read backwards, so the end of an attempt comes before its start.
+    // Events are read backwards, so an attempt's end comes before its start.
     let (mut attempt, mut call_position) = (Some(JobAttempt::default()), 0);
     let mut events = job_events(state, row.last_event, row.submitted).take(EVENTS_MAX);
     while attempts.len() < ATTEMPTS_MAX

@@ -14,8 +14,8 @@ use crate::replica::job_effects::JobEffect;
 use crate::request::RequestContext;
 
 impl Jobs {
-    /// Resubmits a job on behalf of the caller. Its original submitter keeps access. A nonzero `position` must be that
-    /// of the job's submit.
+    /// Resubmits a job on behalf of the caller. The original submitter keeps access. If `position` is nonzero, it must
+    /// match the position of the job's submit event.
     pub(crate) async fn retry_job(
         &self,
         context: &RequestContext,
@@ -25,7 +25,8 @@ impl Jobs {
     ) -> Result<u64, Failure> {
         let replica = &self.replica;
         check_job_name(name)?;
-        // An earlier try of this request may reopen the job at any moment, which would make this one fail.
+        // If this request is a retry, the original may reopen the job at any moment and make this one fail. So check
+        // for a stored answer both before and after.
         let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
             None => match self.submit_again(context, session_id, name, position).await {
@@ -58,7 +59,7 @@ impl Jobs {
             Ok((submitted_at(state, job.submitted)?, job))
         });
         let (_, (submitted, job)) = read.await?;
-        // The new job is the caller's, who can then see its arguments.
+        // The caller will own the new job and be able to read its arguments, so they must already be allowed to.
         self.check_may_read_values(context, &job)?;
         if ![0, job.submitted].contains(&position) {
             return Err(Rejection::new(RejectionKind::Conflict, format!(
@@ -94,7 +95,7 @@ impl Jobs {
                 text => cron::next_ms(text, self.now_ms(context).await?)?,
             },
             cron: submitted.cron,
-            // Earlier versions would refuse the retry if one of these jobs is no longer stored.
+            // Older state machine versions reject the retry if one of these dependencies has been pruned.
             when_ended: match replica.machine_version() {
                 ISOLATION_SINCE.. => submitted.when_ended,
                 _ => Vec::new(),

@@ -1,5 +1,5 @@
-//! Stores and reads the results of a job's steps. Requests don't name a job, so only its own running attempt can access
-//! them.
+//! Stores and reads the results of a job's steps. Requests can't name a job, so a running attempt can only access its
+//! own job's steps.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::replica::sealing::{open_with, step_aad};
 use crate::request::RequestContext;
 
 impl Jobs {
-    /// The stored result of a step. This needs no barrier: the node has applied the claim, and the steps of this attempt.
+    /// Reads a step's stored result. No barrier is needed, because this node has already applied the attempt's claim
+    /// and all of its steps.
     pub(crate) async fn get_step(
         &self,
         context: &RequestContext,
@@ -50,7 +51,7 @@ impl Jobs {
         Ok(Some(StepResult::decode(&*bytes)?))
     }
 
-    /// Stores the result of a step. Returns the log index, and whether an earlier result was kept.
+    /// Stores a step's result. Returns the log index, and whether an existing result was kept instead.
     pub(crate) async fn put_step(
         &self,
         context: &RequestContext,
@@ -77,7 +78,7 @@ impl Jobs {
                 "only a running job has steps; hint: send this request from its tool".into(),
             ));
         }
-        // Check this before the step runs, so that nobody pays for a result that can't be stored.
+        // Fail before the step runs, rather than waste work on a result that can't be stored.
         if self.replica.machine_version() < PACING_SINCE {
             return Err(Failure::Refused(format!(
                 "steps need version {PACING_SINCE} of the state machine; hint: upgrade all nodes"

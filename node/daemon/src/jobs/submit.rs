@@ -1,5 +1,5 @@
-//! Validates and proposes new jobs. Each job carries a digest of its arguments and options, so that submitting an
-//! identical job again changes nothing.
+//! Validates and proposes new jobs. Submits are idempotent: each job carries a digest of its arguments and options, so
+//! submitting an identical job again is a no-op.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -27,9 +27,9 @@ use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 /// Maximum number of jobs in one request.
 const SUBMITS_MAX: usize = 2_000;
-/// The TTL of jobs sessions, clamped to the limits. Finished jobs expire with their session.
+/// The TTL of jobs sessions, before clamping to the configured limits. Finished jobs expire with their session.
 const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
-/// `snakepit call replay` puts this key into the metadata of its forks.
+/// The metadata key that marks a session as a fork made by `snakepit call replay`.
 const REPLAY_MARK: &str = "snakepit.replay";
 
 /// A submit, and whether its tool is serial.
@@ -44,11 +44,11 @@ pub(crate) struct MarkedSubmit {
 pub(crate) enum Serial {
     No,
     Yes,
-    /// Its tool is not known yet. It is serial until the tool turns out not to be.
+    /// The tool isn't known yet, so the job is treated as serial until that is disproved.
     Provisional,
 }
 
-/// The submit for a call that runs as a job. It omits everything that can differ between retries of the call.
+/// Converts a call to the submit that runs it as a job. Omits everything that can differ between retries of the call.
 pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) -> Submit {
     let mut metadata = request.metadata;
     metadata.remove(READS_JSON);
@@ -71,7 +71,8 @@ pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) ->
 }
 
 impl Jobs {
-    /// Submits jobs. An empty session id means that they have no session. Returns the session that stores them.
+    /// Submits jobs. An empty `session_id` submits them without a session. Returns the log index and the id of the
+    /// session that stores them.
     pub(crate) async fn submit_jobs(
         &self,
         context: &RequestContext,
@@ -132,7 +133,8 @@ impl Jobs {
         }
     }
 
-    /// The parts of a command for these submits. If the id of the session is empty, their tools get none.
+    /// Validates submits and converts them to the jobs of a command. If `session_id` is empty, their tools run without
+    /// a session.
     pub(crate) async fn new_jobs(
         &self,
         context: &RequestContext,
@@ -159,8 +161,8 @@ impl Jobs {
         Ok(jobs)
     }
 
-    /// Fails if a job submits its own name, which would either do nothing or cancel it before its remaining writes.
-    /// Only the commit that finishes the job can reuse the name.
+    /// Fails if a running job submits a job with its own name. That would either do nothing, or cancel the job before
+    /// its remaining writes. Only the commit that finishes the job can reuse the name.
     pub(crate) fn check_own_name(
         &self,
         context: &RequestContext,
@@ -177,7 +179,7 @@ impl Jobs {
             return Ok(());
         };
         let ends_job = is_of_atomic_tool && id == call_id;
-        // A cron job may repeat its own submit, because it goes on anyway.
+        // A cron job may resubmit itself, because it stays open anyway.
         let is_allowed = |submit: &Submit| {
             submit.name != own.name || !submit.cron.is_empty() || (submit.replace && ends_job)
         };
@@ -190,7 +192,7 @@ impl Jobs {
         )))
     }
 
-    /// What all jobs of a request have in common.
+    /// Returns a template with the fields that all jobs in a request share.
     pub(super) async fn common_fields(
         &self,
         context: &RequestContext,
@@ -215,7 +217,8 @@ impl Jobs {
         })
     }
 
-    /// Whether a tool sends the request during a replay of its call. Its next steps must not happen a second time.
+    /// Whether the request comes from a tool whose call is being replayed. Its follow-up jobs must not run a second
+    /// time.
     async fn is_replayed(
         &self,
         context: &RequestContext,
@@ -225,22 +228,22 @@ impl Jobs {
             return Ok(false);
         }
         if self.replica.state.rows().session(session_id)?.is_none() {
-            // Another node may have made the fork a moment ago.
+            // The fork may have just been created through another node.
             self.replica.catch_up(context.deadline).await?;
         }
         let session = self.replica.state.rows().session(session_id)?;
         Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_MARK)))
     }
 
-    /// The cluster's time, as far as this node knows it.
+    /// Returns this node's estimate of the cluster time, without contacting the leader.
     pub(super) async fn now_ms(&self, context: &RequestContext) -> Result<u64, Failure> {
         let group = &self.replica.group;
         let barrier = group.barrier(Consistency::Stale, context.deadline);
         Ok(barrier.await?.time_ms)
     }
 
-    /// Validates a submit, and combines it with the common fields. The job gets the digest of its text; the
-    /// alternatives are returned with it.
+    /// Validates a submit and merges it into the template `job`. The job gets the text digest, and the alternative
+    /// digests are returned alongside it.
     fn new_job(
         &self,
         context: &RequestContext,
@@ -252,7 +255,7 @@ impl Jobs {
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
         submit.cron = cron::standard_form(take(&mut submit.cron));
-        // These ids differ between equal submits, so they are no arguments.
+        // These ids differ between otherwise identical submits, so keep them out of the arguments.
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
@@ -266,7 +269,7 @@ impl Jobs {
             metadata: take(&mut submit.metadata),
             ..ExecuteToolRequest::default()
         };
-        // These only repeat options, and depend on how a client has spelt them. So they are not part of the digest.
+        // These fields only duplicate options, and depend on how the client spelled them, so they aren't digested.
         let reads_json = context
             .reads_json
             .then(|| (READS_JSON.into(), String::new()));
@@ -283,7 +286,7 @@ impl Jobs {
             false => Replace::Never,
         };
         let mut arguments = request.encode_to_vec();
-        // Earlier clients send no dtypes of nested arrays, and their submits must stay equal to those of later ones.
+        // Older clients don't send the dtypes of nested arrays, but their submits must still match those of newer ones.
         request
             .metadata
             .retain(|key, _| !key.starts_with("dtypes:"));
@@ -346,7 +349,7 @@ pub(crate) fn name_job_in_error(failure: Failure, id: Option<JobId>) -> Failure 
     failure.partly_done(message).with_job_id(&id)
 }
 
-/// A commit that only submits jobs.
+/// Builds a commit that submits jobs and changes nothing else.
 pub(super) fn submit_command(session_id: &str, submit: Vec<SubmitJob>) -> CommitJobs {
     let commit = Commit {
         session_id: session_id.to_owned(),
@@ -359,14 +362,15 @@ pub(super) fn submit_command(session_id: &str, submit: Vec<SubmitJob>) -> Commit
     }
 }
 
-/// A new job has the digest of its text, as all releases compute it. These are the alternatives.
+/// Alternatives to the text digest, which hashes the arguments exactly as sent and is the same in all releases. One
+/// omits array dtypes, and the other also canonicalizes the JSON.
 struct OtherDigests {
     without_dtypes: Vec<u8>,
     by_value: Vec<u8>,
 }
 
-/// Switches jobs to the digests of their values, unless an older release has stored the same job under the digest of
-/// its text.
+/// Switches jobs to their value digests once the cluster supports them. If an older release already stored the same job
+/// under a text digest, the job keeps that one.
 async fn choose_digests(
     owner: &Jobs,
     context: &RequestContext,
@@ -399,13 +403,13 @@ async fn choose_digests(
     Ok(jobs.into_iter().map(|(job, _)| job).collect())
 }
 
-/// Fails if the arguments of a job have too many bytes for the log.
+/// Fails if a job's arguments are too large for the log.
 pub(crate) fn check_arguments_size(
     name: &str,
     bytes: usize,
     bytes_max: u64,
 ) -> Result<(), Rejection> {
-    // The log has a little room for names and encryption.
+    // The log allows some overhead for names and encryption.
     if bytes as u64 <= bytes_max + CALL_EXTRA_BYTES_MAX / 2 {
         return Ok(());
     }
@@ -441,7 +445,7 @@ fn check_times(submit: &Submit, ttl_max_ms: u64) -> Result<(), Rejection> {
     }
 }
 
-/// Identifies equal submits. The log stores it, so it must never change between releases.
+/// Computes the digest that identifies duplicate submits. The log stores it, so it must never change between releases.
 fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&options.encode_length_delimited_to_vec());
@@ -449,12 +453,12 @@ fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
     hasher.finalize().as_bytes().to_vec()
 }
 
-/// Cron jobs are only equal if they run as the same caller. Otherwise, a service that switches users would keep the old
-/// user's job, which stops working when that user is removed.
+/// Mixes the caller into a cron job's digest, so that cron jobs only match if they run as the same caller. Otherwise, a
+/// service that switches users would keep the old user's job, which stops working when that user is removed.
 pub(super) fn digest_for(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(digest);
-    // No name of a user has a slash.
+    // User names can't contain a slash, so this is unambiguous.
     hasher.update(format!("{user}/{principal}").as_bytes());
     hasher.finalize().as_bytes().to_vec()
 }

@@ -1,4 +1,5 @@
-//! Reads a job for a request, optionally waiting for it to finish, and converts its outcome to the response of a call.
+//! Reads a job, optionally waiting for it to finish, and converts a finished job to a call response. Waits are bounded,
+//! so callers don't hang on a partitioned node.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +27,8 @@ use crate::request::{JOBS_PREFIX, RequestContext};
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Jobs {
-    /// A job of a session that the caller may use, with its values. The request may wait for its end.
+    /// Reads a job and its values, first waiting for it to finish if the request sets `wait_ms`. Access to the session
+    /// must already have been checked.
     pub(crate) async fn get_job(
         &self,
         context: &mut RequestContext,
@@ -35,7 +37,8 @@ impl Jobs {
         check_job_name(&request.name)?;
         let barrier = self.replica.barrier(context).await?;
         let mut read = match self.read_job(context, request, barrier.time_ms).await {
-            // Programs that wait for a job must still learn that it is gone.
+            // Only history requests search expired sessions. Clients that wait for a job must still learn that it is
+            // gone.
             Err(Failure::Rejected(missing))
                 if request.with_history && missing.kind == RejectionKind::NotFound =>
             {
@@ -46,7 +49,8 @@ impl Jobs {
         };
         if request.wait_ms > 0 && read.0.state().is_open() {
             context.check_may_wait()?;
-            // Swap permits, or waiting requests could starve those that their jobs need in order to finish.
+            // Swap the request permit for a watch permit, or waiters could starve the requests that their jobs need in
+            // order to finish.
             let _permit = self.replica.watch_permit(context)?;
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
@@ -58,7 +62,7 @@ impl Jobs {
         Ok((index, self.add_values(context, request, read).await?))
     }
 
-    /// A job that had this name when its session expired, with the values that the caller may see.
+    /// Rebuilds a job from an expired session, with the values that the caller may see.
     async fn expired_job(
         &self,
         context: &RequestContext,
@@ -75,8 +79,8 @@ impl Jobs {
         });
         let (row, subject) = match read.await {
             Ok(Some(found)) => found,
-            // This node may lack the segment, and the job may never have existed. An unreachable archive is only
-            // temporary, so that error is passed on.
+            // This node may be missing the segment, and the job may never have existed, so report it as not found. An
+            // unreachable archive is temporary, so that error is passed on.
             Err(Failure::Storage(error))
                 if error.kind() == io::ErrorKind::NotFound && !is_unreachable(&error) =>
             {
@@ -85,7 +89,7 @@ impl Jobs {
             other => return other.map(|_| None),
         };
         let visible = self.check_may_read_values(context, &row);
-        // With the session gone, nothing else would keep other users from seeing its jobs.
+        // With the jobs session gone, this is the only check that hides its jobs from other users.
         if visible.is_err() && row.session_id.starts_with(JOBS_PREFIX) {
             return Ok(None);
         }
@@ -102,7 +106,7 @@ impl Jobs {
         read.await.map(Some)
     }
 
-    /// Reads a job when it has ended, or at `until`.
+    /// Waits until a job finishes or `until` passes, and returns its latest state.
     async fn await_end(
         &self,
         context: &RequestContext,
@@ -123,7 +127,7 @@ impl Jobs {
         }
     }
 
-    /// Waits for the job that a call has submitted, and return its response. Errors name the job.
+    /// Waits for the job that a call submitted, and returns its response. Errors include the job's id.
     pub(crate) async fn job_response(
         &self,
         context: &RequestContext,
@@ -155,13 +159,13 @@ impl Jobs {
         response_of(job?)
     }
 
-    /// Ends the requests that wait for jobs, because the node stops.
+    /// Fails all requests that are waiting for jobs. Called at shutdown.
     pub(crate) fn end_job_waits(&self) {
         self.waiters.stop();
     }
 }
 
-/// What the caller of a durable tool gets for its job.
+/// Converts a job to the response or error for the caller of a durable tool.
 pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
     let id = job.id();
     let (reason, hint) = split_hint(&job.reason);
@@ -186,7 +190,7 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
             ErrorKind::Cancelled,
             ended("has no result"),
         ),
-        // After a timeout or a crash, the response only says where the tool was.
+        // After a timeout or a crash, the response only shows how far the tool got, so it isn't a result.
         Some(mut response) if !matches!(outcome, Some(Deadline | Lost)) => {
             response.metadata.insert("job_id".into(), id.to_string());
             return Ok(response);
@@ -235,7 +239,7 @@ mod tests {
                 state: state.into(),
                 outcome: outcome.into(),
                 attempt,
-                // An open job can have the error of its last attempt.
+                // An open job can carry the error from its last attempt.
                 result: (state == "ready").then(Default::default),
                 ..Job::default()
             };

@@ -1,5 +1,5 @@
-//! Wakes the requests that wait for a job when one of its attempts starts or ends. They share one tail of the event
-//! log, which only runs while a request is waiting.
+//! Wakes the requests that are waiting for a job whenever one of its attempts starts or ends. They share one task that
+//! tails the event log, and that only runs while a request is waiting.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use crate::locks::Locked as _;
 use crate::replica::Replica;
 use crate::replica::events::{Subscriber, decode_event, tail};
 
-/// The requests that wait for jobs on this node.
+/// The registry of this node's waiting requests, by job.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     inner: Mutex<Inner>,
@@ -28,7 +28,7 @@ struct Inner {
     is_running: bool,
 }
 
-/// One waiting request.
+/// One request's subscription to a job. Dropping it unsubscribes.
 pub(super) struct Waiter {
     waiters: Arc<Waiters>,
     id: JobId,
@@ -36,7 +36,7 @@ pub(super) struct Waiter {
 }
 
 impl Waiters {
-    /// Subscribes to a job's changes from now on. Read its row afterwards, to see earlier ones.
+    /// Subscribes to a job's future changes. Read the job's row after subscribing, so that you don't miss a change.
     pub(super) fn waiter(self: &Arc<Self>, replica: &Arc<Replica>, id: JobId) -> Waiter {
         let mut inner = self.inner.locked();
         if !std::mem::replace(&mut inner.is_running, true) {
@@ -72,7 +72,7 @@ impl Subscriber for Waiters {
     fn caught_up(&self, result: Result<(), Failure>) -> bool {
         let mut inner = self.inner.locked();
         if result.is_err() {
-            // Wake all requests. Each then reads its own row, and reports any error with it.
+            // Events were skipped, so wake all requests. Each rereads its own row and reports any error from that.
             inner.jobs.values().for_each(|it| it.send_replace(()));
         }
         inner.is_running = !inner.jobs.is_empty();
@@ -98,7 +98,7 @@ impl Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         let mut inner = self.waiters.inner.locked();
-        // Drop the receiver under the lock, so that the last waiter sees that it is the last.
+        // Drop the receiver while holding the lock, so that the last waiter reliably removes the entry.
         self.receiver = watch::channel(()).1;
         if inner.jobs.get(&self.id).is_some_and(|it| it.is_closed()) {
             inner.jobs.remove(&self.id);

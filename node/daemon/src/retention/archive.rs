@@ -1,5 +1,6 @@
-//! Moves old events to segment files. The node that gets the request writes the segments, and then logs their ranges.
-//! Every node then moves its own events, or copies the segment if it has neither.
+//! Archives old events to local segment files. The node that receives the request writes the segments and then records
+//! their ranges in the log. Every node then moves its own copy of those events, or fetches the segment from a peer if
+//! it has neither the events nor the file.
 
 use std::io;
 use std::sync::Arc;
@@ -17,14 +18,14 @@ use crate::replica::disk_space::{free_space, free_space_if_full};
 use crate::replica::{DiskSpace, Replica, segments};
 use crate::request::RequestContext;
 
-/// How often to check that the segments still exist, and to ask again for those that no member had.
+/// How often to check that the segment files still exist, and to retry those that no member could supply.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// This node's archived segments.
 #[derive(Debug)]
 pub(crate) struct Archive {
     replica: Arc<Replica>,
-    /// Locked while events move out of the state.
+    /// Held while events are moved from the store to segment files.
     moving: tokio::sync::Mutex<()>,
 }
 
@@ -66,7 +67,7 @@ impl Archive {
         let mut first = archived + 1;
         while first <= through {
             if self.is_short_of_space().await? {
-                // Get back the space of the previous segment before the next one takes more.
+                // Reclaim the previous segment's space before writing the next one.
                 self.move_events().await?;
             }
             let seal = self.replica.read_blocking(move |state| {
@@ -89,20 +90,20 @@ impl Archive {
                 _ => return Err(request_id_reused()),
             }
             self.replica.wait_until_applied(context, index).await?;
-            // Another request may have archived more meanwhile.
+            // A concurrent request may have archived further.
             first = self.replica.state.head().archived.max(last) + 1;
         }
         let segments = self.read_segments(archived).await?;
         Ok((index, cluster::ArchiveEventsResponse { segments }))
     }
 
-    /// Whether a few more segments could fill the disk.
+    /// Whether the disk is low on space, or a few more segments could fill it.
     async fn is_short_of_space(&self) -> Result<bool, Failure> {
         let room = self.replica.read_blocking(|state| Ok(state.archive_room()));
         Ok(room.await? < 4 * SEGMENT_BYTES_MAX || self.replica.space().0 >= DiskSpace::Low)
     }
 
-    /// The error for a request that started after `archived`, and ran out of space at `first`.
+    /// Builds the error for a request that started after position `archived` and ran out of space at `first`.
     fn disk_full(&self, archived: u64, first: u64) -> Failure {
         let failure = Failure::Refused(format!(
             "node {} has too little disk space to archive the events from {first} on; hint: add space, or set \
@@ -117,7 +118,7 @@ impl Archive {
         }
     }
 
-    /// The segments with events after a position.
+    /// Lists the segments that start after a position.
     async fn read_segments(&self, after: u64) -> Result<Vec<cluster::Segment>, Failure> {
         let read = self.replica.read_blocking(move |state| {
             let mut rows = state.segments()?;
@@ -127,7 +128,7 @@ impl Archive {
         read.await
     }
 
-    /// The segments of the log, and where this node stores the events of each.
+    /// Lists all segments, and where this node stores each one's events.
     pub(crate) async fn list_segments(&self) -> Result<cluster::ListSegmentsResponse, Failure> {
         Ok(cluster::ListSegmentsResponse {
             node_id: self.replica.id(),
@@ -135,10 +136,11 @@ impl Archive {
         })
     }
 
-    /// Move archived events to segment files, copy missing segments, and free disk space, until `stop`.
+    /// Runs the background task that moves archived events to segment files, fetches missing segments and reclaims disk
+    /// space, until `stop`.
     pub(crate) async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
         let tracker = &self.replica.completeness;
-        // The last archived position that was checked, and until when this check is enough.
+        // The archived position at the last successful check, and when that check expires.
         let mut checked: Option<(u64, Instant)> = None;
         let (mut freed, mut reread_for) = (None, Vec::new());
         while let Some(index) = tracker.next_check(&stop).await {
@@ -167,7 +169,8 @@ impl Archive {
         }
     }
 
-    /// Copy missing segments, and move events to their files. Returns whether nothing is left that this node could do.
+    /// Fetches missing and damaged segments, and moves archived events to their files. Returns whether this node has
+    /// done all that it can.
     async fn sync_segments(&self, index: u64) -> Result<bool, Failure> {
         let tracker = &self.replica.completeness;
         let read = self.replica.read_blocking(|state| {
@@ -179,7 +182,7 @@ impl Archive {
             .collect()
         });
         let segments: Vec<(SegmentStanding, SegmentRow)> = read.await?;
-        // An operator may have brought an intact file.
+        // An operator may have replaced a damaged file with an intact one.
         if !tracker.current().damaged.is_empty() && !tracker.is_membership_changing() {
             let known = tracker.current().damaged.clone();
             let mut rows: Vec<SegmentRow> = segments.iter().map(|(_, row)| row.clone()).collect();
@@ -213,7 +216,8 @@ impl Archive {
         Ok(self.move_events().await? && is_done)
     }
 
-    /// Move all archived events out of the state, and free their space. Returns false if it is worth trying again soon.
+    /// Moves all archived events out of the store and reclaims their space. Returns `false` if a retry is worthwhile
+    /// soon.
     async fn move_events(&self) -> Result<bool, Failure> {
         let replica = &self.replica;
         let _moving = self.moving.lock().await;

@@ -19,30 +19,30 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 
-/// The time between updates of the metrics.
+/// How often to update the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause for this multiple of a scan's duration, to bound the cost of scanning subjects.
+/// After scanning the subjects, pause for this multiple of the scan's duration, to bound its cost.
 const SCAN_PAUSE_FACTOR: u32 = 20;
-/// Number of subjects that are read at once.
+/// Number of subjects per read.
 const ROWS_PER_READ: usize = 1_024;
 
-/// What backups have reported to this node. Times are Unix milliseconds.
+/// The latest backup times reported to this node, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupTimes {
-    /// The keys of the subjects that were created up to this time have a backup.
+    /// The keys of all subjects created up to this time are backed up.
     pub keys_copied_ms: u64,
-    /// The last backup to another place than `archive.url`.
+    /// The time of the last backup to a destination other than `archive.url`.
     pub second_backup_ms: u64,
 }
 
-/// Remembers the backups of keys and those outside the archive, and exports their metrics.
+/// Records key backups and backups outside the archive, and exports their metrics.
 #[derive(Debug)]
 pub(crate) struct BackupReports {
     replica: Arc<Replica>,
     path: PathBuf,
     reported: Mutex<BackupTimes>,
-    /// Held while the file is written.
+    /// Serializes writes to the file.
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -62,7 +62,7 @@ impl BackupReports {
         *self.reported.locked()
     }
 
-    /// Stores what a backup has copied.
+    /// Persists the times from a backup's report.
     pub(crate) async fn record(&self, request: LogBackupRequest) -> io::Result<()> {
         let _writing = self.writing.lock().await;
         let (before, now_ms) = (self.reported(), self.now_ms());
@@ -79,13 +79,13 @@ impl BackupReports {
         Ok(())
     }
 
-    /// The cluster's time.
+    /// Returns the cluster time, in Unix milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
         let now_ms = jiff::Timestamp::now().as_millisecond();
         (now_ms - self.replica.group.status().clock_offset_ms).unsigned_abs()
     }
 
-    /// Updates the metrics.
+    /// Updates the metrics periodically. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let (state, settings) = (&self.replica.state, &self.replica.settings.archive);
         let (mut scanned, mut oldest_ms) = (None, None);
@@ -109,7 +109,7 @@ impl BackupReports {
     }
 }
 
-/// The creation time of the oldest subject whose key isn't backed up.
+/// Returns the creation time of the oldest subject whose key isn't backed up.
 fn oldest_key(state: &StateStore, copied_ms: u64) -> Result<Option<u64>, Failure> {
     let (mut after, mut oldest) = (None, None);
     loop {

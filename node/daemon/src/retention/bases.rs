@@ -1,5 +1,5 @@
-//! Builds bases: copies of the state in the archive, from which a restore can start. The leader does this on a separate
-//! thread, so that neither writes nor uploads wait for it.
+//! Builds *bases*: snapshots of the state that are stored in the archive, so that a restore needn't replay every event.
+//! The leader builds them on a separate thread, so they never block writes or uploads.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::replica::Replica;
 
 /// The thread's nice value, which gives requests priority on the CPU.
 const PRIORITY: i32 = 10;
-/// After a failure, the next attempt waits this long, or ten times as long as the failed one took.
+/// The minimum delay after a failed attempt. It grows to ten times the attempt's duration if that is longer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Builds bases during one leader term. Dropping it cancels the one in progress.
@@ -26,15 +26,16 @@ pub(crate) struct Bases {
     running: Option<(JoinHandle<AttemptResult>, DropGuard)>,
     not_before: Option<Instant>,
     has_failed: bool,
-    /// Why no base can be made, for the status of the archive.
+    /// Why building bases is failing, for the archive status.
     pub problem: Option<String>,
 }
 
-/// When the next attempt may begin, and the result of this one.
+/// The earliest time for the next attempt, and this attempt's result.
 type AttemptResult = (Instant, io::Result<()>);
 
 impl Bases {
-    /// Whether an attempt has ended since the last call. Then the next round may have to upload its last events.
+    /// Collects a finished attempt, and returns whether there was one. If so, the next upload round may have more
+    /// events to upload.
     pub(crate) fn has_ended(&mut self) -> bool {
         let ended = self.running.take_if(|(thread, _)| thread.is_finished());
         let Some((thread, _)) = ended else {
@@ -63,7 +64,7 @@ impl Bases {
         });
     }
 
-    /// Begins a base if one is due. An upload to the folder must just have succeeded.
+    /// Starts building a base if one is due. Only call this right after a successful upload to `folder`.
     pub(crate) fn begin_if_due(
         &mut self,
         replica: &Arc<Replica>,
@@ -80,7 +81,7 @@ impl Bases {
         let (replica, stop) = (replica.clone(), CancellationToken::new());
         let guard = stop.clone().drop_guard();
         let thread = thread::Builder::new().name("base".into()).spawn(move || {
-            // On Linux, this changes only the calling thread.
+            // On Linux, this only affects the calling thread.
             let _ = setpriority_process(None, PRIORITY);
             let began = Instant::now();
             let made = plan.make(&replica.state, &|| match stop.is_cancelled() {

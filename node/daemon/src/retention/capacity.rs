@@ -15,14 +15,14 @@ use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reports the use of limits and disk space, for the status and as metrics.
+/// Reports limit and disk usage, in the node's status and as metrics.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     replica: Arc<Replica>,
     sample: Mutex<Sample>,
 }
 
-/// What takes too long to measure for each status request.
+/// Measurements that are too expensive to take on every status request.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sample {
     disk: Option<DiskUsage>,
@@ -35,7 +35,7 @@ impl Capacity {
         Self { replica, sample }
     }
 
-    /// The bytes of each part of the data; empty until they were measured.
+    /// Returns the disk usage by category, in bytes. Empty until the first sample.
     pub(crate) fn disk_usage(&self) -> BTreeMap<String, u64> {
         let Some(usage) = self.sample.locked().disk else {
             return BTreeMap::new();
@@ -51,7 +51,8 @@ impl Capacity {
         parts.map(|(part, bytes)| (part.to_owned(), bytes)).into()
     }
 
-    /// The use of each limit. Empty if the rows cannot be read: a damaged node must still give its status.
+    /// Returns the usage of each limit. Empty if the rows can't be read, because a damaged node must still report its
+    /// status.
     pub(crate) async fn limits(&self) -> Vec<LimitUsage> {
         let replica = &self.replica;
         let read = replica.read_blocking(|state| {
@@ -91,7 +92,7 @@ impl Capacity {
         (max * self.replica.settings.session.warn_percent).div_ceil(100)
     }
 
-    /// Take samples and update the metrics. Never returns.
+    /// Takes samples and updates the metrics periodically. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let settings = &self.replica.settings;
         let warn_ratio = settings.session.warn_percent as f64 / 100.0;
@@ -125,8 +126,8 @@ impl Capacity {
     }
 }
 
-/// The highest number of open jobs in any session. That needs a scan, so while the cluster's total is below
-/// `exact_from`, the total is used as an upper bound.
+/// Returns the highest number of open jobs in any session. That needs a scan, so while the cluster-wide total is below
+/// `exact_from`, this returns the total as an upper bound.
 fn session_jobs(state: &StateStore, exact_from: u64) -> io::Result<u64> {
     state.with_view(|view| {
         let mut total = 0;

@@ -1,5 +1,5 @@
-//! Keeps this node's history below `archive.local_bytes_max` by dropping events, and verifies that the archive still
-//! has them. Nothing else waits for this.
+//! Keeps this node's history below `archive.local_bytes_max` by dropping old events, and keeps verifying that the
+//! archive still has them. This runs in the background and never blocks requests.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -14,23 +14,23 @@ use crate::locks::Locked as _;
 use crate::replica::Replica;
 use crate::replica::disk_space::free_space;
 
-/// The time between measurements of the history, which need no request.
+/// How often to measure the local history. This sends no requests to the archive.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After a round that has dropped nothing, the next one waits for `archive.interval_s`, but at most this long.
+/// After a round that dropped nothing, wait for `archive.interval_s`, capped at this.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The limit of the backoff after damaged files. Each round reads them again.
+/// The maximum backoff after finding damaged files, which every round has to read again.
 const BACKOFF_MAX: Duration = Duration::from_secs(900);
-/// While there is nothing to drop, the archive is listed after this many upload intervals. One dropped segment is read
-/// again just as often, because the archive has its only copy.
+/// While there is nothing to drop, list the archive once per this many upload intervals. One dropped segment is reread
+/// at the same rate, because the archive holds its only copy.
 const CHECK_INTERVALS: u32 = 60;
-/// Maximum number of ranges of lost events in a status.
+/// Maximum number of lost event ranges in a status response.
 const LOSSES_MAX: usize = 100;
 
-/// Drops events, and reports why it cannot.
+/// Drops old events, and reports any problem that prevents it.
 #[derive(Debug)]
 pub(crate) struct Dropper {
     replica: Arc<Replica>,
-    /// Why the last round has failed; empty if it has not, and `None` before the first one.
+    /// The last round's error. Empty if it succeeded, and `None` before the first round.
     problem: Mutex<Option<String>>,
 }
 
@@ -40,7 +40,8 @@ impl Dropper {
         Self { replica, problem }
     }
 
-    /// Why the archive is not known to have all dropped events, or no more can be dropped; empty if all is well.
+    /// Explains why dropping has stopped, or why the archive isn't known to hold all dropped events. Empty if there is
+    /// no problem.
     pub(crate) fn problem(&self) -> String {
         let (state, problem) = (&self.replica.state, self.problem.locked().clone());
         match (problem, state.earlier_archive().ok().flatten()) {
@@ -55,7 +56,8 @@ impl Dropper {
         }
     }
 
-    /// The first ranges of dropped events that no archive has, beginning with those that nobody has accepted.
+    /// Returns the ranges of dropped events that are missing from the archive or damaged there, up to [`LOSSES_MAX`].
+    /// Losses that no operator has accepted come first.
     pub(crate) fn lost_events(&self) -> Vec<LostEvents> {
         let mut lost = self.replica.state.lost_events();
         lost.sort_by_key(|loss| loss.is_accepted);
@@ -68,15 +70,16 @@ impl Dropper {
         lost.take(LOSSES_MAX).collect()
     }
 
-    /// Drops events until `stop`. This also runs without the settings, because a snapshot may lack events.
+    /// Drops events until `stop`. This runs even if dropping isn't configured, because the node may have received a
+    /// snapshot that lacks events.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let state = &self.replica.state;
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
         let retry = interval.min(RETRY_INTERVAL);
-        // The last dropped event at the last successful check, and the time of that.
+        // The last dropped position at the last successful check, and the time of that check.
         let mut checked: Option<(u64, Instant)> = None;
         let (mut pause, mut backoff) = (Duration::ZERO, retry);
-        // The end of the segment that was last read again, and the time of that.
+        // The end position of the last segment that was reread, and when.
         let (mut reread, mut reread_at) = (None, Instant::now());
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             pause = POLL_INTERVAL;
@@ -88,7 +91,7 @@ impl Dropper {
                 continue;
             }
             if dropped > 0 && reread_at.elapsed() >= interval * CHECK_INTERVALS {
-                // Nodes begin at different segments, and so do restarts.
+                // Start at a random segment, so that different nodes and restarts cover different ones.
                 let after = reread.unwrap_or_else(|| rand::random_range(0..dropped));
                 let doubt = move |state: &StateStore| Ok(state.doubt_segment_after(after)?);
                 reread = self.replica.read_blocking(doubt).await.ok();
@@ -118,14 +121,14 @@ impl Dropper {
         }
     }
 
-    /// Check the archive and drop events, if one of these is due.
+    /// Runs one round: verifies the archive and drops events. Returns `None` if neither is due.
     async fn round(&self, is_due: bool, stop: CancellationToken) -> Option<io::Result<()>> {
         let bytes_max = self.replica.settings.archive.local_bytes_max;
         if bytes_max == 0 && !is_due {
             return None;
         }
         let state = self.replica.state.clone();
-        // The other nodes may have dropped a segment before this one could copy it.
+        // The other nodes may have dropped a segment before this one could fetch it.
         let has_lost = self.replica.completeness.missing().lost_segments > 0;
         let work = tokio::task::spawn_blocking(move || {
             let target = match bytes_max {

@@ -1,4 +1,4 @@
-//! Decides where history is kept: in the store, in local segment files, or in the archive at `archive.url`. A node only
+//! Manages where history is kept: in the store, in local segment files, or in the archive at `archive.url`. A node only
 //! drops an event after reading it back from the archive.
 //!
 //! | Module | Purpose |

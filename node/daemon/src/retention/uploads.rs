@@ -27,32 +27,32 @@ use crate::replica::events::event_at;
 use crate::retention::backup::BackupReports;
 use crate::retention::bases::Bases;
 
-/// How often to check this node's role, and to update the metrics.
+/// How often to check this node's role and update the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest delay before a failed round is retried, unless it wasted a file transfer.
+/// The maximum delay before retrying a failed round, unless it failed during a file transfer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum backoff after rounds that wasted a transfer, each of which may cost a whole segment.
+/// The maximum backoff after failed transfers, each of which may waste a whole segment's traffic.
 const BACKOFF_MAX: Duration = Duration::from_secs(900);
-/// Without new events, the leader only lists the files after this many intervals, to notice if some are gone.
+/// Without new events, the leader lists the archive once per this many intervals, to detect missing files.
 const IDLE_CHECK_INTERVALS: u32 = 10;
-/// Time in which a quorum must confirm that this node leads.
+/// The timeout for a quorum to confirm this node's leadership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time for which a stopping node waits for its last upload.
+/// How long a shutdown waits for the final upload.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits of one read from the store.
+/// Limits on one read from the store.
 const READ_EVENTS: usize = 1_024;
 const READ_BYTES: usize = 1 << 20;
 
-/// Uploads events, and reports its progress.
+/// Uploads events in rounds while this node is the leader, and reports its progress.
 #[derive(Debug)]
 pub(crate) struct Uploads {
     replica: Arc<Replica>,
     /// The state of the archive, as seen since this node became the leader.
     progress: Mutex<ArchiveStatus>,
     reports: Arc<BackupReports>,
-    /// Cancelled when the node has written its last event.
+    /// Cancelled at shutdown, once the node has written its last event.
     is_stopping: CancellationToken,
-    /// Cancelled when it no longer waits for the last upload.
+    /// Cancelled once the shutdown stops waiting for the final upload.
     has_stopped: CancellationToken,
 }
 
@@ -67,7 +67,7 @@ impl Uploads {
         }
     }
 
-    /// `None` without `archive.url`.
+    /// Returns the status of the archive, or `None` if `archive.url` isn't set.
     pub(crate) async fn status(&self) -> Option<ArchiveStatus> {
         let replica = &self.replica;
         let settings = &replica.settings.archive;
@@ -77,7 +77,7 @@ impl Uploads {
         let mut status = ArchiveStatus::default();
         if leading_term(replica).is_some() {
             status = self.progress.locked().clone();
-            // Until the archive has responded, the last recorded backup is the best guess.
+            // Until the archive responds, the last recorded backup is the best estimate.
             let held = match status.position {
                 Some(position) => position,
                 None => replica.last_backup().await.position,
@@ -90,7 +90,7 @@ impl Uploads {
                         "the leader cannot read the next event; hint: run `snakepit log verify`"
                             .into();
                 }
-                // It is at least as old as the last one.
+                // The unreadable event is at least as old as the newest one.
                 Some(replica.state.head().time_ms)
             });
             status.lag_ms =
@@ -100,7 +100,7 @@ impl Uploads {
         Some(status)
     }
 
-    /// Upload the remaining events, and end the task of [`Self::run`].
+    /// Uploads the remaining events, and stops the task that runs [`Self::run`].
     pub(crate) async fn finish(&self, task: JoinHandle<()>) {
         self.is_stopping.cancel();
         let is_idle = |status: ArchiveStatus| status.position.is_some() && status.lag_ms == 0;
@@ -115,7 +115,7 @@ impl Uploads {
         self.has_stopped.cancel();
     }
 
-    /// Upload and update the metrics until [`Self::finish`].
+    /// Uploads events and updates the metrics until [`Self::finish`] is called.
     pub(crate) async fn run(self: Arc<Self>) {
         let report = async {
             while let Some(status) = self.status().await {
@@ -155,7 +155,8 @@ impl Uploads {
             .await;
     }
 
-    /// Uploads the events that no other leader will. This needs no quorum, because all nodes may be stopping.
+    /// Runs the final upload at shutdown, unless another node is the leader. This needs no quorum, because all nodes
+    /// may be stopping.
     async fn upload_rest(&self, session: &mut UploadSession) {
         let leader = self.replica.group.status().leader;
         if leader.is_some_and(|leader| leader != self.replica.id()) {
@@ -203,17 +204,17 @@ impl Uploads {
         }
     }
 
-    /// Uploads until the term is over, or the node stops.
+    /// Uploads until the term ends or the node stops.
     async fn lead(&self, term: u64, session: &mut UploadSession) {
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
-        // The end of the log before the last round that caught up, and when that round started.
+        // The log position before the last round that caught up, and when that round started.
         let mut checked: Option<(u64, Instant)> = None;
         let mut next = Instant::now();
         let mut backoff = Backoff::default();
         let leads =
             || leading_term(&self.replica) == Some(term) && !self.is_stopping.is_cancelled();
         while leads() {
-            // Only a round notices that lost files are back.
+            // Keep running rounds while events are lost, because only a round detects that their files are back.
             let lost = self.replica.state.lost_events();
             if session.bases.has_ended() || lost.iter().any(|loss| !loss.is_accepted) {
                 checked = None;
@@ -269,7 +270,7 @@ impl Uploads {
                     (round.position, round.keys_copied_ms);
             }
         }
-        // The leader may be the only one to see a backup of keys that an earlier release has made.
+        // Older releases don't report their key backups, so only the leader may see them, in the archive.
         let keys = LogBackupRequest {
             keys_copied_ms: round.keys_copied_ms,
             ..LogBackupRequest::default()
@@ -285,7 +286,7 @@ impl Uploads {
     }
 }
 
-/// The delays after the failed rounds since the last successful one.
+/// The retry delay after consecutive failed rounds. It only grows for rounds that wasted a file transfer.
 #[derive(Default)]
 struct Backoff {
     last: Duration,
@@ -302,16 +303,16 @@ impl Backoff {
     }
 }
 
-/// The term in which this node leads, if it does.
+/// Returns the current term if this node is the leader.
 fn leading_term(replica: &Replica) -> Option<u64> {
     let status = replica.group.status();
     (status.role == Role::Leader).then_some(status.term)
 }
 
-/// The time of the first event after a position that needs uploading. Backup records don't count, or each upload would
-/// trigger the next.
+/// Returns the time of the first event past `after` that needs uploading. Backup records don't count, or each upload
+/// would trigger the next.
 fn oldest_pending_ms(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
-    // After a change of the URL, this is not the oldest one, but it needs no request.
+    // Skip dropped events. After a URL change they are pending too, but reading them would need the archive.
     for position in after.max(state.dropped()) + 1..=state.head().position {
         let event = event_at(state, position)?;
         if !matches!(event.payload, Payload::BackupMade(_)) {
@@ -321,14 +322,14 @@ fn oldest_pending_ms(state: &StateStore, after: u64) -> io::Result<Option<u64>> 
     Ok(None)
 }
 
-/// What the rounds of one term share.
+/// The state shared by the upload rounds of one term.
 #[derive(Default)]
 struct UploadSession {
     uploader: Uploader,
     bases: Bases,
-    /// Opened again after each failure, so that renewed credentials take effect.
+    /// Reopened after each failure, so that renewed credentials take effect.
     store: Option<Store>,
-    /// Whether the archive has failed to respond in the last round.
+    /// Whether the archive was unreachable in the last round.
     is_down: bool,
 }
 
@@ -359,7 +360,7 @@ impl UploadSession {
         };
         let mut history = history.clone();
         for beginning in &mut history.beginnings {
-            // Manifests name only the ids, whoever writes them.
+            // Manifests only contain the ids, so that they are the same no matter who writes them.
             (beginning.position, beginning.index) = (0, 0);
         }
         let members = replica.group.status().members.into_iter();
@@ -382,10 +383,10 @@ impl UploadSession {
     }
 }
 
-/// This node during one term, for a thread that may block.
+/// The uploader's view of this node during one leader term. Its methods block.
 struct LeadingNode {
     replica: Arc<Replica>,
-    /// `None` for the last upload.
+    /// `None` for the final upload at shutdown.
     term: Option<u64>,
     runtime: Handle,
     is_stopping: CancellationToken,
@@ -393,7 +394,7 @@ struct LeadingNode {
 }
 
 impl LeadingNode {
-    /// The store, unless the node is stopping or has found its own data damaged.
+    /// Returns the store, unless the node has stopped or found its own data corrupt.
     fn state(&self) -> io::Result<&StateStore> {
         match self.has_stopped.is_cancelled() || self.replica.check_in_service().is_err() {
             true => Err(io::Error::other("the node is out of service")),

@@ -10,14 +10,14 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, header};
 
-/// Whether a host is `localhost` or an IP address. DNS rebinding cannot use these.
+/// Whether a host is `localhost` or an IP address. DNS rebinding can't use either.
 pub(crate) fn is_local_host(host: &str) -> bool {
     let name = name_of(host).unwrap_or_default();
     let address = name.trim_start_matches('[').trim_end_matches(']');
     name == "localhost" || address.parse::<IpAddr>().is_ok()
 }
 
-/// A host without its port, in lower case.
+/// Strips a host's port and lowercases its name.
 fn name_of(host: &str) -> Option<String> {
     Some(host.parse::<Authority>().ok()?.host().to_ascii_lowercase())
 }
@@ -26,7 +26,7 @@ fn text<'a>(request: &'a Parts, header: &str) -> Option<&'a str> {
     Some(request.headers.get(header)?.to_str().unwrap_or("?"))
 }
 
-/// Whether a browser says that a page of another origin sends the request.
+/// Whether the browser's headers show that the request comes from a cross-origin page.
 pub(super) fn has_other_origin(request: &Parts) -> bool {
     let text = |header| text(request, header);
     // Links to the node are harmless: the page can't read the response, and a GET changes nothing.
@@ -40,7 +40,8 @@ pub(super) fn has_other_origin(request: &Parts) -> bool {
     }
 }
 
-/// Why a request may be cross-origin, if it may. `own_address` is the node's advertised address.
+/// Returns the reason to reject a request that may be cross-origin, if any. `own_address` is the node's advertised
+/// address.
 pub(super) fn rejection_reason(request: &Parts, own_address: &str) -> Option<&'static str> {
     let host = text(request, "host");
     let is_own = |host| name_of(host).is_some_and(|name| Some(name) == name_of(own_address));

@@ -1,5 +1,5 @@
-//! Keeps clients from going back to a cluster that a restore has replaced. A restored cluster sends its rank in each
-//! response. Clients echo it, and nodes with a lower rank reject them.
+//! Keeps clients from going back to a cluster that a restore has replaced. A restored cluster sends its *history rank*,
+//! which increases with each restore, in every response. Clients echo it, and nodes with a lower rank reject them.
 
 use std::future::{Ready, ready};
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use tower::Layer;
 
 use crate::failure::unavailable;
 
-/// Compares the histories of this node and of its clients.
+/// A layer that compares this node's history rank with the ranks that clients have seen.
 #[derive(Clone)]
 pub(crate) struct HistoryGate(pub(crate) Arc<StateStore>);
 
 impl HistoryGate {
-    /// Fails if the client has used a later history. Returns the header for the response, if the cluster was restored.
+    /// Fails if the client has used a cluster that replaced this one. If this cluster was restored, returns the header
+    /// value for the response.
     pub(crate) fn check(&self, sent: &HeaderMap) -> Result<Option<HeaderValue>, Status> {
         if let Some(seen) = sent
             .get(headers::HISTORY)

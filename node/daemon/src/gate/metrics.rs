@@ -1,4 +1,4 @@
-//! Authorizes access to the metrics on the HTTP port. Health checks are public, and bypass this.
+//! Authorizes access to the metrics on the HTTP port. Health checks are public and bypass this gate.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,26 +15,26 @@ use crate::request::Permission;
 /// Logged instead of the request's path, which is untrusted text.
 const LISTENER: &str = "listen.http";
 
-/// The gate of the HTTP port; cheap to clone.
+/// The gate for the HTTP port. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MetricsGate {
-    /// Knows the users of tokens. Empty until the node is up.
+    /// Resolves tokens to users. Unset until the node has started.
     users: Arc<OnceLock<Arc<Users>>>,
     refusals: Arc<Refusals>,
 }
 
 impl MetricsGate {
-    /// Accepts the tokens of users from now on.
+    /// Starts accepting user tokens.
     pub(crate) fn accept_tokens(&self, users: Arc<Users>) {
-        // A node starts only once.
+        // This is only called once, at startup.
         let _ = self.users.set(users);
     }
 
-    /// Check whether the sender of a request may read the metrics, and take the token from its headers.
+    /// Checks that the caller may read the metrics, and removes the token from the headers.
     ///
     /// # Errors
     ///
-    /// The status says why not, and what to do.
+    /// Returns a status with the reason for the rejection and a hint.
     pub(crate) async fn check(
         &self,
         caller: Caller,
@@ -44,7 +44,7 @@ impl MetricsGate {
         result.inspect_err(|status| self.refusals.report(LISTENER, status))
     }
 
-    /// Local callers need no token, but if anyone sends one, it determines their access.
+    /// Trusted callers need no token, but a caller who sends one is limited to its permissions.
     async fn authenticate(&self, caller: Caller, headers: &mut HeaderMap) -> Result<(), Status> {
         let token = take_token(headers)?;
         let stranger = caller.stranger();
@@ -80,12 +80,12 @@ mod tests {
             (Caller::Node, "", Ok(())),
             (unnamed, "", refused),
             (plain, "", refused),
-            // A node that starts does not know its users yet.
+            // A starting node hasn't loaded its users yet.
             (Caller::Anybody, "Bearer sp_ann_1", starting),
             (unnamed, "Bearer sp_ann_1", starting),
             (plain, "Bearer sp_ann_1", refused),
             (Caller::Anybody, "sp_ann_1", refused),
-            // This is not for the node.
+            // These credentials are meant for a proxy, so the node ignores them.
             (Caller::Anybody, "Basic YTpi", Ok(())),
             (unnamed, "Basic YTpi", refused),
         ] {

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes requests before their bodies are read, and limits the memory that those bodies use.
 //!
-//! A request with a token has the permissions of the token's user, whoever opened the connection. This file has the
-//! gate of the gRPC servers.
+//! A request with a token has the permissions of the token's user, regardless of who opened the connection. This file
+//! implements the gate for the gRPC servers.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -68,7 +68,7 @@ use crate::listen::{Caller, Remote, Stranger};
 use crate::quota::Quota;
 use crate::request::{Permission, RequestOptions, VerifiedUser};
 
-/// Methods whose requests are streams. Each message is processed when it arrives, so their total size is not limited.
+/// Client-streaming methods. Their messages are processed as they arrive, so their total size isn't limited.
 const REQUEST_STREAMS: [&str; 3] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/snakepit.bridge.BridgeService/StreamTelemetry",
@@ -84,22 +84,22 @@ static NODE_KEY_USER: LazyLock<Arc<VerifiedUser>> = LazyLock::new(|| {
     })
 });
 
-/// The gate of one server; cheap to clone.
+/// The gate for one gRPC server. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Gate {
-    /// Accept only requests of running tool calls.
+    /// Whether to accept only requests from running tool calls.
     tools_only: bool,
-    /// `None` for other nodes, which are trusted to send requests of a reasonable size.
+    /// `None` on the peer port, because other nodes are trusted to send reasonably sized requests.
     receive_limit: Option<Arc<Quota>>,
-    /// The address for clients, if this listener is for other nodes only.
+    /// On the peer port, the client address to suggest to misdirected clients.
     other_address: Option<Arc<str>>,
-    /// Knows the users of tokens. `None` if the server ignores tokens.
+    /// Resolves tokens to users. `None` if the server ignores tokens.
     users: Option<Arc<Users>>,
     refusals: Arc<Refusals>,
 }
 
 impl Gate {
-    /// For the workers of this node. The processes of a tool may send requests while its call runs.
+    /// Creates the gate for this node's workers. A tool's processes may send requests while its call is running.
     pub(crate) fn for_workers(settings: &Settings) -> Self {
         Self {
             tools_only: true,
@@ -107,7 +107,7 @@ impl Gate {
         }
     }
 
-    /// For clients.
+    /// Creates the gate for the client port.
     pub(crate) fn for_clients(settings: &Settings) -> Self {
         Self {
             receive_limit: Some(Quota::new(settings.limits.received_bytes_max)),
@@ -116,7 +116,7 @@ impl Gate {
         }
     }
 
-    /// For other nodes.
+    /// Creates the gate for the peer port.
     pub(crate) fn for_nodes(settings: &Settings) -> Self {
         Self {
             tools_only: false,
@@ -127,7 +127,7 @@ impl Gate {
         }
     }
 
-    /// Accepts the tokens of users.
+    /// Enables authentication with user tokens.
     pub(crate) fn with_users(self, users: Arc<Users>) -> Self {
         Self {
             users: Some(users),
@@ -135,7 +135,7 @@ impl Gate {
         }
     }
 
-    /// Takes the token from a request, and [check](Self::check) the request.
+    /// Removes the token from a request, and [checks](Self::check) the request.
     fn admit<B>(
         &self,
         request: &mut Request<B>,
@@ -145,7 +145,7 @@ impl Gate {
         }
         let token = match take_token(request.headers_mut()) {
             _ if self.users.is_none() => None,
-            // Health checks are open to all, even with a wrong token.
+            // Health checks are public, even with a malformed token.
             Err(_) if required_permission(request.uri().path()) == Some(Permission::Nothing) => {
                 None
             }
@@ -185,7 +185,7 @@ impl Gate {
             return Err(status);
         }
         let has_token = request.headers().contains_key(headers::CALL_TOKEN);
-        // Workers connect without a call, and have a token of their own in their first message.
+        // A worker's `Connect` isn't part of a call. It authenticates with a separate token in its first message.
         let needs_token = !matches!(permission, Permission::Nothing | Permission::Offer);
         if self.tools_only && !has_token && needs_token {
             return Err(denied(
@@ -193,7 +193,8 @@ impl Gate {
                 "this address accepts only requests from running tool calls; hint: connect to the node's client address",
             ));
         }
-        // The node's own workers run as its user, so they could use any session through a client. Other workers cannot.
+        // The node's own workers run as its Unix user, so they could reach any session as a client anyway. Other
+        // workers can't.
         let wants_all = RequestOptions::wants_all_sessions(request.headers());
         if wants_all && !self.tools_only {
             let reason = format!(
@@ -209,7 +210,7 @@ impl Gate {
             );
             return Err(denied(Code::PermissionDenied, reason));
         }
-        // Workers get this service only to list sessions. Its other methods show the settings of all pools, for example.
+        // Workers may only use this service to list sessions. Its other methods expose pool settings, for example.
         if self.tools_only && !lists_all && path.starts_with("/snakepit.cluster.v1.Cluster/") {
             return Err(Status::unimplemented(format!(
                 "this address does not serve {path}; hint: connect to the node's client address"
@@ -218,17 +219,17 @@ impl Gate {
         Ok(permission)
     }
 
-    /// Why the sender is unauthenticated. `None` if it is known, or if the node serves everybody.
+    /// Returns why the caller is unauthenticated, or `None` if it is authenticated or the node allows anonymous access.
     fn stranger<B>(&self, request: &Request<B>) -> Option<Stranger> {
         match request.extensions().get::<Remote>() {
             Some(remote) => remote.caller.stranger(),
-            // The socket for workers is open only to the processes of this node.
+            // Only this node's processes can reach the worker socket.
             None if self.tools_only => None,
             None => Some(Stranger::Unnamed),
         }
     }
 
-    /// Counts the body of a request for its user, until it is received.
+    /// Counts a request's body against its user's quota until it is fully received.
     fn count(&self, request: Request<Body>, user: &str) -> Request<Body> {
         match &self.receive_limit {
             Some(limit) if !REQUEST_STREAMS.contains(&request.uri().path()) => {
@@ -254,7 +255,7 @@ fn too_many_connections(limit: &str) -> String {
     )
 }
 
-/// This status makes clients try another node.
+/// The status for a connection over the limit. It makes clients try another node.
 fn no_grpc_connection() -> Status {
     let status = unavailable(too_many_connections("connections_max"));
     with_reason(status, Reason::Overloaded)
@@ -275,7 +276,7 @@ impl<S> Layer<S> for Gate {
     }
 }
 
-/// A service that gets only the requests that a gate accepts.
+/// A service that only receives the requests that its [`Gate`] admits.
 #[derive(Clone, Debug)]
 pub(crate) struct Gated<S> {
     gate: Gate,
@@ -310,7 +311,7 @@ where
         }
         match (token, &gate.users) {
             (Some(token), Some(users)) if permission != Permission::Nothing => {
-                // The clone may not be ready, so it stays here.
+                // Only the original was polled for readiness, so take it and leave the clone behind.
                 let ready_service = self.inner.clone();
                 let inner = std::mem::replace(&mut self.inner, ready_service);
                 let users = users.clone();
@@ -322,13 +323,13 @@ where
     }
 }
 
-/// Whether a request comes from somebody who has the node key.
+/// Whether the connection was authenticated with the node key.
 fn has_node_key(request: &Request<Body>) -> bool {
     let remote = request.extensions().get::<Remote>();
     remote.is_some_and(|remote| remote.caller == Caller::Node)
 }
 
-/// The response to a request with a token.
+/// The response future for a request with a token.
 type UserResponse<S> = Pin<
     Box<dyn Future<Output = Result<Response<Body>, <S as Service<Request<Body>>>::Error>> + Send>,
 >;
@@ -362,7 +363,7 @@ where
     request = gate.count(request, &user.name);
     let mut end = users.revocation(token, permission, user.clone());
     if REQUEST_STREAMS.contains(&request.uri().path()) {
-        // Otherwise, the caller could send more after its response has ended.
+        // End the request stream too, or the caller could keep sending after its response has ended.
         let end = users.revocation(token, permission, user.clone());
         request = request.map(|body| until_revoked(body, end));
     }
@@ -380,11 +381,11 @@ where
     }
 }
 
-/// Replaces the name that a caller declares by the verified one. The service for offers knows no users, and shows this
-/// name.
+/// Replaces the caller's declared principal with the verified one. The service for offers doesn't know about users, and
+/// displays this header as it is.
 fn verify_principal(headers: &mut HeaderMap, user: &VerifiedUser) {
     let Ok(declared) = headers::text(headers, headers::PRINCIPAL) else {
-        // The service refuses this header.
+        // The service itself rejects a malformed header.
         return;
     };
     let principal = user.principal(&declared.unwrap_or_default());

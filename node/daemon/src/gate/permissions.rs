@@ -5,7 +5,7 @@ use crate::request::Permission::{
     Write,
 };
 
-/// The methods of each service, by the permission that they need.
+/// Each service's methods, grouped by the permission that they need.
 #[rustfmt::skip]
 const METHODS: [(&str, Permission, &[&str]); 29] = [
     ("grpc.health.v1.Health", Nothing, &["Check", "Watch"]),
@@ -60,7 +60,7 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
     ("snakepit.worker.v1.WorkerService", Offer, &["Connect"]),
 ];
 
-/// The permission that a method needs; `None` if the method is not in the table.
+/// Returns the permission that a method needs, or `None` for an unknown method.
 pub(super) fn required_permission(path: &str) -> Option<Permission> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let row = METHODS
@@ -69,7 +69,7 @@ pub(super) fn required_permission(path: &str) -> Option<Permission> {
     row.map(|(_, permission, _)| *permission)
 }
 
-/// Whether the token of a tool call includes a permission.
+/// Whether a tool call's token grants a permission.
 pub(super) fn is_for_tools(permission: Permission) -> bool {
     matches!(permission, Nothing | Read | Write | Call)
 }
@@ -155,7 +155,7 @@ mod tests {
         assert!(allowed("worker", Nothing), "health checks are open to all");
         assert!(allowed("deployer", Run) && !allowed("deployer", Grant));
         assert!(!allowed("unknown", Read));
-        // A commit of jobs needs `Call` and can change variables. A list of all jobs needs `Read`, and shows sessions.
+        // `CommitJobs` only needs `Call` but can change variables. `ListJobs` only needs `Read` but reveals sessions.
         assert!(roles_with(Call).all(|role| allowed(role, Write)));
         assert!(roles_with(Read).all(|role| allowed(role, List)));
         assert!(allowed(INVITATION, Join) && !allowed(INVITATION, Read));

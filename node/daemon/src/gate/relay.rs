@@ -23,21 +23,21 @@ use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::replica::Replica;
 use crate::request::VerifiedUser;
 
-/// The package of the services that are wrapped in a [`Relay`].
+/// The path prefix of the services that a [`Relay`] wraps.
 const PACKAGE: &str = "/snakepit.cluster.v1.";
 
-/// Maximum number of relayed requests that wait for a response. Each has a connection of its own.
+/// Maximum number of relayed requests awaiting a response. Each uses its own connection.
 const WAITING_MAX: usize = 64;
 
-/// The member that a request is for.
+/// The member to relay a request to.
 #[derive(Clone)]
 struct Target {
     node: u64,
-    /// The gate removes these headers from the request.
+    /// A copy of the authorization headers, which the gate removes from the request.
     authorization: Vec<HeaderValue>,
 }
 
-/// Moves the target of a request from its path to its extensions.
+/// Moves the target node's id from a request's path to its extensions.
 pub(super) fn take_target<B>(request: &mut Request<B>) {
     let path = request.uri().path();
     if path.starts_with(PACKAGE)
@@ -55,7 +55,7 @@ pub(super) fn take_target<B>(request: &mut Request<B>) {
     }
 }
 
-/// A service that passes on the requests for other members.
+/// A service that relays requests addressed to other members, and passes the rest to `inner`.
 #[derive(Clone)]
 pub(crate) struct Relay<S> {
     replica: Arc<Replica>,
@@ -132,7 +132,8 @@ async fn relay(
     })
 }
 
-/// A token needs TLS, and takes precedence over the node key. An anonymous caller must not get that key's name in the log.
+/// Connects to a member. Verified callers use the node key, because tokens need TLS; their token still takes
+/// precedence. Anonymous callers must not use it, or the log would record them as `node-key`.
 fn connect(replica: &Replica, node: u64, is_verified: bool) -> anyhow::Result<Channel> {
     let status = replica.group.status();
     let Some(address) = status.address_of(node) else {

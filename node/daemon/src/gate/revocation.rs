@@ -13,7 +13,7 @@ use tonic::codegen::Bytes;
 /// Resolves to an error once a token no longer authorizes a request.
 pub(crate) type Revocation = Pin<Box<dyn Future<Output = Status> + Send>>;
 
-/// A response body that ends with an error when the token ends.
+/// Wraps a body so that it ends with an error status once `revoked` resolves.
 pub(super) fn until_revoked(body: Body, revoked: Revocation) -> Body {
     Body::new(RevocableBody {
         body,
@@ -23,7 +23,7 @@ pub(super) fn until_revoked(body: Body, revoked: Revocation) -> Body {
 
 struct RevocableBody {
     body: Body,
-    /// `None` once it has resolved.
+    /// `None` after the token was revoked.
     revoked: Option<Revocation>,
 }
 
@@ -42,9 +42,9 @@ impl http_body::Body for RevocableBody {
             return Pin::new(&mut self.body).poll_frame(context);
         };
         self.revoked = None;
-        // This also stops the work on the response.
+        // Dropping the body also cancels the work that produces it.
         self.body = Body::empty();
-        // An error would reset the stream, and the client would not learn the reason.
+        // Send the status as trailers. An error would reset the stream without telling the client why.
         let mut trailers = HeaderMap::new();
         Poll::Ready(Some(match status.add_header(&mut trailers) {
             Ok(()) => Ok(Frame::trailers(trailers)),
@@ -57,7 +57,7 @@ impl http_body::Body for RevocableBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // The trailers may come before the rest of the body.
+        // The size is unknown, because revocation can cut the body short.
         SizeHint::default()
     }
 }

@@ -1,8 +1,8 @@
-//! Tests of the checks that need no users.
+//! Tests for the gate's checks that don't involve users.
 
 use super::*;
 
-/// The result of a request that comes through no listener. So nothing says who sent it.
+/// Checks a request that didn't pass through a listener, and so has no caller information.
 fn check(gate: &Gate, path: &str, call_token: Option<&str>) -> Result<Permission, Code> {
     let mut request = Request::new(());
     *request.uri_mut() = path.parse().unwrap();
@@ -67,7 +67,7 @@ fn only_own_workers_can_ask_for_all_sessions() {
             .check(&other_value.body(()).unwrap(), false)
             .is_err()
     );
-    // This method needs no known caller, so only the header is to blame.
+    // This method needs no authentication, so only the header can cause the rejection.
     assert_eq!(
         with_header(
             &Gate::for_clients(&settings),

@@ -16,11 +16,11 @@ use tonic::Status;
 use super::invalid_token;
 use super::users::TokenHash;
 
-/// A token is this prefix, the name of its user, `_` and a secret.
+/// A token consists of this prefix, the user's name, `_` and a secret.
 const PREFIX: &str = "sp_";
 const SECRET_CHARS: usize = 43;
 
-/// Marks the status for a malformed token.
+/// The error source that identifies a malformed token's status.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the header {0} contains a Snakepit token in the wrong format; hint: send exactly `authorization: Bearer TOKEN`, \
@@ -28,12 +28,12 @@ const SECRET_CHARS: usize = 43;
 )]
 struct MalformedToken(HeaderName);
 
-/// Take the token of a user from the headers of a request, so that no later code can log it. Other credentials are for a
-/// proxy in front of the node, and are ignored.
+/// Removes the user's token from a request's headers, so that no later code can log it. Other credentials are assumed
+/// to be for a proxy in front of the node, and are ignored.
 ///
 /// # Errors
 ///
-/// A header has a token, but not as `authorization: Bearer TOKEN`.
+/// Fails if a header contains a token in any form other than `authorization: Bearer TOKEN`.
 pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<TokenHash>, Status> {
     let token = find(headers);
     headers.remove(AUTHORIZATION);
@@ -57,11 +57,11 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
         let has_token = if name == AUTHORIZATION {
             has_token(value, 1..=usize::MAX) || has_basic_token(value) || has_mistyped_token(value)
         } else if name == COOKIE || name == REFERER || name == "mcp-name" {
-            // Browsers send the first two by themselves, even if another program on this host has set them. The last one has
-            // the name of a tool.
+            // Browsers send the first two automatically, and they may come from another application on this host. The
+            // third contains a tool name.
             false
         } else {
-            // Names and ids may begin like a token.
+            // Require a full-length secret, because names and ids may start like a token.
             value.len() > SECRET_CHARS && has_token(value, SECRET_CHARS..=SECRET_CHARS)
         };
         if has_token {
@@ -79,7 +79,7 @@ fn bearer(value: &str) -> Option<&str> {
     (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(PREFIX)).then_some(token)
 }
 
-/// Programs send the token in this form if it is part of a URL, or a password.
+/// Detects a token in Basic authentication, which clients use when it is given in a URL or as a password.
 fn has_basic_token(value: &[u8]) -> bool {
     let Some((scheme, encoded)) = value.split_at_checked("basic ".len()) else {
         return false;
@@ -88,7 +88,7 @@ fn has_basic_token(value: &[u8]) -> bool {
     scheme.eq_ignore_ascii_case(b"basic ") && has_token(&decoded(), SECRET_CHARS..=usize::MAX)
 }
 
-/// A token whose first letter was lost in copying, or was made a capital by an editor.
+/// Detects a token whose first letter was lost while copying, or capitalized by an editor.
 fn has_mistyped_token(value: &[u8]) -> bool {
     let value = format!(" {}", String::from_utf8_lossy(value).to_ascii_lowercase());
     has_token(
@@ -97,8 +97,8 @@ fn has_mistyped_token(value: &[u8]) -> bool {
     )
 }
 
-/// Whether a word of a value is a token whose secret has such a length. Random credentials of others have the
-/// prefix by chance, but hardly ever at the beginning of a word.
+/// Whether `value` contains a token whose secret length is in `secret_chars`. Other systems' random credentials can
+/// contain the prefix by chance, but rarely at the start of a word, so only such matches count.
 fn has_token(value: &[u8], secret_chars: RangeInclusive<usize>) -> bool {
     let value = String::from_utf8_lossy(value);
     let is_in_secret = |letter: char| letter.is_ascii_alphanumeric() || "_-".contains(letter);

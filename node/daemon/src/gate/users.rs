@@ -22,22 +22,22 @@ use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::replica::Replica;
 use crate::request::{Permission, VerifiedUser, is_allowed, roles_with};
 
-/// The time between reads of the users.
+/// How often to reload the users in the background.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum time between reads that requests cause, so that a busy node does not read for each one.
+/// Minimum time between reloads triggered by requests, so that a busy node doesn't reload for each one.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
-/// A request may run this long before a change to its user's sessions ends it. It may have started after the change, on
-/// a node that hadn't applied it yet, and so be allowed.
+/// The grace period before a change to a user's session patterns ends a running request. The request may have started
+/// after the change, on a node that hadn't applied it yet, and so be legitimate.
 const SESSIONS_GRACE: Duration = Duration::from_secs(1);
-/// Minimum time between waits for the latest writes, so that wrong tokens do not keep the leader busy.
+/// Minimum time between catch-ups with the leader, so that invalid tokens can't overload it.
 const LATEST_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum time to wait for the latest writes.
+/// The timeout for catching up with the leader.
 const LATEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node that no leader has confirmed for this time refuses all tokens, because it does not learn which ones were
-/// removed.
+/// After this long without confirmation from a leader, the node rejects all tokens, because it can't tell which ones
+/// were revoked.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
 
-/// SHA-256 of a token. The token itself is not kept anywhere.
+/// The SHA-256 hash of a token. The token itself is never stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct TokenHash([u8; 32]);
 
@@ -47,7 +47,7 @@ impl TokenHash {
     }
 }
 
-/// Knows the users of the cluster.
+/// This node's cache of the cluster's users.
 #[derive(Debug)]
 pub(crate) struct Users {
     replica: Arc<Replica>,
@@ -55,29 +55,29 @@ pub(crate) struct Users {
     last_read: Mutex<LastRead>,
 }
 
-/// What a node knows about the users.
+/// The cached users, and whether they can be trusted.
 #[derive(Debug, Default, PartialEq)]
 struct UserCache {
-    /// The user of each unexpired token.
+    /// Maps each unexpired token to its user.
     users: HashMap<TokenHash, Arc<VerifiedUser>>,
-    /// Whether no leader has confirmed this for [`UNCONFIRMED_MAX`], or the users cannot be read.
+    /// Whether the users couldn't be read, or no leader has confirmed them for [`UNCONFIRMED_MAX`].
     is_outdated: bool,
 }
 
-/// The last read of the users.
+/// The state of the last reload.
 #[derive(Debug, Default)]
 struct LastRead {
     rows: Arc<BTreeMap<String, UserRow>>,
-    /// Position of an event that the rows contain.
+    /// The rows are at least as new as this event position.
     position: u64,
-    /// When the last wait for the latest writes began, and whether it succeeded.
+    /// When the last catch-up with the leader started, and whether it succeeded.
     latest: Option<(Instant, bool)>,
-    /// When a request last caused a read.
+    /// When a request last triggered a reload.
     refreshed: Option<Instant>,
 }
 
 impl Users {
-    /// Reads the users until `stop`.
+    /// Creates the cache, and keeps reloading it until `stop`.
     pub(crate) fn start(replica: Arc<Replica>, stop: CancellationToken) -> Arc<Self> {
         let users = Arc::new(Self {
             replica,
@@ -95,7 +95,7 @@ impl Users {
         }
     }
 
-    /// The user of a token, if its roles have a permission.
+    /// Returns a token's user. Fails if the token is invalid, or if the user's roles don't grant `permission`.
     pub(super) async fn find(
         &self,
         token: TokenHash,
@@ -130,7 +130,8 @@ impl Users {
         }
     }
 
-    /// Resolves when a token no longer grants the permission, or no longer covers all of the user's sessions.
+    /// Returns a future that resolves when the token no longer grants `permission`, or its user loses access to any
+    /// sessions.
     pub(super) fn revocation(
         &self,
         token: TokenHash,
@@ -159,15 +160,15 @@ impl Users {
                     }
                 }
                 if cache.changed().await.is_err() {
-                    // The node stops.
+                    // The node is shutting down.
                     future::pending::<()>().await;
                 }
             }
         })
     }
 
-    /// Wait for the latest writes, and read the users. Requests that wait at the same time share one read. Returns false
-    /// if no leader responds.
+    /// Catches up with the leader and reloads the users. Concurrent callers share one reload. Returns `false` if no
+    /// leader responds.
     async fn read_latest(&self) -> bool {
         let arrived = Instant::now();
         let mut last_read = self.last_read.lock().await;
@@ -186,7 +187,7 @@ impl Users {
         is_latest
     }
 
-    /// Read the users if the log has grown, and forget ended tokens.
+    /// Reloads the users if the log has grown, and evicts expired tokens.
     async fn read(&self, last_read: &mut LastRead) {
         let replica = &self.replica;
         // The rows may be newer than this position, but not older.
@@ -222,7 +223,7 @@ impl Users {
     }
 }
 
-/// The users by their unexpired tokens.
+/// Indexes the users by their unexpired tokens.
 fn by_token(
     rows: &BTreeMap<String, UserRow>,
     now_ms: u64,
@@ -242,7 +243,7 @@ fn by_token(
     users
 }
 
-/// Whether a user may still use all sessions that it could use before.
+/// Whether a user can still access every session that they could before.
 fn kept_all_sessions(now: &VerifiedUser, before: &VerifiedUser) -> bool {
     let (now, before) = (&now.sessions, &before.sessions);
     now.is_empty() || (!before.is_empty() && before.iter().all(|pattern| now.contains(pattern)))

@@ -14,7 +14,7 @@ use crate::locks::Locked as _;
 /// The minimum time between log lines about rejected requests.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The refused requests of a server.
+/// Counts a server's rejected requests, and logs them at a limited rate.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(Mutex<RefusalCount>);
 
@@ -44,9 +44,9 @@ impl Refusals {
     }
 }
 
-/// Minimum time between warnings.
+/// The minimum time between warnings about principals.
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
-/// Text that is not printable ASCII can only come in this header.
+/// The only header that can carry a principal that isn't printable ASCII.
 const BINARY_PRINCIPAL: &str = "x-snakepit-principal-bin";
 
 static WARNED: Mutex<Option<Instant>> = Mutex::new(None);

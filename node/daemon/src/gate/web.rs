@@ -23,12 +23,12 @@ use crate::request::{Permission, VerifiedUser};
 /// Logged instead of the request's path, which is untrusted text.
 const LISTENER: &str = "listen.web";
 
-/// The gate of the web port; cheap to clone.
+/// The gate for the web port. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct WebGate {
     /// `None` if the server ignores tokens.
     users: Option<Arc<Users>>,
-    /// The address at which others reach the server.
+    /// The server's advertised address.
     address: Arc<str>,
     /// The origins whose pages may use the HTTP API.
     origins: Arc<[String]>,
@@ -36,7 +36,7 @@ pub(crate) struct WebGate {
     refusals: Arc<Refusals>,
 }
 
-/// The sender of a request that has passed the gate.
+/// An authenticated caller of the web port.
 #[derive(Clone, Debug)]
 pub(crate) struct WebCaller(Credential);
 
@@ -44,15 +44,15 @@ pub(crate) struct WebCaller(Credential);
 enum Credential {
     /// The connection itself grants full access.
     Connection(Option<Arc<VerifiedUser>>),
-    /// With the name of its user.
+    /// A user's token, with the user's name.
     Token(Arc<Users>, TokenHash, String),
 }
 
-/// The permission to use a method.
+/// Proof that a caller may use a method.
 pub(crate) struct Admission {
-    /// Who uses it, if the node has verified a user.
+    /// The verified user, if any.
     pub(crate) user: Option<Arc<VerifiedUser>>,
-    /// Ends when the user loses the permission.
+    /// Resolves when the user loses the permission.
     pub(crate) end: Revocation,
 }
 
@@ -67,23 +67,23 @@ impl WebGate {
         }
     }
 
-    /// Find out who sends a request, and take the token from its headers.
+    /// Authenticates a request, and removes the token from its headers.
     ///
     /// # Errors
     ///
-    /// The status says why the sender may do nothing, and what to do.
+    /// Returns a status with the reason for the rejection and a hint.
     pub(crate) async fn check(&self, request: &mut Parts) -> Result<WebCaller, Status> {
         let result = self.authenticate(request).await;
         result.inspect_err(|status| self.refusals.report(LISTENER, status))
     }
 
-    /// For the HTTP API, before [`Self::check`]: rejects cross-origin requests even if they have a token, unless their
-    /// origin is in `listen.web_origins`. Returns such an allowed origin.
+    /// Rejects cross-origin requests, even with a token, unless their origin is in `listen.web_origins`. Returns the
+    /// origin if it is listed. The HTTP API calls this before [`Self::check`].
     pub(crate) fn check_origin(&self, request: &mut Parts) -> Result<Option<HeaderValue>, Status> {
         let origin = request.headers.get(ORIGIN);
         let origin = origin.and_then(|origin| origin.to_str().ok());
         if origin.is_some_and(|origin| self.origins.iter().any(|named| named == origin)) {
-            // Without these headers, the request counts as that of a program.
+            // Remove these headers, so that later checks treat this as a non-browser request.
             request.headers.remove("sec-fetch-site");
             return Ok(request.headers.remove(ORIGIN));
         }
@@ -103,7 +103,8 @@ impl WebGate {
         let caller = remote.map_or(Caller::Stranger(Stranger::Unnamed), |remote| remote.caller);
         let may_send_token = caller.stranger().is_none_or(Stranger::may_send_token);
         if let (Some(token), Some(users), true) = (token, &self.users, may_send_token) {
-            // A cross-origin page has no token, so skip that check. Behind a proxy, the host can have any name.
+            // Skip the cross-origin check: a malicious page has no token, and behind a proxy the host can have any
+            // name.
             let user = users.find(token, Permission::Nothing).await?;
             let end = users.revocation(token, Permission::Nothing, user.clone());
             keep_connection(remote, &user.name, end)?;
@@ -134,7 +135,7 @@ impl WebGate {
     }
 }
 
-/// See [`Remote::keep_connection`].
+/// Protects a connection from eviction, or fails if its user has too many. See [`Remote::keep_connection`].
 fn keep_connection(
     remote: Option<&Remote>,
     user: &str,
@@ -148,7 +149,7 @@ fn keep_connection(
 }
 
 impl WebCaller {
-    /// The user whose share of the node's limits the request takes; empty without a token.
+    /// Returns the user whose quota the request counts against. Empty without a token.
     pub(crate) fn name(&self) -> &str {
         match &self.0 {
             Credential::Token(_, _, name) => name,
@@ -156,16 +157,16 @@ impl WebCaller {
         }
     }
 
-    /// Whether the sender may do everything without a token.
+    /// Whether the caller has full access without a token.
     pub(crate) fn is_trusted(&self) -> bool {
         matches!(self.0, Credential::Connection(_))
     }
 
-    /// Check that the sender may use a method of a gRPC service.
+    /// Checks that the caller may use a gRPC method.
     ///
     /// # Errors
     ///
-    /// The status says why not.
+    /// Returns a status with the reason for the rejection.
     pub(crate) async fn admit(&self, service: &str, method: &str) -> Result<Admission, Status> {
         let (users, token) = match &self.0 {
             Credential::Connection(user) => {

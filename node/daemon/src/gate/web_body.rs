@@ -17,11 +17,11 @@ use crate::gate::receive_limit::count_body;
 /// Each byte extends the deadline by this much, so the minimum rate is 1 kB/s.
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
-/// The status in HTTP, and the reason.
+/// An HTTP status code, and a gRPC status with the reason.
 type Refusal = (StatusCode, Status);
 
 impl WebGate {
-    /// The whole body, or its refusal.
+    /// Reads the whole body, counting it against the user's quota.
     pub(crate) async fn read_body(
         &self,
         body: Body,
@@ -38,11 +38,11 @@ impl WebGate {
     }
 }
 
-/// Reads a body into one piece of memory, without keeping its parts.
+/// Reads a body into one contiguous buffer, dropping each chunk once it is copied.
 async fn read(body: Body, bytes_max: usize, silence_max: Duration) -> Result<Bytes, Refusal> {
     let expected = http_body::Body::size_hint(&body).lower() as usize;
     let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());
-    // The system provides this memory only when data arrives. Growing would leave copies behind.
+    // Reserve up front: the OS only commits pages as data arrives, whereas growing would leave copies behind.
     if whole.try_reserve_exact(expected.min(bytes_max)).is_err() {
         let reason = "the node has no memory for this request now; hint: back off and retry";
         let status = Failure::Exhausted(reason.into(), None).into_status();
@@ -81,7 +81,7 @@ fn too_slow() -> Refusal {
     invalid(StatusCode::REQUEST_TIMEOUT, reason)
 }
 
-/// The node is receiving too much at once, or the client has not finished its body.
+/// Converts a body error: either the receive quota is exhausted, or the client didn't finish its body.
 fn broken(error: axum::Error) -> Refusal {
     match Status::from_error(error.into_inner()) {
         status if status.code() == Code::ResourceExhausted => {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use snakepit_config::Settings;
 
-    /// The status for a body with so many parts of this size, which arrive 10 ms apart.
+    /// Returns the status for a body of `parts` chunks of `bytes` each, which arrive 10 ms apart.
     async fn status_of(settings: &Settings, parts: usize, bytes: usize) -> StatusCode {
         let start = Instant::now();
         let body = stream::iter(0..parts).then(move |number| async move {

@@ -40,7 +40,7 @@ use crate::telemetry::trace::TraceContext;
 /// Everything about a request except its message.
 #[derive(Debug)]
 pub struct RequestContext {
-    /// Name of the gRPC method.
+    /// The name of the gRPC method.
     pub name: &'static str,
     /// Who sent the request, and through which tool call.
     pub origin: Arc<Origin>,
@@ -52,30 +52,30 @@ pub struct RequestContext {
     pub has_consistency: bool,
     /// The format in which the caller receives embeddings and tensors.
     pub arrays: Arrays,
-    /// When the request ends, shortly before the caller stops waiting.
+    /// The request's deadline, which is slightly earlier than the caller's.
     pub deadline: Instant,
-    /// The timeout that the caller gave. Tool calls may exceed `request_timeout_ms`.
+    /// The caller's timeout. For tool calls, it may exceed `request_timeout_ms`.
     pub timeout: Option<Duration>,
-    /// Id of a tool call, so that a retry gets the response to the first attempt; may be empty.
+    /// Identifies a tool call, so that a retry gets the first attempt's response. May be empty.
     pub idempotency_key: String,
     /// Whether a call may only wait for a job that an earlier try submitted, and must not submit one.
     pub(crate) resumes_job: bool,
-    /// Connects everything that belongs to the same piece of work. Empty if the caller sent none and calls no tool.
+    /// Correlates related requests. Empty if the caller sent none and isn't calling a tool.
     pub(crate) correlation_id: CorrelationId,
-    /// The trace context for all work on this request: the span of this node if it records spans, otherwise that of the
-    /// caller. Empty if there is no trace.
+    /// The parent for this request's spans: this node's own span if it records traces, and otherwise the caller's.
+    /// Empty if there is no trace.
     pub trace: TraceContext,
     /// The tool call that sent the request, if any.
     pub call: Option<CallContext>,
-    /// The token that names this call until it ends; may be empty.
+    /// The token that identifies that call while it runs. May be empty.
     pub(crate) call_token: String,
     /// The caller's jobs session, set once this request has been granted access to it.
     pub(crate) own_jobs: OnceLock<String>,
     /// Whether a job may access sessions besides its own. If so, `user` is the job's user, whose restrictions apply.
     pub(crate) has_all_sessions: bool,
-    /// Whether a read extends the life of its session.
+    /// Whether a read extends its session's TTL.
     pub(crate) touches_session: bool,
-    /// Whether it came over HTTP or MCP, whose callers read results as plain JSON.
+    /// Whether the request came over HTTP or MCP, whose callers read results as plain JSON.
     pub(crate) reads_json: bool,
     /// Tracks the variables in the response, if the sender is a tool call whose reads are journaled.
     pub(crate) response_reads: Option<ResponseReads>,
@@ -96,7 +96,7 @@ pub struct RequestContext {
 pub(crate) type RequestPermit = Arc<QuotaPermit>;
 
 impl RequestContext {
-    /// The name of the verified user; empty if there is none.
+    /// Returns the verified user's name, or an empty string.
     pub(crate) fn user_name(&self) -> &str {
         self.user.as_ref().map_or("", |user| &user.name)
     }
@@ -107,15 +107,15 @@ impl RequestContext {
         reads.map_or_else(Vec::new, |reads| reads.note_writes(version_of))
     }
 
-    /// Like [`Self::note_writes`], and report the variables whose changes by others may be lost.
+    /// Like [`Self::note_writes`], but also reports each variable as a possible lost update.
     pub(crate) fn report_writes(&self, version_of: impl Fn(&str) -> Option<u64>) {
         for name in self.note_writes(version_of) {
             lost_updates::report(&self.origin.tool, &name);
         }
     }
 
-    /// Fails if the user may not use a session, or if a tool uses a session other than that of its call. Data that
-    /// belongs to no session is allowed.
+    /// Fails if the user may not access a session, or if a tool accesses a session other than its call's. An empty id,
+    /// for data outside any session, is always allowed.
     pub(crate) fn check_session(&self, session_id: &str) -> Result<(), Failure> {
         if self.own_jobs.get().is_some_and(|own| own == session_id) {
             return Ok(());
@@ -167,7 +167,7 @@ pub(crate) struct ResponseReads {
 }
 
 impl ResponseReads {
-    /// `None` if the call's reads aren't journaled.
+    /// Returns `None` if the call's reads aren't journaled.
     pub(crate) fn for_call(call: &CallContext) -> Option<Self> {
         let read_by_call = call.reads.clone()?;
         Some(Self {
@@ -176,7 +176,7 @@ impl ResponseReads {
         })
     }
 
-    /// The response will contain this version of a variable.
+    /// Records that the response contains this version of a variable.
     pub(crate) fn note(&self, session_id: &str, name: &str, version: u64) {
         self.in_response.note(session_id, name, version);
     }

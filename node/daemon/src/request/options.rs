@@ -19,59 +19,59 @@ use crate::telemetry::trace::TraceContext;
 /// and never learn whether the request took effect.
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(100);
 
-/// Values of the header [`headers::CONSISTENCY`].
+/// The values of the [`headers::CONSISTENCY`] header.
 const CONSISTENCIES: [(&str, Consistency); 3] = [
     ("linearizable", Consistency::Linearizable),
     ("lease", Consistency::Lease),
     ("stale", Consistency::Stale),
 ];
-/// Values of the header [`headers::ARRAYS`].
+/// The values of the [`headers::ARRAYS`] header.
 const ARRAYS: [(&str, Arrays); 2] = [("json", Arrays::Json), ("raw", Arrays::Raw)];
 
-/// Everything about a request except its message. The default is a request of this node itself.
+/// A request's options and caller, before admission. The default describes the node's own internal requests.
 #[derive(Debug, Default)]
 pub(crate) struct RequestOptions {
-    /// Who sent the request, if the node has verified it.
+    /// The verified user, if any.
     pub user: Option<Arc<VerifiedUser>>,
     /// The tool call that sent the request, if any.
     pub call: Option<CallContext>,
-    /// The token that names this call; may be empty.
+    /// The token that identifies that call. May be empty.
     pub call_token: String,
     /// Whether a read should leave its session's expiry time unchanged.
     pub skips_touch: bool,
-    /// Whether a job asks to use all sessions of its user. The gate has checked that its worker may.
+    /// Whether a job asks for access to all of its user's sessions. The gate has already checked that its worker may.
     pub wants_all_sessions: bool,
-    /// The name that the caller declares; may be empty.
+    /// The caller's declared name. May be empty.
     pub principal: String,
-    /// Id of the request, so that a retry takes effect only once; may be empty.
+    /// Identifies the request, so that retries take effect only once. May be empty.
     pub request_id: String,
     /// Whether an earlier attempt of the request may have taken effect.
     pub is_retry: bool,
-    /// Whether a call may only wait for the job that an earlier attempt has submitted.
+    /// Whether a call may only wait for a job that an earlier attempt submitted.
     pub resumes_job: bool,
-    /// The optimization whose locks the request holds; may be empty.
+    /// The optimization whose locks the request holds. May be empty.
     pub optimization_id: String,
-    /// How long the request may take. The caller waits a little longer.
+    /// The request's timeout, which is slightly shorter than the caller's.
     pub timeout: Option<Duration>,
     /// How fresh the data must be, if the caller specified it.
     pub consistency: Option<Consistency>,
     /// The format in which the caller receives embeddings and tensors.
     pub arrays: Arrays,
-    /// Id of a tool call, so that a retry gets the response to the first attempt; may be empty.
+    /// Identifies a tool call, so that a retry gets the first attempt's response. May be empty.
     pub idempotency_key: String,
-    /// Connects everything that belongs to the same piece of work; may be empty.
+    /// Correlates related requests. May be empty.
     pub correlation_id: String,
-    /// The trace and the current span of the caller; may be empty.
+    /// The caller's trace and current span. May be empty.
     pub trace: TraceContext,
 }
 
 impl RequestOptions {
-    /// Whether a request asks to use other sessions than that of its call.
+    /// Whether a tool's request asks for access to sessions other than its call's.
     pub(crate) fn wants_all_sessions(request: &HeaderMap) -> bool {
         request.get(headers::SESSIONS).is_some_and(|it| it == "all")
     }
 
-    /// Reads the headers of a request. They do not prove who sent it, so `user` and `call` are empty.
+    /// Parses a request's headers. They don't prove who sent it, so `user` and `call` are left unset.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Failure> {
         let retry = headers::text(headers, headers::REPEAT)?;
         Ok(Self {
@@ -101,14 +101,14 @@ fn subtract_margin(timeout: Duration) -> Duration {
     timeout - (timeout / 10).min(DEADLINE_MARGIN_MAX)
 }
 
-/// The name or the id in a header; empty if the header is missing.
+/// Reads a header that holds a name or an id, and checks its length. A missing header yields an empty string.
 fn id_header(headers: &HeaderMap, name: &str) -> Result<String, Failure> {
     let id = headers::text(headers, name)?.unwrap_or_default();
     check_length(name, &id, ID_BYTES_MAX)?;
     Ok(id.into_owned())
 }
 
-/// The value that a header selects; `None` if the header is missing.
+/// Maps a header's text to one of `choices`. Returns `None` if the header is missing.
 fn choice<T: Copy>(
     headers: &HeaderMap,
     name: &str,
@@ -125,7 +125,7 @@ fn choice<T: Copy>(
     })
 }
 
-/// `grpc-timeout`: up to eight digits and a unit, see the gRPC specification.
+/// Parses `grpc-timeout`, which the gRPC specification defines as up to eight digits and a unit.
 fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Failure> {
     let Some(value) = headers::text(headers, "grpc-timeout")? else {
         return Ok(None);

@@ -1,10 +1,10 @@
-//! The principal of a request: the name that events record, and whether the node has verified it.
+//! Determines a request's principal: the name that its events record, and whether the node verified that name.
 
 use snakepit_machine::Principal;
 
 use super::RequestOptions;
 
-/// The principal of a request. `node_user` is the Unix user who runs the node, if it serves only that user.
+/// Returns a request's principal. `node_user` is the Unix user who runs the node, if it only serves that user.
 pub(crate) fn request_principal(options: &RequestOptions, node_user: Option<&str>) -> Principal {
     match (&options.call, &options.user) {
         (Some(call), _) => call_principal(&call.principal, node_user),
@@ -13,8 +13,8 @@ pub(crate) fn request_principal(options: &RequestOptions, node_user: Option<&str
     }
 }
 
-/// The principal behind a tool call. Older nodes don't say whether they verified it, so the node's own Unix user is
-/// accepted by name, as they do.
+/// Returns the principal behind a tool call. Older nodes don't say whether they verified it, so this does what they do,
+/// and accepts the node's own Unix user by name.
 pub(crate) fn call_principal(principal: &Principal, node_user: Option<&str>) -> Principal {
     if principal.verified {
         return principal.clone();
@@ -22,8 +22,8 @@ pub(crate) fn call_principal(principal: &Principal, node_user: Option<&str>) -> 
     declared(&principal.name, node_user)
 }
 
-/// The principal for the name that a caller declares. If the node serves only the user who runs it, the caller is
-/// verified as this user, unless it declares a different name.
+/// Returns the principal for a declared name. If the node only serves its own Unix user, the caller is verified as that
+/// user, unless it declares a different name.
 fn declared(name: &str, node_user: Option<&str>) -> Principal {
     match node_user {
         Some(user) if name.is_empty() || name == user => Principal {
@@ -46,7 +46,7 @@ mod tests {
     use super::super::VerifiedUser;
     use super::*;
 
-    /// A request of a user whom the gate has verified.
+    /// A request from a user whom the gate has verified.
     fn user(name: &str) -> RequestOptions {
         let user = VerifiedUser {
             name: name.to_owned(),
@@ -58,7 +58,7 @@ mod tests {
         }
     }
 
-    /// A request of a running tool that this principal has called.
+    /// A request from a running tool that this principal called.
     fn tool(name: &str, verified: bool) -> RequestOptions {
         let name = name.to_owned();
         let call = CallContext {
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn each_kind_of_caller_has_its_principal() {
         let others = RequestOptions::default;
-        // The caller, its request, the user of a node that serves nobody else, the declared name, and the principal.
+        // Columns: caller, request, the node's Unix user (if it serves no others), declared name, expected principal.
         #[rustfmt::skip]
         let callers = [
             ("node key", user("node-key"), None, "ann", "node-key/ann"),

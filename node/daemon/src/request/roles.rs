@@ -1,13 +1,13 @@
-//! The permissions that exist, and the roles that grant them. `gate::permissions` says which one each method needs.
+//! Defines the permissions, and the roles that grant them. `gate::permissions` says which one each method needs.
 
 use self::Permission::{
     Audit, Call, Erase, Grant, Join, List, Nothing, Observe, Offer, Operate, Read, Run, Write,
 };
 
-/// What a caller must be allowed to do.
+/// A class of operations that a role can grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Permission {
-    /// No permission: health checks, and the schema.
+    /// Needs no permission: health checks and gRPC reflection.
     Nothing,
     /// Read sessions, variables and programs.
     Read,
@@ -15,56 +15,57 @@ pub(crate) enum Permission {
     Write,
     /// Call tools, and submit and cancel jobs.
     Call,
-    /// Offer tools.
+    /// Offer tools from an external worker.
     Offer,
     /// List the sessions that the caller may use, and their calls.
     List,
-    /// See the subjects and the activity of all clients.
+    /// View the subjects, and the activity of all clients.
     Observe,
-    /// Read all events and rows, regardless of the access rules of variables, and record backups of them.
+    /// Read all events and rows, bypassing variables' access rules, and record backups.
     Audit,
-    /// Run programs on the nodes.
+    /// Run code on the nodes, by managing pools and releases.
     Run,
-    /// Change members and leadership, take snapshots, archive events, control workers and read their output, pause jobs.
+    /// Change members and leadership, take snapshots, archive events, control workers and read their output, and pause
+    /// jobs.
     Operate,
-    /// Erase the data of a subject permanently.
+    /// Permanently erase a subject's data.
     Erase,
     /// Manage users.
     Grant,
-    /// Get the node key for a new node.
+    /// Obtain the node key, to join as a new node.
     Join,
-    /// Only for other nodes of the cluster.
+    /// Reserved for other nodes of the cluster. No role grants it.
     Node,
 }
 
-/// The role of invitations.
+/// The role of invitation tokens, which can only add a node.
 pub(crate) const INVITATION: &str = "join";
 
-/// The roles of users, and what each one allows.
+/// Each role and the permissions that it grants.
 #[rustfmt::skip]
 const ROLES: [(&str, &[Permission]); 6] = [
     ("client", &[Read, Write, Call, List]),
     ("auditor", &[Read, List, Observe, Audit]),
     ("worker", &[Offer]),
-    // Releases and their history are in the event log.
+    // Deployers need `Audit`, because releases and their history are in the event log.
     ("deployer", &[Read, List, Observe, Audit, Run]),
     ("admin", &[Read, Write, Call, Offer, List, Observe, Audit, Run, Operate, Erase, Grant, Join]),
     (INVITATION, &[Join]),
 ];
 
-/// The names of all roles that users can have.
+/// Returns the names of all roles that can be assigned to users.
 pub(crate) fn role_names() -> Vec<&'static str> {
     let names = ROLES.iter().map(|(name, _)| *name);
     names.filter(|name| *name != INVITATION).collect()
 }
 
-/// Whether one of these roles has a permission.
+/// Whether any of `roles` grants a permission.
 pub(crate) fn is_allowed(roles: &[String], permission: Permission) -> bool {
     permission == Nothing
         || roles_with(permission).any(|name| roles.iter().any(|role| role == name))
 }
 
-/// The roles that have a permission.
+/// Returns the roles that grant a permission.
 pub(crate) fn roles_with(permission: Permission) -> impl Iterator<Item = &'static str> {
     let roles = ROLES.iter();
     let with_permission = roles.filter(move |(_, permissions)| permissions.contains(&permission));

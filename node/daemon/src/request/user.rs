@@ -13,7 +13,7 @@ use snakepit_storage::StateStore;
 use super::is_allowed;
 use crate::request::Permission;
 
-/// The prefix of the ids of jobs sessions.
+/// The id prefix of jobs sessions.
 pub(crate) const JOBS_PREFIX: &str = "jobs:";
 
 /// Identifies a jobs session. A client can create an ordinary session with the same id, but not with this config: in
@@ -24,7 +24,7 @@ pub(crate) const JOBS_CONFIG: SessionConfig = SessionConfig {
     enable_telemetry: false,
 };
 
-/// Whether a session has [`JOBS_CONFIG`]. `None` if it does not exist.
+/// Whether a session has [`JOBS_CONFIG`], or `None` if it doesn't exist.
 pub(crate) fn has_jobs_config(
     store: &StateStore,
     session_id: &str,
@@ -34,7 +34,7 @@ pub(crate) fn has_jobs_config(
     Ok(session.map(|session| session.config == JOBS_CONFIG))
 }
 
-/// The id of a user's jobs session. The name is empty for callers without a token.
+/// Returns the id of a user's jobs session. `user` is empty for callers without a token.
 pub(crate) fn jobs_session(user: &str) -> String {
     match user {
         "" => format!("{JOBS_PREFIX}local"),
@@ -44,15 +44,14 @@ pub(crate) fn jobs_session(user: &str) -> String {
     }
 }
 
-/// A user whom this node has verified, for example by a token. The check of a connection adds it to the extensions of
-/// each request.
+/// A user whom this node has authenticated, for example by a token. The gate adds it to each request's extensions.
 #[derive(Clone, Default)]
 pub struct VerifiedUser {
-    /// The name of the user.
+    /// The user's name.
     pub name: String,
     /// The names of the user's roles.
     pub roles: Vec<String>,
-    /// Patterns of the sessions that the user may use; empty means all sessions.
+    /// Glob patterns for the sessions that the user may access. Empty means all sessions.
     pub sessions: Vec<String>,
     /// Used to recognize other users' jobs sessions. `None` if this user may access all of them.
     pub store: Option<Arc<StateStore>>,
@@ -98,7 +97,7 @@ impl VerifiedUser {
         }
     }
 
-    /// Whether the user may use a session. Data that belongs to no session is allowed.
+    /// Whether the user may access a session. An empty id, for data outside any session, is always allowed.
     pub(crate) fn may_use(&self, session_id: &str) -> bool {
         let matches = |pattern: &String| glob::matches(pattern, session_id);
         (session_id.is_empty() || self.sessions.is_empty() || self.sessions.iter().any(matches))
@@ -120,7 +119,7 @@ impl VerifiedUser {
             && self.is_jobs_session(session_id) != Some(false)
     }
 
-    /// `None` if the session can't be read.
+    /// Whether this is a jobs session, or `None` if it can't be read. Always `false` for unrestricted users.
     fn is_jobs_session(&self, session_id: &str) -> Option<bool> {
         match &self.store {
             Some(store) if session_id.len() <= ID_BYTES_MAX => {
@@ -130,7 +129,8 @@ impl VerifiedUser {
         }
     }
 
-    /// The user for a tool's requests, without session restrictions: those come from the call, whoever runs the worker.
+    /// Returns this user without session restrictions, for a tool's requests. Their restrictions come from the call,
+    /// regardless of who runs the worker.
     pub(crate) fn for_tools(&self) -> Self {
         Self {
             sessions: Vec::new(),
@@ -139,7 +139,7 @@ impl VerifiedUser {
         }
     }
 
-    /// The principal for a request that declares a name. The user's own name comes first, which prevents impersonation.
+    /// Returns the principal for a declared name. The user's own name comes first, which prevents impersonation.
     pub(crate) fn principal(&self, declared: &str) -> Principal {
         let name = match declared {
             "" => self.name.clone(),

@@ -20,7 +20,8 @@ use crate::failure::Failure;
 /// The messages of a streaming response.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A session's variable with this value. If it is a list whose items have rows, the items are left out.
+/// Converts a variable and the given value to a message. If a list's items are stored in separate rows, they are
+/// omitted.
 pub(crate) fn variable(
     readable: Readable<'_>,
     row: &VariableRow,
@@ -35,7 +36,7 @@ pub(crate) fn variable(
     Ok(variable)
 }
 
-/// A variable without its value. If it accepts all types, its type is empty.
+/// Converts a variable to a message without its value. The type is empty if the variable accepts any type.
 pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable {
     let free_type = row.type_name == ANY;
     bridge::Variable {
@@ -60,7 +61,7 @@ pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable 
     }
 }
 
-/// Gives a variable its value.
+/// Sets a variable message's value and type.
 pub(crate) fn put_value(variable: &mut bridge::Variable, encoded: EncodedValue) {
     variable.value = Some(encoded.any);
     variable.binary_value = encoded.payload.into();
@@ -73,7 +74,7 @@ pub(crate) fn put_unsent(variable: &mut bridge::Variable, length: u64, position:
     "list".clone_into(&mut variable.r#type);
 }
 
-/// What requests without `include_metadata` get of a variable.
+/// Strips a variable message down for requests without `include_metadata`.
 pub(crate) fn bare(variable: bridge::Variable) -> bridge::Variable {
     bridge::Variable {
         id: variable.id,
@@ -89,8 +90,8 @@ pub(crate) fn bare(variable: bridge::Variable) -> bridge::Variable {
     }
 }
 
-/// The source of a value as clients expect it: from the metadata if it names one, otherwise `Python` if a tool set the
-/// value.
+/// Returns a value's source as clients expect it: from the metadata if present, and otherwise `Python` if a tool set
+/// the value.
 pub(crate) fn source(
     metadata: &BTreeMap<String, String>,
     by_tool: bool,
@@ -116,7 +117,7 @@ fn optimization_status(lock: &Lock) -> bridge::OptimizationStatus {
     }
 }
 
-/// Dependencies, from a map of variables to the kinds of their dependencies.
+/// Converts a map from variable to dependency kind.
 fn dependencies(kinds: &BTreeMap<String, String>) -> Vec<bridge::Dependency> {
     let kinds = kinds.clone().into_iter();
     kinds
@@ -124,7 +125,7 @@ fn dependencies(kinds: &BTreeMap<String, String>) -> Vec<bridge::Dependency> {
         .collect()
 }
 
-/// What an event changes at the end of a list; `None` for other events.
+/// Describes the list operation in an event. Returns `None` for other events.
 pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
     match payload {
         Payload::ListChanged(body) => Some(bridge::ListStep {
@@ -136,7 +137,8 @@ pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
     }
 }
 
-/// When a session expires at the earliest. Open jobs keep it beyond its deadline, and the end of the last one is a use.
+/// Returns the earliest time at which a session can expire. Open jobs keep it alive past its deadline, and the TTL
+/// restarts when the last one finishes.
 pub(crate) fn expires_ms(row: &SessionRow, rows: &dyn Rows, now_ms: u64) -> Result<u64, RowsError> {
     let deadline_ms = row.deadline_ms(rows.outage_end_ms()?);
     if deadline_ms <= now_ms && rows.has_open_jobs(&row.id)? {
@@ -145,7 +147,7 @@ pub(crate) fn expires_ms(row: &SessionRow, rows: &dyn Rows, now_ms: u64) -> Resu
     Ok(deadline_ms)
 }
 
-/// A session. Its row also lists locks that have expired, which do not count.
+/// Converts a session to a message. Its row may still list expired locks, which aren't counted.
 pub(crate) fn session(
     row: SessionRow,
     rows: &dyn Rows,
@@ -174,7 +176,7 @@ pub(crate) fn session(
     })
 }
 
-/// The state of a session's values. `rows` must be of the same moment as the variables that are sent with it.
+/// Returns a session's change counters. `rows` must be the same snapshot as the variables that are sent with them.
 pub(crate) fn session_state(
     rows: &impl Rows,
     session_id: &str,
@@ -184,7 +186,7 @@ pub(crate) fn session_state(
     Ok(state_of(&row))
 }
 
-/// The same, from the row of the session.
+/// Like [`session_state`], given the session's row.
 pub(crate) fn state_of(row: &SessionRow) -> bridge::SessionState {
     let state = SessionState::from(row);
     bridge::SessionState {
@@ -194,7 +196,6 @@ pub(crate) fn state_of(row: &SessionRow) -> bridge::SessionState {
     }
 }
 
-/// The configuration of a session.
 pub(crate) fn config(row: &SessionRow) -> bridge::SessionConfig {
     bridge::SessionConfig {
         enable_caching: row.config.enable_caching,
@@ -204,8 +205,8 @@ pub(crate) fn config(row: &SessionRow) -> bridge::SessionConfig {
     }
 }
 
-/// A program of a session, or a global program if the session id is empty. `outage_end_ms` is the end of the last outage
-/// of all nodes.
+/// Converts a program to a message. An empty `session_id` means a global program. `outage_end_ms` is when the last
+/// outage of the whole cluster ended.
 pub(crate) fn program(
     session_id: &str,
     row: ProgramRow,
@@ -229,17 +230,17 @@ fn seconds(ms: u64) -> i64 {
     i64::try_from(ms / 1_000).unwrap_or(i64::MAX)
 }
 
-/// A version number, which the messages limit to 31 bits.
+/// Clamps a version number to the 31 bits that the messages allow.
 pub(crate) fn version(version: u64) -> i32 {
     i32::try_from(version).unwrap_or(i32::MAX)
 }
 
-/// Milliseconds since a moment.
 pub(crate) fn elapsed_ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A variable with its whole value. A list above `bytes_max` is left out, and has `unsent_items` instead.
+/// Converts a variable with its full value. A list larger than `bytes_max` is omitted, and `unsent_items` is set
+/// instead.
 pub(crate) fn whole_variable(
     readable: Readable<'_>,
     rows: &(impl Rows + ?Sized),
@@ -261,7 +262,7 @@ pub(crate) fn whole_variable(
     variable(readable, row, &row.value)
 }
 
-/// Rejects a list that was left out, for a reader that cannot ask for its parts.
+/// Fails if a list's items were omitted. This is for readers that can't fetch them separately.
 pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Result<(), Failure> {
     let hint = "read it in parts with ReadList";
     match variable.unsent_items {
@@ -275,7 +276,7 @@ pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Res
     }
 }
 
-/// The refusal to treat a long list as one value.
+/// The error for a list that is too large to return as one value.
 pub(crate) fn list_too_long(name: &str, length: u64, value_bytes_max: u64, hint: &str) -> Failure {
     Failure::Rejected(Rejection::exhausted(format!(
         "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: {hint}"

@@ -17,7 +17,7 @@ use crate::failure::{Failure, invalid_data};
 pub(crate) struct Decryptor(pub Arc<KeyStore>);
 
 impl Decryptor {
-    /// Decrypts a value. A value that is not sealed is returned as it is. `aad` is from [`variable_aad`] or
+    /// Decrypts a value, or returns it unchanged if it isn't sealed. `aad` comes from [`variable_aad`] or
     /// [`program_aad`].
     pub(crate) fn open<'a>(&self, aad: &[u8], value: &'a Value) -> Result<Cow<'a, Value>, Failure> {
         let Value::Sealed(sealed) = value else {
@@ -28,7 +28,7 @@ impl Decryptor {
         Ok(Cow::Owned(value))
     }
 
-    /// The JSON texts of items, decrypted if necessary.
+    /// Returns the JSON text of each list item, decrypting it if necessary.
     pub(crate) fn open_items(
         &self,
         session_id: &str,
@@ -44,7 +44,6 @@ impl Decryptor {
         Ok(texts)
     }
 
-    /// Decrypts bytes.
     fn open_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
         let plain = self.key(&sealed.key_id)?.open(aad, &sealed.data);
         plain.map_err(damaged)
@@ -60,7 +59,7 @@ impl Decryptor {
     }
 }
 
-/// The error for data that a key does not open.
+/// The error for a value that fails to decrypt.
 pub(crate) fn damaged(error: impl Display) -> Failure {
     Failure::Storage(io::Error::new(
         io::ErrorKind::InvalidData,
@@ -68,18 +67,18 @@ pub(crate) fn damaged(error: impl Display) -> Failure {
     ))
 }
 
-/// Additional authenticated data for the values of a variable. A sealed value can only be decrypted as a value of the
-/// same variable.
+/// The associated data (AAD) for a variable's values. It ensures that a ciphertext only decrypts as a value of that
+/// variable.
 pub(crate) fn variable_aad(session_id: &str, name: &str) -> Vec<u8> {
     aad("variable", session_id, name)
 }
 
-/// Additional authenticated data for the items of a list.
+/// The associated data for a list's items.
 pub(crate) fn item_aad(session_id: &str, name: &str) -> Vec<u8> {
     aad("item", session_id, name)
 }
 
-/// Additional authenticated data for the content of a program.
+/// The associated data for a program's content.
 pub(crate) fn program_aad(session_id: &str, program_id: &str) -> Vec<u8> {
     aad("program", session_id, program_id)
 }

@@ -9,12 +9,12 @@ use snakepit_machine::ID_BYTES_MAX;
 use super::convert::ViewContext;
 use crate::failure::Failure;
 
-/// Space for the fields of a response besides its lists, in bytes.
+/// Bytes reserved for a response's other fields.
 const FIELDS_BYTES: usize = 512;
-/// Maximum size of the tags and lengths around an item or an entry of a map, in bytes.
+/// The maximum protobuf overhead (tags and lengths) per list item or map entry, in bytes.
 const ITEM_BYTES: usize = 16;
 
-/// What is left of the space in a response.
+/// The space remaining in a response.
 #[derive(Debug)]
 pub(crate) struct ResponseBudget {
     left: usize,
@@ -22,7 +22,7 @@ pub(crate) struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// The space in a response of at most this size.
+    /// Creates the budget for a response of at most `message_bytes_max`.
     pub(crate) fn new(message_bytes_max: usize) -> Self {
         Self {
             left: message_bytes_max.saturating_sub(FIELDS_BYTES),
@@ -30,17 +30,18 @@ impl ResponseBudget {
         }
     }
 
-    /// The number of bytes that are left.
+    /// Returns the remaining bytes.
     pub(crate) fn left(&self) -> u64 {
         self.left as u64
     }
 
-    /// Takes the space for an item, if it fits. The first one always does, so that each page makes progress.
+    /// Charges an item to the budget, and returns whether it fit. The first item always fits, so that every page makes
+    /// progress.
     pub(crate) fn take(&mut self, item: &impl Message) -> bool {
         self.take_entry("", item)
     }
 
-    /// Like [`Self::take`], for an entry of a map.
+    /// Like [`Self::take`], for a map entry.
     pub(crate) fn take_entry(&mut self, key: &str, item: &impl Message) -> bool {
         let bytes = key.len() + item.encoded_len() + ITEM_BYTES;
         let fits = bytes <= self.left || self.is_empty;
@@ -50,19 +51,19 @@ impl ResponseBudget {
         fits
     }
 
-    /// Keeps the first items that fit. Returns the number of the others.
+    /// Truncates `items` to those that fit. Returns how many were removed.
     pub(crate) fn shorten(&mut self, items: &mut Vec<impl Message>) -> u64 {
         let count = items.iter().take_while(|item| self.take(*item)).count();
         items.drain(count..).count() as u64
     }
 }
 
-/// Maximum number of rows on a page.
+/// Maximum number of rows per page.
 pub(crate) const PAGE_SIZE_MAX: usize = 1_000;
-/// Total size of values after which a page ends.
+/// A page ends once its values reach this total size.
 pub(crate) const PAGE_BYTES: u64 = 8 << 20;
 
-/// The pattern of a request, where none means all names.
+/// Returns a request's glob pattern. An empty one matches all names.
 pub(crate) fn pattern(requested: &str) -> &str {
     if requested.len() > ID_BYTES_MAX {
         static WARNING: Once = Once::new();
@@ -72,7 +73,7 @@ pub(crate) fn pattern(requested: &str) -> &str {
     if requested.is_empty() { "*" } else { requested }
 }
 
-/// One page of messages, and whether others may follow. Each message comes with the size of its value.
+/// Collects one page from pairs of message and value size. Also returns whether more messages may follow.
 pub(crate) fn fill<M: Message>(
     messages: impl Iterator<Item = Result<(M, u64), Failure>>,
     size: usize,
@@ -94,7 +95,7 @@ pub(crate) fn fill<M: Message>(
     Ok((page, false))
 }
 
-/// The size of a page from a request, where 0 means `default`.
+/// Validates a requested page size. 0 means `default`.
 pub(crate) fn page_size(field: &str, size: i32, default: usize) -> Result<usize, Failure> {
     match usize::try_from(size) {
         Ok(0) => Ok(default),

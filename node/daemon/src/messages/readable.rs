@@ -17,7 +17,7 @@ use crate::request::{RequestContext, ResponseReads};
 /// Who is reading, and how values are encoded for them.
 #[derive(Clone, Debug)]
 pub(crate) struct ViewContext {
-    /// The time for checks of locks and sessions, Unix milliseconds.
+    /// The time against which locks and sessions are checked for expiry, in Unix milliseconds.
     pub now_ms: u64,
     /// Maximum size of a list that is sent as one value, in bytes.
     pub value_bytes_max: u64,
@@ -30,19 +30,19 @@ pub(crate) struct ViewContext {
     response_reads: Option<ResponseReads>,
 }
 
-/// A value as clients receive it.
+/// A value encoded for clients.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EncodedValue {
     /// The value.
     pub any: Any,
     /// Its binary payload, or empty.
     pub payload: Vec<u8>,
-    /// The type of its variable. Earlier clients do not know the type `any`, so they get the type of the value instead.
+    /// The variable's type. Older clients don't know the type `any`, so it is replaced with the value's own type.
     pub type_name: String,
 }
 
 impl RequestContext {
-    /// The view for this request. `now_ms` is the cluster time, in Unix milliseconds.
+    /// Creates the view for this request. `now_ms` is the cluster time, in Unix milliseconds.
     pub(crate) fn view(&self, now_ms: u64) -> ViewContext {
         ViewContext {
             now_ms,
@@ -57,12 +57,12 @@ impl RequestContext {
 }
 
 impl ViewContext {
-    /// The format of embeddings and tensors.
+    /// Returns the requested format for embeddings and tensors.
     pub fn arrays(&self) -> Arrays {
         self.arrays
     }
 
-    /// Checks whether the access rules of a variable allow an action.
+    /// Fails unless a variable's access rules allow an action.
     pub fn check(&self, action: Action, row: &VariableRow) -> Result<(), Rejection> {
         self.check_all(action, &row.name, &[&row.access_json])
     }
@@ -76,7 +76,7 @@ impl ViewContext {
         rules.iter().try_for_each(check)
     }
 
-    /// A variable, if its rules allow the caller to read it.
+    /// Grants access to a variable's values, if its rules let the caller read it.
     pub fn readable<'a>(
         &'a self,
         session_id: &'a str,
@@ -85,7 +85,7 @@ impl ViewContext {
         self.readable_by(session_id, &row.name, &[&row.access_json])
     }
 
-    /// A variable, if all of these rules allow the caller to read it.
+    /// Like [`Self::readable`], but every rule set in `rules` must allow the read.
     pub fn readable_by<'a>(
         &'a self,
         session_id: &'a str,
@@ -95,7 +95,7 @@ impl ViewContext {
         self.allow(Action::Read, session_id, name, rules)
     }
 
-    /// A variable, if all of these rules allow the caller to watch it.
+    /// Like [`Self::readable_by`], for watching a variable.
     pub fn watchable_by<'a>(
         &'a self,
         session_id: &'a str,
@@ -120,7 +120,7 @@ impl ViewContext {
         })
     }
 
-    /// The content of a program, with its binary payload. Programs have no access rules.
+    /// Encodes a program's content and binary payload. Programs have no access rules.
     pub fn program(
         &self,
         session_id: &str,
@@ -132,7 +132,7 @@ impl ViewContext {
     }
 }
 
-/// A variable by its id or name. Fails if it does not exist.
+/// Looks up a variable by id or name. Fails if it doesn't exist.
 pub(crate) fn find(
     rows: &(impl Rows + ?Sized),
     session_id: &str,
@@ -142,7 +142,7 @@ pub(crate) fn find(
     Ok(row.ok_or_else(|| Rejection::no_variable(identifier))?)
 }
 
-/// A variable whose values the caller may get.
+/// Proof that the caller may read a variable. Its methods decrypt and encode that variable's values.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Readable<'a> {
     view: &'a ViewContext,
@@ -166,7 +166,7 @@ impl<'a> Readable<'a> {
         }
     }
 
-    /// One of its values, decrypted if necessary.
+    /// Decrypts a value, if it is sealed.
     pub fn open<'v>(&self, value: &'v Value) -> Result<Cow<'v, Value>, Failure> {
         match value {
             Value::Sealed(_) => {
@@ -177,7 +177,7 @@ impl<'a> Readable<'a> {
         }
     }
 
-    /// One of its values as clients receive it.
+    /// Encodes a value for clients.
     pub fn value(&self, value: &Value, type_name: &str) -> Result<EncodedValue, Failure> {
         let value = self.open(value)?;
         let type_name = match type_name {
@@ -192,32 +192,32 @@ impl<'a> Readable<'a> {
         })
     }
 
-    /// One of its values as JSON text, with the name of its type.
+    /// Returns a value as JSON text, with its type name.
     pub fn text(&self, value: &Value) -> Result<(String, &'static str), Failure> {
         let value = self.open(value)?;
         Ok((values::to_json_text(&value), value.type_name()))
     }
 
-    /// Some of its items as JSON texts.
+    /// Returns list items as JSON text.
     pub fn item_texts(&self, items: ListItems) -> Result<Vec<String>, Failure> {
         self.view
             .decryptor
             .open_items(self.session_id, self.name, items)
     }
 
-    /// Some of its items as clients receive them.
+    /// Encodes list items for clients.
     pub fn items(&self, items: ListItems) -> Result<Vec<Any>, Failure> {
         let texts = self.item_texts(items)?.into_iter();
         Ok(texts.map(values::from_item_text).collect())
     }
 
-    /// Some of its items as a list.
+    /// Combines list items into a list value.
     pub fn list(&self, items: ListItems) -> Result<Value, Failure> {
         Ok(Value::List(join_items(&self.item_texts(items)?)))
     }
 }
 
-/// The JSON text of a list with these items.
+/// Joins JSON items into the text of an array.
 pub(crate) fn join_items(items: &[String]) -> String {
     format!("[{}]", items.join(","))
 }
@@ -235,7 +235,7 @@ mod tests {
         }
     }
 
-    /// Values that are not sealed are plain fields of rows, so the compiler cannot enforce this.
+    /// Unsealed values are ordinary row fields, so the compiler can't enforce this.
     #[test]
     fn services_encode_no_value_themselves() {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");

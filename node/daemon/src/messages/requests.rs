@@ -1,4 +1,4 @@
-//! Converts parts of requests to parts of commands.
+//! Validates client requests, and converts their values and changes to the state machine's types.
 
 use std::fmt::Display;
 
@@ -15,7 +15,7 @@ use snakepit_proto::values;
 
 use crate::failure::Failure;
 
-/// Larger arrays in JSON are converted in batches.
+/// JSON arrays above this size are converted in batches, without building a tree.
 const TREE_BYTES_MAX: usize = 256 << 10;
 /// The byte limit for the source location that errors quote. Longer ones keep their end, which has the line number.
 const WRITTEN_AT_BYTES_MAX: usize = 512;
@@ -25,13 +25,13 @@ pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, R
     let missing = || Rejection::invalid("the value is missing; hint: send it as an Any with JSON");
     let any = any.ok_or_else(missing)?;
     match large_array(any).filter(|_| payload.is_empty()) {
-        // No setting allows a larger value.
+        // 32 MiB is the highest possible `value_bytes_max`.
         Some(text) => array::parse(text, None, &mut (32 << 20)).map(Value::Array),
         None => values::decode(any, payload).map_err(|error| Rejection::invalid(error.0)),
     }
 }
 
-/// The JSON of a tensor or an embedding that is too large to be read as a tree.
+/// Returns the JSON of a tensor or an embedding, if it is too large to parse into a tree.
 fn large_array(any: &Any) -> Option<Text<'_>> {
     let opening = match any.type_url.rsplit(['/', '.']).next()? {
         "tensor" => b'{',
@@ -42,7 +42,7 @@ fn large_array(any: &Any) -> Option<Text<'_>> {
     is_large.then(|| Text::parse(&any.value).ok())?
 }
 
-/// Checks that a number in a request is not negative.
+/// Converts a request's number to `u64`, rejecting negative values.
 pub(crate) fn unsigned(
     field: &str,
     number: impl Into<i64>,
@@ -63,13 +63,13 @@ pub(crate) fn or_default(
     unsigned(field, number, hint).map(|number| if number == 0 { default } else { number })
 }
 
-/// Checks an expected version from a request. 0 accepts any version.
+/// Validates a request's expected version. 0 matches any version.
 pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
     let hint = "versions begin at 1; 0 accepts any version";
     unsigned("expected_version", version, hint)
 }
 
-/// The commit that a client or a tool requests.
+/// Converts a client's or a tool's commit request to a command.
 pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
     if !request.submits.is_empty() {
         return Err(Failure::Invalid(
@@ -93,8 +93,8 @@ pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
     })
 }
 
-/// The commit of a pipelined call, which may have read values from earlier calls in its pipeline. Clients can't do
-/// this, because it would let them guess values.
+/// Like [`commit`], for a pipelined call, which may have read values from earlier calls in its pipeline. Each such
+/// value becomes a precondition. Clients can't send these, because it would let them guess values.
 pub(crate) fn chained_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
     let chained = request
         .seen
@@ -174,7 +174,7 @@ fn change_list(change: session::ListChange) -> Result<ListChange, Rejection> {
     let items = change.items.into_iter().map(|any| {
         let value = decode_value(Some(&any), &[])?;
         let text = values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))?;
-        // Its buffer can be twice as large, which adds up over many items.
+        // Copy to drop the spare capacity, which can double each item's size.
         Ok(String::from(text.as_str()))
     });
     Ok(ListChange {

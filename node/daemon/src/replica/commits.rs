@@ -18,7 +18,8 @@ use crate::replica::Replica;
 use crate::request::RequestContext;
 
 impl Replica {
-    /// Proposes a commit. The error of a conflict names who made the other change, if the caller may read the variable.
+    /// Proposes a commit. A conflict error names the author of the conflicting change, if the caller may read the
+    /// variable.
     pub(crate) async fn commit(
         &self,
         context: &RequestContext,
@@ -27,7 +28,7 @@ impl Replica {
         self.commit_as(context, body, Body::Commit).await
     }
 
-    /// Like [`Self::commit`], with jobs.
+    /// Like [`Self::commit`], but can also submit or finish jobs.
     pub(crate) async fn commit_jobs(
         &self,
         context: &RequestContext,
@@ -38,7 +39,7 @@ impl Replica {
         self.commit_as(context, commit, with_jobs).await
     }
 
-    /// Proposes the command that contains a commit.
+    /// Wraps a commit with `command`, proposes it, and adds detail to any rejection.
     async fn commit_as(
         &self,
         context: &RequestContext,
@@ -47,7 +48,7 @@ impl Replica {
     ) -> Result<(u64, Answer), Failure> {
         let mut origin = (*context.origin).clone();
         if origin.request_id.is_empty() {
-            // With an id, the node can send the request again, and the log shows which events belong together.
+            // A request id lets the node resend the command safely, and groups the commit's events in the log.
             origin.request_id = format!("commit:{}", uuid::Uuid::now_v7());
         }
         let (session_id, seen) = (body.session_id.clone(), body.seen.clone());
@@ -100,7 +101,7 @@ impl Replica {
     }
 }
 
-/// Who made the change that a commit conflicts with, as far as this node knows.
+/// Returns the author of the change that a commit conflicts with, according to this node's rows.
 fn last_author(
     state: &StateStore,
     session_id: &str,

@@ -15,41 +15,41 @@ use crate::locks::Locked as _;
 /// The time between checks, normally and during a membership change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(200);
-/// How long to keep trying a member before giving up on it.
+/// How long to keep retrying an unresponsive member before counting its data as lost.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// What this node lacks.
+/// The keys and segments that this node is missing.
 #[derive(Debug, Default)]
 pub(crate) struct Completeness {
     pub keys: SyncProgress,
     pub segments: SyncProgress,
-    /// The first positions of segments whose files are here, but damaged.
+    /// The first position of each segment whose local file is damaged.
     pub damaged: BTreeSet<u64>,
 }
 
-/// How far this node is with copying either keys or segments.
+/// This node's progress in fetching either keys or segments.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SyncProgress {
     /// Up to this log index, the node has everything that isn't lost.
     pub index: u64,
-    /// How many are missing, including lost ones.
+    /// The number of missing items, including lost ones.
     pub missing: u64,
-    /// How many are missing on every reachable member.
+    /// The number of items that no reachable member has.
     pub lost: u64,
-    /// The members that didn't respond when asked for them.
+    /// The members that didn't respond to the requests.
     pub unresponsive: BTreeSet<u64>,
     /// When copying first failed.
     pub since: Option<Instant>,
 }
 
 impl SyncProgress {
-    /// Updates the count during an attempt.
+    /// Updates the missing count while an attempt is in progress.
     pub fn set_missing(&mut self, missing: u64) {
         (self.missing, self.lost) = (missing, self.lost.min(missing));
     }
 
-    /// Records an attempt to copy everything that was missing at a log index. Returns whether there is nothing left to
-    /// try.
+    /// Records an attempt to fetch everything that was missing at log index `index`. Returns whether there is nothing
+    /// left to try.
     pub fn record_attempt(&mut self, mut attempt: Self, index: u64) -> bool {
         attempt.since = (attempt.lost > 0).then(|| self.since.unwrap_or_else(Instant::now));
         let is_early = attempt
@@ -65,7 +65,7 @@ impl SyncProgress {
     }
 }
 
-/// Keeps track of what this node lacks, and reports it to the leader.
+/// Tracks what this node is missing, and reports it to the leader.
 pub(crate) struct CompletenessTracker {
     node_id: u64,
     group: Group,
@@ -81,7 +81,7 @@ impl CompletenessTracker {
             state,
             completeness: Mutex::default(),
         };
-        // Nothing is checked yet, and the leader must not assume otherwise.
+        // Report that nothing has been checked yet, so that the leader doesn't assume this node is complete.
         tracker.update(|_| {});
         tracker
     }
@@ -90,7 +90,7 @@ impl CompletenessTracker {
         self.completeness.locked()
     }
 
-    /// Records the result of a check, for the leader and the metrics.
+    /// Applies `update`, and publishes the new state to the leader and the metrics.
     pub(crate) fn update<T>(&self, update: impl FnOnce(&mut Completeness) -> T) -> T {
         let mut completeness = self.current();
         let result = update(&mut completeness);
@@ -110,7 +110,7 @@ impl CompletenessTracker {
         result
     }
 
-    /// What this node lacks.
+    /// Returns the counts of missing and lost items.
     pub(crate) fn missing(&self) -> Missing {
         let Completeness { keys, segments, .. } = &*self.current();
         Missing {
@@ -128,8 +128,8 @@ impl CompletenessTracker {
         members.iter().any(|member| !member.change.is_empty())
     }
 
-    /// The other members that the cluster has removed. Before they stop, this node reads all its keys and segments again,
-    /// because they may have the only intact copies.
+    /// Returns the other members that the cluster has removed. Before they stop, this node rereads all of its keys and
+    /// segments, because they may hold the only intact copies.
     pub(crate) fn leaving_members(&self) -> Vec<u64> {
         let mut members = self.other_members();
         let nodes = self.state.nodes();
@@ -138,7 +138,7 @@ impl CompletenessTracker {
         members
     }
 
-    /// Waits until the next check. Returns the log index that it covers, or `None` at `stop`.
+    /// Waits until the next check is due. Returns the log index that it covers, or `None` once `stop` is cancelled.
     pub(crate) async fn next_check(&self, stop: &CancellationToken) -> Option<u64> {
         let is_urgent = self.is_membership_changing() || self.missing().checked_index == 0;
         let pause = tokio::time::sleep(match is_urgent {

@@ -15,7 +15,7 @@ use crate::request::{
 use crate::telemetry::correlation::CorrelationId;
 
 impl Replica {
-    /// The context of a request. It holds a permit, unless a tool call sent the request.
+    /// Admits a request and builds its context. Acquires a request permit, unless a tool call sent the request.
     pub(crate) fn context(&self, options: RequestOptions) -> Result<RequestContext, Failure> {
         self.check_in_service()?;
         let wants_all_sessions = options.wants_all_sessions;
@@ -36,7 +36,8 @@ impl Replica {
         Ok(context)
     }
 
-    /// The user whose restrictions apply to a job that asks for access to all sessions. `None` if the job has no user.
+    /// Returns the user whose restrictions apply to a job that asks for access to all sessions, or `None` if the job
+    /// has no user.
     fn user_of_job(&self, call_id: &str) -> Result<Option<VerifiedUser>, Failure> {
         if attempt_of(call_id).is_none() {
             return Err(Failure::denied(
@@ -64,7 +65,7 @@ impl Replica {
         ))
     }
 
-    /// A permit for a watch, or for another request that mostly waits.
+    /// Acquires a permit for a watch, or for another request that mostly waits.
     pub(crate) fn watch_permit(&self, context: &RequestContext) -> Result<QuotaPermit, Failure> {
         self.watch_permits.try_acquire(context.user_name()).ok_or_else(|| {
             let message = format!(
@@ -75,14 +76,15 @@ impl Replica {
         })
     }
 
-    /// The context of a request that this node serves even if it is overloaded or out of service.
+    /// Builds a context without admission checks, for requests that are served even if the node is overloaded or out of
+    /// service.
     pub(crate) fn context_in_any_state(&self, mut options: RequestOptions) -> RequestContext {
         let principal = request_principal(&options, self.user.as_deref());
         let call = options.call.clone().unwrap_or_default();
         let has_all_sessions =
             options.wants_all_sessions && snakepit_machine::attempt_of(&call.call_id).is_some();
         if has_all_sessions && let Some(call) = &mut options.call {
-            // Lost updates are found by the names of variables, which works only within one session.
+            // Lost update detection goes by variable name, which only works within a single session.
             call.reads = None;
         }
         let origin = Origin {
@@ -124,7 +126,7 @@ impl Replica {
         }
     }
 
-    /// The context of a request that this node makes itself, in the name of a principal.
+    /// Builds the context for a request that the node makes on behalf of a principal.
     pub(crate) fn internal_context(
         &self,
         principal: &Principal,

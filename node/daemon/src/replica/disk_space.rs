@@ -1,6 +1,8 @@
-//! Monitors free space on the data disk. A full disk would crash a node in mid-write, and would hit all nodes at about
-//! the same time. So as space runs low, the node first warns, then the cluster rejects writes, and finally the node
-//! stops. Meanwhile, it reclaims the space of deleted data.
+//! Monitors free space on the data disk. A full disk would crash a node mid-write, and would hit all nodes at about the
+//! same time. So as space runs low, first the node warns, then the cluster rejects writes, and finally the node stops.
+//! Meanwhile, the node reclaims the space of deleted data.
+//!
+//! All thresholds derive from the *reserve*, `limits.disk_reserve_bytes`.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,20 +11,20 @@ use snakepit_storage::state_store::free_bytes;
 
 use crate::replica::Replica;
 
-/// The time between checks.
+/// How often to check the free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The node warns if the free space is below the reserve times this number.
+/// The node warns when free space falls below this multiple of the reserve.
 const WARN_FACTOR: u64 = 4;
-/// The node stops if the free space is below the reserve divided by this number.
+/// The node stops when free space falls below the reserve divided by this.
 const STOP_DIVISOR: u64 = 4;
-/// Archiving and compaction leave the reserve divided by this number free, so that they can't stop the node.
+/// Archiving and compaction keep at least the reserve divided by this free, so that they can't trigger a stop.
 const KEPT_DIVISOR: u64 = 2;
 /// The minimum headroom above the stop threshold, for small reserves. RocksDB preallocates space for its files.
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
 
-/// Minimum time between attempts to free space while the disk is nearly full.
+/// Minimum time between attempts to reclaim space while the disk is nearly full.
 const FREE_INTERVAL: Duration = Duration::from_secs(10);
-/// After an attempt, the node also pauses this many times as long as it took.
+/// The pause after an attempt is also at least this multiple of its duration.
 const FREE_PAUSE_FACTOR: u32 = 4;
 
 /// How full the disk is.
@@ -30,9 +32,9 @@ const FREE_PAUSE_FACTOR: u32 = 4;
 pub enum DiskSpace {
     /// There is enough space.
     Ample,
-    /// The free space is close to the reserve.
+    /// Free space is approaching the reserve.
     Low,
-    /// The free space is below the reserve. The node counts as full.
+    /// Free space is below the reserve, so the node reports itself as full.
     Reserve,
     /// The node must stop.
     Critical,
@@ -49,19 +51,19 @@ impl DiskSpace {
         }
     }
 
-    /// How full the disk of a directory is, and its free bytes. If the free space is unknown, the disk counts as ample.
+    /// Returns how full a directory's disk is, and its free bytes. If the free space is unknown, it counts as ample.
     pub fn measure(dir: &Path, reserve_bytes: u64) -> (Self, u64) {
         let free_bytes = free_bytes(dir);
         (Self::classify(free_bytes, reserve_bytes), free_bytes)
     }
 
-    /// The bytes that must stay free while the node makes room.
+    /// Returns how many bytes archiving and compaction must leave free.
     pub fn kept_free(reserve_bytes: u64) -> u64 {
         (reserve_bytes / KEPT_DIVISOR).max(reserve_bytes / STOP_DIVISOR + MARGIN_BYTES_MIN)
     }
 }
 
-/// The error of a node that stops because its disk is full.
+/// Builds the error with which a node stops when its disk is full.
 pub fn disk_full_error(dir: &Path, free_bytes: u64) -> anyhow::Error {
     anyhow::anyhow!(
         "the disk of {} has only {} MiB left, too little to continue; hint: free up space or lower limits.disk_reserve_bytes, then start the node again",
@@ -70,19 +72,19 @@ pub fn disk_full_error(dir: &Path, free_bytes: u64) -> anyhow::Error {
     )
 }
 
-/// The last attempt to free space: the earliest time for the next one, and the last log index that was applied then.
+/// The last attempt to reclaim space: the earliest time for the next one, and the applied log index at the time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpaceFreed {
     pause_end: Instant,
     applied: u64,
 }
 
-/// Whether to free space again on a disk that is nearly full. Without new entries, nothing was deleted.
+/// Whether another attempt is worthwhile. Without new log entries, nothing more can have been deleted.
 fn should_free(last: Option<SpaceFreed>, applied: u64, now: Instant) -> bool {
     last.is_none_or(|last| applied > last.applied && now >= last.pause_end)
 }
 
-/// Frees the space of deleted rows if the disk is nearly full.
+/// Reclaims the space of deleted rows if the disk is nearly full.
 pub(crate) async fn free_space_if_full(replica: &Replica, last: &mut Option<SpaceFreed>) {
     let (applied, now) = (replica.group.status().applied.unwrap_or(0), Instant::now());
     if replica.space().0 < DiskSpace::Reserve || !should_free(*last, applied, now) {
@@ -99,9 +101,9 @@ pub(crate) async fn free_space_if_full(replica: &Replica, last: &mut Option<Spac
     *last = Some(SpaceFreed { pause_end, applied });
 }
 
-/// Delete the files that only snapshots still have, and let Raft purge its log.
+/// Lets Raft purge its log, and deletes the files that only old snapshots still reference.
 pub(crate) async fn free_space(replica: &Replica) {
-    // Raft must know of a snapshot before it purges log entries.
+    // Raft only purges log entries that a snapshot covers.
     if let Err(error) = replica.group.take_snapshot().await {
         tracing::warn!(%error, "the log cannot be truncated");
     }

@@ -1,4 +1,4 @@
-//! Adds what the replica knows to errors: the leader's address, and when a missing session expired.
+//! Adds context to errors: the leader's address, and when a missing session expired.
 
 use snakepit_machine::{Payload, stored};
 use snakepit_proto::headers;
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::replica::events::decode_event;
 
 impl Replica {
-    /// Converts a failure to a gRPC status. If another node may serve the request, it contains the address of the leader.
+    /// Converts a failure to a gRPC status. If this node is unavailable, the status includes the leader's address.
     pub(crate) fn status(&self, failure: Failure) -> Status {
         let is_remote = matches!(failure, Failure::Remote(_));
         let mut status = failure.into_status();
@@ -35,13 +35,13 @@ impl Replica {
         .await
     }
 
-    /// Like [`Self::explain_expiry`], for a request about existing jobs. A fork would not have them.
+    /// Like [`Self::explain_expiry`], but for requests about existing jobs, which a fork wouldn't restore.
     pub(crate) async fn explain_expiry_for_jobs(&self, failure: Failure) -> Failure {
         let hint = "its jobs have expired with it; `snakepit job show` still reads them from the event log";
         self.explain_with(failure, |_| hint.to_owned()).await
     }
 
-    /// `hint` gets the last position at which the session existed.
+    /// Adds the expiry time and a hint. `hint` receives the last position at which the session existed.
     async fn explain_with(&self, failure: Failure, hint: impl FnOnce(u64) -> String) -> Failure {
         let Failure::Rejected(rejection) = &failure else {
             return failure;
@@ -64,7 +64,7 @@ impl Replica {
     }
 }
 
-/// When a session has expired, and the last position at which it existed. `None` if it has not.
+/// Returns when a session expired and the last position at which it existed, or `None` if it hasn't expired.
 fn expiry(state: &StateStore, session_id: &str) -> Result<Option<(u64, u64)>, Failure> {
     let Some(last) = state.last_session_event(session_id)? else {
         return Ok(None);

@@ -9,10 +9,10 @@ use snakepit_storage::{StateStore, StoredEvent};
 use super::Replica;
 use crate::failure::{Failure, invalid_data};
 
-/// The limits of one read when searching backwards. The wanted event is usually recent.
+/// Limits on one read when searching backwards. They are small, because the target is usually recent.
 const SEARCH_EVENTS: usize = 64;
 const SEARCH_BYTES: usize = 1 << 20;
-/// The limits of one batch of new events.
+/// Limits on one batch of new events.
 const TAIL_EVENTS: usize = 1_024;
 const TAIL_BYTES: usize = 4 << 20;
 
@@ -20,7 +20,7 @@ pub(crate) fn decode_event(stored: &StoredEvent) -> io::Result<Event> {
     snakepit_proto::events::decode(&stored.bytes).map_err(invalid_data)
 }
 
-/// Reads the event at a position of the log.
+/// Reads and decodes the event at a position.
 pub(crate) fn event_at(state: &StateStore, position: u64) -> io::Result<Event> {
     decode_event(&state.event(position)?)
 }
@@ -38,7 +38,7 @@ pub(crate) fn find_last_event(
     mut is_wanted: impl FnMut(&Event) -> bool,
 ) -> io::Result<Option<Event>> {
     loop {
-        // Reading ahead could need the archive, although the wanted event is here.
+        // Once events have been dropped, reading ahead could hit the archive even though the target is local.
         let limit = match (1..position).contains(&state.dropped()) {
             true => 1,
             false => SEARCH_EVENTS,
@@ -66,12 +66,13 @@ pub(crate) trait Subscriber: Send + Sync + 'static {
     /// Returns whether to keep tailing.
     fn caught_up(&self, result: Result<(), Failure>) -> bool;
 
-    /// Ends all waits, because no more events will arrive.
+    /// Called when no more events will arrive. Must wake all waiters.
     fn stop(&self);
 }
 
-/// Spawns a task that passes every event after the current end of the log to a subscriber, in order. Each subscriber has
-/// its own task, so that a slow one delays no other. While it runs, entries are applied as soon as they are committed.
+/// Spawns a task that passes every event after the current end of the log to a subscriber, in order. Each subscriber
+/// has its own task, so a slow one can't delay the others. While it runs, entries are applied as soon as they are
+/// committed.
 pub(crate) fn tail(replica: Arc<Replica>, subscriber: Arc<impl Subscriber>) {
     let (mut applied, mut position) =
         (replica.group.applied_index(), replica.state.head().position);

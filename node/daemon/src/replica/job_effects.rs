@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::replica::events::find_last_event;
 use crate::replica::{Replica, request_ids};
 
-/// How many earlier events of a session are searched for jobs whose rows are gone.
+/// Maximum number of a session's events to search for jobs whose rows are gone.
 const SEARCHED_EVENTS_MAX: usize = 100_000;
 
 /// What a successful request guarantees about one job.
@@ -22,16 +22,16 @@ const SEARCHED_EVENTS_MAX: usize = 100_000;
 pub(crate) struct JobEffect {
     change: Change,
     no_op_if: NoOpIf,
-    /// If not 0, the request only applies to the job that was submitted at this position.
+    /// If nonzero, the request only applies to the job submitted at this position.
     position: u64,
 }
 
-/// The name of a job, and what happens to it.
+/// A job's name, and what happens to it.
 type Change = (String, Action);
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
-    /// The tool and the digest.
+    /// A submit, with its tool name and digest.
     Submit(String, Vec<u8>),
     Retry,
     Cancel,
@@ -44,7 +44,7 @@ impl Action {
     }
 }
 
-/// When an existing job lets a request succeed without changing anything.
+/// The condition on an existing job under which a request succeeds as a no-op.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum NoOpIf {
     Never,
@@ -56,13 +56,14 @@ enum NoOpIf {
 /// A job as the original request found it.
 struct ExistingJob {
     submit: Action,
-    /// The position of its submit.
+    /// The position of its submit event.
     position: u64,
     is_open: bool,
 }
 
 impl JobEffect {
-    /// The effects of a command. In a sealed session it must be encrypted already, because this changes its digests.
+    /// Returns a command's effects. In a sealed session, the command must already be encrypted, because encryption
+    /// changes its digests.
     pub(crate) fn all_of(body: &Body) -> Vec<Self> {
         match body {
             Body::CommitJobs(body) => body.submit.iter().map(Self::of_submit).collect(),
@@ -122,7 +123,7 @@ pub(crate) fn id_reused(name: &str) -> Failure {
 
 impl Replica {
     /// Fails unless the request that produced a stored answer had these effects. This node must already have applied
-    /// it.
+    /// that request.
     pub(crate) async fn check_job_effects(
         &self,
         session_id: &str,
@@ -133,7 +134,7 @@ impl Replica {
         let read = self.read_blocking(move |state| {
             let last = request_ids::answering_event(state, &id, &origin, &answer)?;
             let made = changes_up_to(state, &last)?;
-            // Of several submits with one name, the last one counts.
+            // If several submits share a name, the last one wins.
             let effects = BTreeMap::from_iter(effects.iter().map(|it| (&it.change.0, it)));
             let unchanged = effects
                 .values()
@@ -153,7 +154,7 @@ impl Replica {
     }
 }
 
-/// What the request with this last event has done to jobs.
+/// Returns the job changes made by the request whose final event is `last`.
 fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change>> {
     if let Some(Answer::JobsStopped { names }) = &last.answer {
         // A stop that cancelled its job is treated as a no-op, because the job has ended.
@@ -178,14 +179,14 @@ fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change
     Ok(changes)
 }
 
-/// The jobs that had these names after the event `last`.
+/// Looks up the jobs that had these names as of the event `last`.
 fn jobs_at<'a>(
     state: &StateStore,
     last: &Event,
     names: impl Iterator<Item = &'a str>,
 ) -> Result<BTreeMap<String, ExistingJob>, Failure> {
     let (id, mut found) = (&last.session_id, BTreeMap::new());
-    // The names that only the log can tell about, and whether their jobs seem open.
+    // The names to search the log for, and whether each job appears to be open so far.
     let mut wanted = BTreeMap::new();
     for name in names {
         match state.with_view(|rows| rows.job(id, name))? {

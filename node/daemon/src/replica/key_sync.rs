@@ -17,27 +17,27 @@ use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
 use crate::replica::events::decode_event;
 
-/// How often to look for unused keys even if no subject has changed.
+/// How often to run a full check, even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
-/// How often to ask again for keys that no member had.
+/// How often to retry fetching keys that no member had.
 const LOST_INTERVAL: Duration = Duration::from_secs(5);
-/// A key that belongs to no subject is destroyed after this time, because the creation of its subject has failed.
+/// A key without a subject is destroyed after this long, because creating its subject must have failed.
 const UNUSED_KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// Number of subjects that are read at once.
+/// Number of subjects per read.
 const ROWS_PER_READ: usize = 1_024;
-/// Maximum number and size of the events that are searched for new subjects. Beyond them, all subjects are read.
+/// Limits on the events searched for new subjects. Beyond them, all subjects are scanned instead.
 const EVENTS_MAX: usize = 4_096;
 const EVENT_BYTES_MAX: usize = 8 << 20;
 
 impl Subjects {
-    /// Keeps the keys of this node up to date with the subjects, until `stop`.
+    /// Runs the background task that syncs this node's keys with the subjects, until `stop`.
     pub(crate) async fn run_key_sync(self: Arc<Self>, stop: CancellationToken) {
         let tracker = &self.replica.completeness;
         // The position of the last subject change that was checked, and when that check expires.
         let mut checked: Option<(u64, Instant)> = None;
-        // The leaving members for which the files were read, and when.
+        // The members that were leaving when the key files were last verified, and when that was.
         let mut reread = (Vec::new(), Instant::now());
-        // The position of the last event at the previous check.
+        // The log's last position at the previous check.
         let mut seen = 0;
         while let Some(index) = tracker.next_check(&stop).await {
             let leaving = tracker.leaving_members();
@@ -85,7 +85,8 @@ impl Subjects {
         }
     }
 
-    /// Whether these events only added subjects whose keys are already here. This common case needs no full scan.
+    /// Whether the events in this range only added subjects whose keys are already here. This common case needs no full
+    /// scan.
     async fn has_new_keys(&self, after: u64, through: u64) -> bool {
         let replica = &self.replica;
         let read = replica.read_blocking(move |state| added_keys(state, after, through));
@@ -93,7 +94,7 @@ impl Subjects {
         matches!(read.await, Ok(Some(ids)) if ids.iter().all(is_here))
     }
 
-    /// Destroy the keys of erased subjects, and copy missing keys from other nodes. Returns what is still missing.
+    /// Destroys the keys of erased subjects, and fetches missing keys from other nodes. Returns what is still missing.
     pub(super) async fn sync_keys(&self) -> Result<SyncProgress, Failure> {
         let tracker = &self.replica.completeness;
         let missing = self.destroy_erased_keys().await?;
@@ -112,7 +113,7 @@ impl Subjects {
         Ok(progress)
     }
 
-    /// Destroys the keys of erased subjects, and those that have had no subject for long. Returns the missing keys.
+    /// Destroys the keys of erased subjects, and expired keys without a subject. Returns the ids of missing keys.
     pub(crate) async fn destroy_erased_keys(&self) -> Result<Vec<KeyId>, Failure> {
         let mut used = BTreeSet::new();
         let mut last_name: Option<String> = None;
@@ -165,8 +166,8 @@ impl Subjects {
     }
 }
 
-/// The key ids of the subjects that were added after a position, up to the change of a subject at `through`. `None` if a
-/// subject was erased, or if the events are too many or too old.
+/// Returns the key ids of the subjects added after position `after`, up to the subject change at `through`. Returns
+/// `None` if a subject was erased, or if the events are too many or already archived.
 fn added_keys(
     state: &StateStore,
     after: u64,

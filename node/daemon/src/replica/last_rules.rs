@@ -9,23 +9,23 @@ use snakepit_storage::StateStore;
 use crate::failure::Failure;
 use crate::replica::events::decode_event;
 
-/// Maximum number and total size of the events in one read.
+/// Limits on one read of events.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
 
-/// A variable as it was after an event.
+/// A variable as of a past event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastVariable<'a> {
     pub id: &'a str,
     pub name: &'a str,
-    /// Its access rules then.
+    /// Its access rules at that time.
     pub rules: &'a str,
-    /// Position of the event.
+    /// The event's position.
     pub position: u64,
 }
 
 impl<'a> PastVariable<'a> {
-    /// The variable in a row, which is of the event at this position.
+    /// Describes the variable in `row` as of the event at `position`.
     pub fn of(row: &'a VariableRow, position: u64) -> Self {
         Self {
             id: &row.id,
@@ -36,19 +36,19 @@ impl<'a> PastVariable<'a> {
     }
 }
 
-/// Looks up the last rules of one session's variables. Lookups must be in position order, so that each event is read at
-/// most once.
+/// Looks up the latest rules of one session's variables. Lookups must be in position order, so that each event is read
+/// at most once.
 #[derive(Debug, Default)]
 pub(crate) struct LastRules {
     session_id: String,
-    /// The rows before the end of the session, if it has ended and they were needed.
+    /// The rows just before the session ended. Loaded on demand.
     last_rows: Option<MemoryRows>,
-    /// Position of the last event that was read.
+    /// The position of the last event read.
     read_to: u64,
-    /// From the events that were read: the latest rules and the deletions, by the ids of variables.
+    /// The latest rules and the deletions in the events read so far, by variable id.
     rules: BTreeMap<String, String>,
     deleted: BTreeSet<String>,
-    /// Position of the last end of a session among them.
+    /// The position of the last session deletion or expiry in the events read so far.
     ended_at: u64,
 }
 
@@ -60,7 +60,7 @@ impl LastRules {
         }
     }
 
-    /// A variable's current rules, or those that it had when it was deleted.
+    /// Returns a variable's current rules, or the rules that it had when it was deleted.
     pub fn of(
         &mut self,
         state: &StateStore,
@@ -83,7 +83,8 @@ impl LastRules {
         Ok(rules.unwrap_or(variable.rules).to_owned())
     }
 
-    /// Most variables live as long as their session. Then no events have to be searched.
+    /// The fast path: looks for the variable in the session's current or final rows. Most variables live as long as
+    /// their session, so this usually avoids searching events.
     fn in_last_rows(
         &mut self,
         state: &StateStore,
@@ -93,7 +94,7 @@ impl LastRules {
         let mut row = rows.variable_named(session_id, variable.name)?;
         if row.is_none() && rows.session(session_id)?.is_none() {
             if self.last_rows.is_none() {
-                // Watches ask about new events, and must not wait for old ones.
+                // Watches ask about recent events, and must not wait for a replay of archived ones.
                 if (1..variable.position).contains(&state.last_moved()?) {
                     return Ok(None);
                 }
@@ -110,7 +111,7 @@ impl LastRules {
         Ok(row.map(|row| row.access_json.clone()))
     }
 
-    /// Reads the next events. Returns false if there are none.
+    /// Reads the next batch of events. Returns `false` if there are none.
     fn read_next_batch(&mut self, state: &StateStore) -> Result<bool, Failure> {
         let stored =
             state.session_events(&self.session_id, self.read_to + 1, READ_EVENTS, READ_BYTES)?;

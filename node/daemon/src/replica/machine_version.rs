@@ -1,6 +1,7 @@
-//! Checks which version of the state machine the cluster uses, so that no node proposes what older members can't apply.
+//! Checks which state machine version the cluster uses, so that no node proposes a command that older members can't
+//! apply.
 //!
-//! The version only rises when an entry is written. A check may therefore propose a command just to raise it.
+//! The version only advances when a log entry is written, so a check may propose a command just to advance it.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +14,13 @@ use crate::locks::Locked as _;
 use crate::request::RequestContext;
 
 impl Replica {
-    /// The version of the state machine that the cluster uses, as far as this node knows.
+    /// Returns the cluster's state machine version, as last applied on this node.
     pub(crate) fn machine_version(&self) -> u32 {
         self.state.head().machine_version
     }
 
-    /// Whether the cluster uses at least this version of the state machine. It rises only with a write, so this may make
-    /// one to the session.
+    /// Whether the cluster uses at least this state machine version. The version only advances with a write, so this
+    /// may touch the session.
     pub(crate) async fn supports(
         &self,
         context: &RequestContext,
@@ -44,7 +45,8 @@ impl Replica {
         is_supported()
     }
 
-    /// Fails while any member's release predates jobs. As leader, it couldn't even decode their commands.
+    /// Fails while any member runs a release that predates jobs. As leader, that member couldn't even decode job
+    /// commands.
     pub(crate) async fn check_supports_jobs(
         &self,
         context: &RequestContext,
@@ -63,8 +65,8 @@ impl Replica {
         }
     }
 
-    /// Tries to raise the version before a command that names a worker. Returns whether the cluster now records code
-    /// identity. While older nodes remain, this tries at most once a second.
+    /// Tries to advance the version before proposing a command that names a worker. Returns whether the cluster now
+    /// records code identity. While older nodes remain, this tries at most once a second.
     pub(super) async fn raise_version_for_code(
         &self,
         context: &RequestContext,
@@ -87,7 +89,8 @@ impl Replica {
         is_supported
     }
 
-    /// Proposes a command that changes nothing, and returns its log index. Every release knows it, and rejects it.
+    /// Proposes a no-op and returns its log index. It is a touch of an empty session id, which every release can decode
+    /// and rejects.
     pub(super) async fn propose_no_op(
         &self,
         deadline: tokio::time::Instant,

@@ -70,34 +70,34 @@ use crate::quota::Quota;
 use crate::request::RequestContext;
 use crate::telemetry::trace;
 
-/// This node's copy of the replicated data.
+/// This node's copy of the replicated state.
 pub struct Replica {
-    /// The settings of the node.
+    /// The node's settings.
     pub settings: Settings,
     /// The Raft group.
     pub group: Group,
-    /// Rows and events.
+    /// The store for rows and events.
     pub state: Arc<StateStore>,
-    /// Signs checkpoints of the log. `None` if the node has no key.
+    /// The key that signs checkpoints of the event log, if configured.
     pub signing_key: Option<SigningKey>,
-    /// Keys of sealed sessions.
+    /// The encryption keys for sealed sessions.
     pub keys: Arc<KeyStore>,
-    /// Whether this copy is correct.
+    /// Whether this copy is known to be damaged.
     pub integrity: Integrity,
     peers: Peers,
-    /// The user who runs the node, if it serves only that user.
+    /// The Unix user who runs the node, if it only serves that user.
     pub(crate) user: Option<String>,
-    /// Limits the number of requests that are served at the same time.
+    /// Limits concurrent requests.
     request_permits: Arc<Quota>,
-    /// Limits the number of watches, and of requests that wait for jobs.
+    /// Limits watches, and requests that are waiting for jobs.
     pub(crate) watch_permits: Arc<Quota>,
-    /// Limits the number of commands with expensive checks that are checked at the same time.
+    /// Limits how many expensive command validations run concurrently.
     check_permits: Arc<Semaphore>,
-    /// Ids of the sessions whose touch is in progress.
+    /// The ids of sessions with a touch (TTL refresh) in flight.
     touches: Arc<Mutex<BTreeSet<String>>>,
-    /// The keys and segments that this node lacks.
+    /// Tracks the keys and segments that this node is missing.
     pub(crate) completeness: CompletenessTracker,
-    /// Start of the latest read that the leader confirmed.
+    /// The start time of the latest read that the leader confirmed.
     confirmed_read: Mutex<Option<Instant>>,
     /// The highest log index of a write to a sealed session through this node.
     last_sealed_write: AtomicU64,
@@ -114,7 +114,7 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Combines the parts of a replica.
+    /// Creates a replica from its parts.
     pub fn new(
         settings: Settings,
         group: Group,
@@ -155,7 +155,7 @@ impl Replica {
         self.settings.node.id
     }
 
-    /// Proposes a change. Returns the answer, and the log index at which it is valid.
+    /// Proposes a command. Returns the log index at which its answer is valid, and the answer.
     pub(crate) async fn propose(
         &self,
         context: &RequestContext,
@@ -165,7 +165,7 @@ impl Replica {
             .await
     }
 
-    /// Like [`Self::propose`], for a command whose answer only says whether its object existed.
+    /// Like [`Self::propose`], for commands whose answer only says whether their target already existed.
     pub(crate) async fn propose_done(
         &self,
         context: &RequestContext,
@@ -177,7 +177,7 @@ impl Replica {
         }
     }
 
-    /// Proposes one of several commands of a request. The request id is left out, because it can only identify one.
+    /// Proposes one of several commands in a request. Omits the request id, which can only identify one command.
     pub(crate) async fn propose_without_id(
         &self,
         context: &RequestContext,
@@ -188,7 +188,7 @@ impl Replica {
         self.propose_with_origin(context, origin, body).await
     }
 
-    /// Proposes a command in the name of a principal.
+    /// Proposes a command on behalf of a principal.
     pub(crate) async fn propose_for(
         &self,
         principal: &Principal,
@@ -200,7 +200,7 @@ impl Replica {
         Ok(self.propose(&context, body).await?.1)
     }
 
-    /// Like [`Self::propose`], with a different origin than that of the request.
+    /// Like [`Self::propose`], but overrides the request's origin.
     pub(crate) async fn propose_with_origin(
         &self,
         context: &RequestContext,
@@ -229,7 +229,7 @@ impl Replica {
         if oversized::seems_to_fit(self, &command.body) {
             copy = prepare::copy_for_retry(&command, has_client_id);
         } else {
-            // A copy would double its memory use. With up-to-date rows, a retry is hardly ever needed.
+            // Copying an oversized command would double its memory use. Catch up instead, which makes a retry unlikely.
             Box::pin(oversized::catch_up(self, context)).await?;
         }
         // Only clone the origin if there is no copy to take it from.
@@ -242,7 +242,7 @@ impl Replica {
                 true => Screened::Propose(prepared),
                 false => Box::pin(oversized::screen(self, context, prepared)).await?,
             };
-            // The group queues the command when it is polled for the first time.
+            // The proposal is queued on its first poll, so `join` sends this signal right after that.
             let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
             let proposed = match screened {
                 Screened::Propose(command) => {
@@ -296,12 +296,12 @@ impl Replica {
     }
 }
 
-/// Adds the session id to the span of the request.
+/// Adds the session id to the request's trace span.
 fn record_session(session_id: &str) {
     trace::set(trace::keys::SESSION_ID, || session_id.to_owned());
 }
 
-/// Writes a log line for a request, if the session has telemetry enabled.
+/// Logs a request, if its session has telemetry enabled.
 fn log_request(context: &RequestContext, session: &SessionRow, rejection: Option<&Rejection>) {
     if session.config.enable_telemetry {
         tracing::info!(

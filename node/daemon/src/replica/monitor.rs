@@ -10,22 +10,22 @@ use tokio_util::sync::CancellationToken;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 
-/// The time between checks.
+/// How often to check for a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between checks while no leader responds.
+/// How often to check while no leader responds.
 const CHECK_INTERVAL_WITHOUT_LEADER: Duration = Duration::from_millis(100);
-/// Time in which a leader must confirm a read.
+/// The timeout for the leader to confirm a read.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(900);
-/// A confirmed read shows for this time that there is a leader.
+/// How long a confirmed read counts as proof that there is a leader.
 const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 
-/// The metrics of the members.
+/// The state behind the cluster membership metrics.
 #[derive(Default)]
 struct MemberMetrics {
     /// How many entries each member is behind. Metrics can't be removed, so this is reset to 0 when the member leaves
     /// or this node stops leading.
     behind: BTreeMap<u64, u64>,
-    /// When this process first saw the current change of members.
+    /// When this process first saw the current membership change.
     changing_since: Option<Instant>,
 }
 
@@ -56,8 +56,8 @@ impl MemberMetrics {
 }
 
 impl Replica {
-    /// Whether a leader has confirmed a read of this node in the last few seconds. The last known leader is not
-    /// sufficient, because a node that has lost its connections still reports it.
+    /// Whether a leader has confirmed one of this node's reads in the last few seconds. Checking the last known leader
+    /// isn't enough, because a partitioned node still reports one.
     pub(crate) fn leader_confirmed(&self) -> bool {
         self.confirmed_read_age()
             .is_some_and(|age| age < CONFIRMATION_MAX_AGE)
@@ -70,7 +70,7 @@ impl Replica {
         barrier.map(|_| self.record_confirmed_read(started)).is_ok()
     }
 
-    /// Whether the leader reaches this node. A firewall may allow only the calls in the other direction.
+    /// Whether the leader can reach this node. A firewall may only allow connections in the other direction.
     pub(crate) fn is_reached(&self) -> bool {
         let limit = CONFIRMATION_MAX_AGE
             + Duration::from_millis(self.settings.raft.election_timeout_max_ms);
@@ -79,20 +79,20 @@ impl Replica {
             .is_some_and(|silence| silence < limit)
     }
 
-    /// Time since this node was known to have all acknowledged writes.
+    /// Returns the time since this node was last known to have all acknowledged writes.
     pub(crate) fn confirmed_read_age(&self) -> Option<Duration> {
         let latest = self.confirmed_read.locked();
         latest.map(|started| started.elapsed())
     }
 
-    /// Records that a leader has confirmed a read. `started` is when the read started.
+    /// Records that the leader confirmed a read that began at `started`.
     pub(super) fn record_confirmed_read(&self, started: Instant) {
         let mut latest = self.confirmed_read.locked();
         *latest = (*latest).max(Some(started));
     }
 }
 
-/// Check for a leader and update the metrics, until `stop`.
+/// Checks for a leader and updates the metrics periodically, until `stop`.
 pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     let mut warned = false;
     let mut members = MemberMetrics::default();
@@ -129,7 +129,7 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     }
 }
 
-/// Updates the metrics of sessions and clock. Warns once each time the number of sessions comes near its limit.
+/// Updates the session and clock metrics. Warns once each time the session count approaches its limit.
 fn check_session_count(replica: &Replica, sessions: u64, warned: &mut bool) {
     let sessions_max = replica.settings.limits.sessions_max;
     let offset_ms = replica.group.status().clock_offset_ms;

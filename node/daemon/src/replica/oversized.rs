@@ -8,28 +8,29 @@ use crate::failure::Failure;
 use crate::replica::Replica;
 use crate::request::RequestContext;
 
-/// What becomes of a command.
+/// The result of screening an oversized command.
 #[allow(clippy::large_enum_variant, reason = "nearly all are the large one")]
 pub(super) enum Screened {
-    /// It goes to the log.
+    /// The command must still be proposed.
     Propose(Command),
-    /// It would change nothing, and this is its outcome.
+    /// The command would change nothing, and has this outcome.
     Decided(Proposed),
 }
 
-/// Whether a command fits, as far as this node can tell without asking the leader.
+/// Whether a command is within the size limits, as far as this node can tell without asking the leader.
 pub(super) fn seems_to_fit(replica: &Replica, body: &Body) -> bool {
     let own = || replica.settings.limits.machine_limits();
     body.fits(&replica.group.leader_limits().unwrap_or_else(own))
 }
 
-/// Waits for the latest rows. Returns the cluster's time, and the limits of the leader unless it has just changed.
+/// Catches up with the leader. Returns the cluster time and the leader's limits, which are `None` if the leader just
+/// changed.
 pub(super) async fn catch_up(
     replica: &Replica,
     context: &RequestContext,
 ) -> Result<(u64, Option<Limits>), Failure> {
     let (group, deadline) = (&replica.group, context.deadline);
-    // Callers that retry a write by themselves expect the errors of a write.
+    // Report a write error, not a read error, because that is what callers with their own write retries expect.
     let no_leader = || ProposeError::NoLeader { leader: None };
     let barrier = group.barrier(Consistency::Linearizable, deadline).await;
     let time_ms = barrier.map_err(|_| no_leader())?.time_ms;
@@ -42,7 +43,7 @@ pub(super) async fn catch_up(
     Ok((time_ms, group.leader_limits()))
 }
 
-/// Decides a prepared command that does not seem to fit. It still goes to the log if a part of it succeeds.
+/// Dry-runs a prepared command that seems oversized. It must still be proposed if any part of it would succeed.
 pub(super) async fn screen(
     replica: &Replica,
     context: &RequestContext,

@@ -10,11 +10,11 @@ use crate::failure::Failure;
 use crate::replica::Replica;
 use crate::request::RequestContext;
 
-/// Maximum size of the values in a command that is copied for a retry, in bytes.
+/// A command is only copied for a retry if its values total at most this many bytes.
 const COPY_BYTES_MAX: u64 = 64 << 10;
 
 impl Replica {
-    /// Check a command, and encrypt its values if its session is sealed.
+    /// Validates a command, and encrypts its values if its session is sealed.
     pub(crate) async fn prepare_command(
         &self,
         context: &RequestContext,
@@ -38,7 +38,8 @@ impl Replica {
         Ok(command)
     }
 
-    /// Checks a command on a separate thread. If a variable of the command is missing here, wait for a barrier first.
+    /// Validates a command on a blocking thread. If one of its variables is missing locally, waits for a barrier and
+    /// tries again.
     async fn prepare_on_thread(
         &self,
         context: &RequestContext,
@@ -59,7 +60,7 @@ impl Replica {
             let permit = tokio::time::timeout_at(context.deadline, permit).await;
             let permit = permit.map_err(|_| Failure::Read(ReadError::Deadline))?;
             let check = self.read_blocking(move |state| {
-                // Held until the check ends, even if the request ends earlier.
+                // Hold the permit until validation finishes, even if the request is cancelled first.
                 let _permit = permit;
                 let prepared = prepare(&state.rows(), &limits, &mut command, Time::Any);
                 Ok((prepared, command))
@@ -83,8 +84,8 @@ impl From<DecideError> for Failure {
     }
 }
 
-/// Copies a command that may have to be proposed again: because the rules of its variables have changed, or because another
-/// principal has used its request id. `None` for other commands and for large ones.
+/// Copies a command that may need to be proposed again, either because its variables' rules changed or because another
+/// principal used its request id. Returns `None` for other commands, and for large ones.
 pub(crate) fn copy_for_retry(command: &Command, has_client_id: bool) -> Option<Command> {
     let bytes = match &command.body {
         Body::SetVariables(body) => {
@@ -92,7 +93,7 @@ pub(crate) fn copy_for_retry(command: &Command, has_client_id: bool) -> Option<C
             values.map(|value| value.map_or(0, Value::size_bytes)).sum()
         }
         Body::RollbackVariable(body) => body.value.size_bytes(),
-        // Two callers can create the same variable concurrently. That must not fail a commit, however large it is.
+        // Always copy commits, however large: two callers creating the same variable concurrently must not fail one.
         Body::Commit(_) => 0,
         Body::CommitJobs(body) if !body.commit.changes.is_empty() => 0,
         body if has_client_id => body.size_bytes() as u64,

@@ -1,6 +1,8 @@
-//! The read path: wait for a barrier, so that this node has every write that the request must see, then read local rows.
+//! The read path. A read first waits for a *barrier*, which guarantees that this node has applied every write that the
+//! request must see, and then reads the local rows.
 //!
-//! A read also extends its session's TTL. That write (a *touch*) runs in the background, at most once per 10% of the TTL.
+//! A read also extends its session's TTL. That write (a *touch*) runs in the background, at most once per 10% of the
+//! TTL.
 
 use std::io;
 use std::sync::Arc;
@@ -19,10 +21,10 @@ use crate::locks::Locked as _;
 use crate::messages::convert::ViewContext;
 use crate::request::RequestContext;
 
-/// Maximum time that an operator's request waits for the leader.
+/// How long an operator's request waits for the leader.
 const OPERATOR_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a request waits for the first data of this node. The cluster may just have been created.
+/// How long a request waits for this node to apply its first entry, in case the cluster was just created.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The limit on touches in flight. Beyond it, a session isn't touched until its next read.
 const TOUCHES_MAX: usize = 1_024;
@@ -32,7 +34,7 @@ const TOUCHES_MAX: usize = 1_024;
 const TOUCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replica {
-    /// Rejects requests while this node has no data of a cluster. Otherwise, it would answer that nothing exists.
+    /// Fails until this node has joined a cluster. Otherwise, it would wrongly report that nothing exists.
     pub(crate) async fn check_has_joined(&self, context: &RequestContext) -> Result<(), Failure> {
         let mut applied = self.group.applied_index();
         if applied.get() > 0 {
@@ -50,7 +52,7 @@ impl Replica {
         }
     }
 
-    /// Waits until the rows of this node are fresh enough for the request.
+    /// Waits until this node's rows are fresh enough for the request's consistency level.
     pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Barrier, Failure> {
         let started = Instant::now();
         let barrier = self.group.barrier(context.consistency, context.deadline);
@@ -61,7 +63,7 @@ impl Replica {
         Ok(barrier)
     }
 
-    /// A linearizable barrier, whatever consistency the request has asked for.
+    /// Waits for a linearizable barrier, regardless of the request's consistency level.
     pub(crate) fn catch_up(
         &self,
         deadline: tokio::time::Instant,
@@ -69,14 +71,14 @@ impl Replica {
         self.group.barrier(Consistency::Linearizable, deadline)
     }
 
-    /// For operators: wait until this node has all acknowledged writes. If no leader confirms this in time, the request
-    /// continues with the current state of this node.
+    /// A best-effort barrier for operator requests. If no leader responds in time, the request continues with this
+    /// node's current state.
     pub(crate) async fn wait_for_latest(&self, context: &RequestContext) {
         let _ = tokio::time::timeout(OPERATOR_BARRIER_TIMEOUT, self.barrier(context)).await;
     }
 
-    /// Lets a request read this node's rows without a barrier, if the session allows cached reads and the latest confirmed
-    /// read of this node is recent enough. Returns whether this is so.
+    /// Lets a request skip its barrier, if the session allows cached reads and this node's last confirmed read is
+    /// recent enough. Returns whether the barrier is skipped.
     pub(crate) fn use_cache(
         &self,
         context: &mut RequestContext,
@@ -131,8 +133,8 @@ impl Replica {
         self.read_blocking(|state| state.with_view(|rows| read(state, rows)))
     }
 
-    /// Reads single rows of a session after a barrier. Returns the log index of the barrier and the result of `read`. If
-    /// a row is not in memory, `read` runs again on a blocking thread. Fails if the session does not exist.
+    /// Reads individual rows of a session after a barrier. Returns the barrier's log index and the result of `read`. On
+    /// a cache miss, `read` runs again on a blocking thread. Fails if the session doesn't exist.
     pub(crate) async fn read_rows<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -165,7 +167,7 @@ impl Replica {
     }
 
     /// Like [`Self::read_rows`], for reads that need the store itself, such as lists and events. `read` runs once, on a
-    /// thread that may block.
+    /// blocking thread.
     pub(crate) async fn read_session<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -184,8 +186,8 @@ impl Replica {
         Ok((index, result))
     }
 
-    /// Check that a request may read a session, and wait until this node's rows are fresh enough. Returns the log index
-    /// of the rows.
+    /// Checks that a request may read a session, and waits for its barrier. Returns the barrier's log index and the
+    /// request's view.
     async fn start_read(
         &self,
         context: &RequestContext,
@@ -205,7 +207,7 @@ impl Replica {
         }
     }
 
-    /// Records the use of a session in the background, if its last recorded use is old enough.
+    /// Extends a session's TTL in the background, unless it was touched recently.
     fn touch_in_background(&self, session: &SessionRow, now_ms: u64) {
         if !session.wants_touch(now_ms) {
             return;
@@ -228,7 +230,7 @@ impl Replica {
             });
             let deadline = tokio::time::Instant::now() + TOUCH_TIMEOUT;
             match group.propose(Command { origin, body }, deadline).await {
-                // Until this node has applied the touch, each read would start another one.
+                // Stay in flight until the touch is applied locally, or each read would start another one.
                 Ok(proposed) => {
                     let mut applied = group.applied_index();
                     let applied = applied.reach(proposed.index);
@@ -240,15 +242,15 @@ impl Replica {
         });
     }
 
-    /// The last backup. All fields are 0 if there is none, or if the rows cannot be read: a damaged node must still give
-    /// its status.
+    /// Returns the last recorded backup. All fields are 0 if there is none or the rows can't be read, because a damaged
+    /// node must still report its status.
     pub(crate) async fn last_backup(&self) -> BackupRow {
         let read = self.read_blocking(|state| Ok(state.rows().backup()?));
         read.await.ok().flatten().unwrap_or_default()
     }
 }
 
-/// Reads from a session. Fails if it does not exist, or if its import is not complete.
+/// Runs `read` on a session. Fails if the session doesn't exist, has expired, or is still being imported.
 fn read_live_session<T>(
     rows: &dyn Rows,
     session_id: &str,

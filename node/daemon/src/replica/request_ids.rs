@@ -29,7 +29,7 @@ pub(super) fn has_client_id(body: &Body) -> bool {
     }
 }
 
-/// The error for a request whose id is taken, and that can't be rerun under another.
+/// The error for a request whose id another principal has used, and that can't be rerun under a different id.
 pub(super) fn request_id_taken() -> Failure {
     Failure::key_reused(
         "another principal has used this request id in the session; hint: use a random id",
@@ -37,9 +37,9 @@ pub(super) fn request_id_taken() -> Failure {
 }
 
 impl Replica {
-    /// The stored answer to an earlier try of this request. Handlers that check something before proposing need it,
-    /// because the check may fail on a retry. Like the state machine, this fails if the answer may have been lost with
-    /// its session.
+    /// Returns the stored answer to an earlier attempt of this request. Handlers that check something before proposing
+    /// need it, because the check may fail on a retry. Like the state machine, this fails if the answer may have been
+    /// lost with its session.
     pub(crate) async fn stored_answer(
         &self,
         context: &RequestContext,
@@ -80,7 +80,7 @@ impl Replica {
         }
     }
 
-    /// Whether the answer that was stored at a log index belongs to the sender of a request.
+    /// Whether the answer stored at a log index was for this request's principal.
     pub(super) async fn is_own_answer(
         &self,
         context: &RequestContext,
@@ -107,7 +107,7 @@ pub(crate) fn first_attempt_unknown(failure: &Failure) -> Failure {
     ProposeError::Unknown(format!("its first attempt was not found: {failure}")).into()
 }
 
-/// The last event that has given this answer to a request with the id of `origin`.
+/// Finds the latest event that stored `answer` under the request id of `origin`.
 pub(super) fn answering_event(
     state: &StateStore,
     session_id: &str,
@@ -121,7 +121,8 @@ pub(super) fn answering_event(
     Ok(found?.ok_or_else(|| io::Error::other("no event has the stored answer"))?)
 }
 
-/// Releases that predate users recorded only the declared name of a caller with the node key.
+/// Compares principals by name. For callers with the node key, releases that predate users recorded only the declared
+/// name, so that matches too.
 fn is_same_principal(author: &Principal, caller: &Principal) -> bool {
     let declared = match caller.name.split_once('/') {
         Some((VerifiedUser::NODE_KEY, declared)) => Some(declared),

@@ -21,7 +21,7 @@ use crate::messages::decryptor::{Decryptor, damaged, program_aad, variable_aad};
 use crate::replica::Replica;
 use crate::request::RequestContext;
 
-/// The encrypted bytes of a call begin with this.
+/// The prefix that marks encrypted arguments, results and chunks.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";
 
 /// Whether a session's values are sealed.
@@ -51,13 +51,13 @@ fn seal_value(key: &Key, aad: &[u8], value: &Value) -> Value {
 }
 
 impl Replica {
-    /// Decrypts values with the keys that this node has.
+    /// Returns a decryptor that uses this node's keys.
     pub(crate) fn decryptor(&self) -> Decryptor {
         Decryptor(self.keys.clone())
     }
 
-    /// The key of a session, copied from another node if it is missing here. `None` if the session is not sealed or
-    /// does not exist.
+    /// Returns a session's key, fetching it from another node if necessary. Returns `None` if the session isn't sealed
+    /// or doesn't exist.
     pub(crate) async fn session_key(
         &self,
         context: &RequestContext,
@@ -66,7 +66,7 @@ impl Replica {
         if !is_sealed(session_id) {
             return Ok(None);
         }
-        // Boxed, because few requests need it, and it would make the futures of all requests larger.
+        // Box this rarely needed future, so that it doesn't enlarge every request's future.
         Box::pin(self.key_of_sealed_session(context, session_id)).await
     }
 
@@ -77,7 +77,7 @@ impl Replica {
     ) -> Result<Option<Arc<Key>>, Failure> {
         let mut subject = self.subject_of_session(session_id)?;
         if subject.is_none() {
-            // Another node may have created the session a moment ago.
+            // The session may have just been created through another node.
             self.barrier(context).await?;
             subject = self.subject_of_session(session_id)?;
         }
@@ -130,7 +130,7 @@ impl Replica {
         Ok(match body {
             Body::CommitJobs(mut body) => {
                 self.seal_commit(context, &key, &mut body.commit).await?;
-                // A retry has the arguments and the digest from the log.
+                // A resubmitted job's arguments and digest come from the log, so they are already sealed.
                 let jobs = body.submit.iter_mut();
                 for job in jobs.filter(|job| !matches!(job.replace, Replace::EndedAt(_))) {
                     let aad = arguments_aad(&session_id, &job.name);
@@ -224,7 +224,7 @@ impl Replica {
             let row = self.state.rows().variable(session_id, &update.identifier);
             row.map(|row| row.filter(|row| row.type_name == types::ANY))
         };
-        // Long texts are never converted.
+        // Long strings are never converted.
         if matches!(value, Value::String(text) if text.len() > 64) || free_row()?.is_none() {
             return Ok(());
         }
@@ -248,7 +248,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Decrypts the value of a rollback, so that it can be checked. Other commands are returned as they are.
+    /// Decrypts a rollback's value so that it can be validated. Other commands are returned unchanged.
     pub(crate) async fn open_rollback(
         &self,
         context: &RequestContext,
@@ -267,7 +267,7 @@ impl Replica {
         Ok(Body::RollbackVariable(body))
     }
 
-    /// Decrypts the bytes of a call that [`Self::seal_command`] encrypted. Other bytes are returned as they are.
+    /// Decrypts call data that [`Self::seal_command`] encrypted. Unencrypted bytes are returned unchanged.
     pub(crate) async fn open_bytes(
         &self,
         context: &RequestContext,
@@ -286,7 +286,7 @@ impl Replica {
         key.open(call_id.as_bytes(), sealed).map_err(damaged)
     }
 
-    /// A digest as the log contains it: keyed if the session is sealed.
+    /// Returns a digest in the form that the log stores, which is keyed if the session is sealed.
     pub(crate) async fn logged_digest(
         &self,
         context: &RequestContext,
@@ -299,7 +299,7 @@ impl Replica {
         })
     }
 
-    /// The key of an existing subject, copied from another node if it is missing here.
+    /// Returns an existing subject's key, fetching it from another node if necessary.
     pub(crate) async fn key_of_subject(&self, subject: &str) -> Result<Arc<Key>, Failure> {
         let row = self.state.rows().subject(subject)?.ok_or_else(|| {
             Rejection::refused(format!(
@@ -324,8 +324,8 @@ impl Replica {
         })
     }
 
-    /// Copies keys from the nodes that have them. Returns the number of those that no node has given. Nodes that do not
-    /// respond are added to `unresponsive`, and those that are already there are skipped.
+    /// Fetches keys from other nodes, and returns how many no node could supply. Skips the nodes in `unresponsive`, and
+    /// adds any that fail to respond.
     pub(crate) async fn copy_keys(
         &self,
         mut ids: Vec<KeyId>,
@@ -350,8 +350,8 @@ impl Replica {
     }
 }
 
-/// Encrypts one value of a batch. If the value is invalid and the only one, this returns its error. In larger batches,
-/// [`Rejection::unquoted_invalid_value`] replaces the error.
+/// Encrypts one update in a batch. If the value is invalid and the batch has no others, returns its error. In larger
+/// batches, the error is redacted to [`Rejection::unquoted_invalid_value`].
 fn seal_update(
     key: &Key,
     session_id: &str,
@@ -399,7 +399,7 @@ fn seal_bytes(key: &Key, aad: &str, bytes: &[u8]) -> Vec<u8> {
     [SEALED_BYTES_PREFIX, &key.seal(aad.as_bytes(), bytes)].concat()
 }
 
-/// Decrypts what [`seal_bytes`] has encrypted. Other bytes are returned as they are.
+/// Decrypts the output of [`seal_bytes`]. Unencrypted bytes are returned unchanged.
 pub(crate) fn open_with<'a>(
     key: Option<&Key>,
     aad: &str,

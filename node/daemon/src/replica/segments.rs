@@ -9,18 +9,18 @@ use snakepit_raft::{CopyClient, CopyError};
 use super::Replica;
 use crate::failure::Failure;
 
-/// Result of a repair of archived segments.
+/// The result of repairing the segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ArchiveRepair {
     /// No segment is damaged.
     NotNeeded,
     /// All damaged segments were replaced.
     Complete,
-    /// No other node has an intact copy of some segments now.
+    /// Some segments are still damaged, because no reachable node has an intact copy.
     Incomplete,
 }
 
-/// Read all segments, and remember those that are damaged.
+/// Verifies all segment files, and records which ones are damaged.
 pub(crate) async fn find_damaged(replica: &Replica) -> Result<Vec<SegmentRow>, Failure> {
     let read = replica.read_blocking(|state| Ok(state.damaged_segments()?));
     let damaged = read.await?;
@@ -47,8 +47,8 @@ pub(crate) async fn repair(replica: &Replica) -> Result<ArchiveRepair, Failure> 
     Ok(repair)
 }
 
-/// Copies a segment from the first node that has it. Returns whether there was one. Nodes that do not respond are added
-/// to `unresponsive`, and those that are already there are skipped.
+/// Fetches a segment from the first node that has it, and returns whether any did. Skips the nodes in `unresponsive`,
+/// and adds any that fail to respond.
 pub(crate) async fn copy(
     replica: &Replica,
     row: &SegmentRow,

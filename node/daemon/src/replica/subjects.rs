@@ -15,11 +15,11 @@ use crate::failure::Failure;
 use crate::replica::Replica;
 use crate::request::RequestContext;
 
-/// Creates, distributes and erases the keys of subjects.
+/// Manages the lifecycle of subject keys.
 #[derive(Debug)]
 pub(crate) struct Subjects {
     pub(super) replica: Arc<Replica>,
-    /// Keys that belong to no subject, and when each of them was first noticed.
+    /// Keys that belong to no subject, and when each was first seen unused.
     pub(super) unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
 }
 
@@ -31,8 +31,8 @@ impl Subjects {
         }
     }
 
-    /// The key of a subject. For a new subject, this creates the key. A majority of the voters has it on disk before
-    /// values are encrypted with it.
+    /// Returns a subject's key, creating the subject and its key if they are new. A quorum has the key on disk before
+    /// this returns.
     pub(crate) async fn subject_key(
         &self,
         context: &RequestContext,
@@ -54,7 +54,7 @@ impl Subjects {
                 name: subject.to_owned(),
                 key_id: id.to_string(),
             });
-            // A subject that is refused must not leave a key on the disks.
+            // Dry-run the command first, so that a rejected subject leaves no key behind on disk.
             let trial = Context {
                 time_ms: 0,
                 position: 0,
@@ -78,7 +78,8 @@ impl Subjects {
         replica.key_of_subject(subject).await
     }
 
-    /// Copies a key of this node to the other members. Fails unless a majority of the voters has it. Returns these voters.
+    /// Sends a key to the other members, and fails unless a quorum has stored it. Returns the voter sets that it
+    /// checked.
     async fn distribute_key(&self, key: &[u8]) -> Result<Vec<BTreeSet<u64>>, Failure> {
         let replica = &self.replica;
         let voter_sets = replica.group.status().voter_sets;
@@ -98,8 +99,8 @@ impl Subjects {
         Ok(voter_sets)
     }
 
-    /// Destroys the key of a subject on all nodes. Returns whether there was one, and the nodes that have not confirmed
-    /// it yet.
+    /// Destroys a subject's key on all nodes. The response says whether there was a key, and which nodes haven't
+    /// confirmed its deletion yet.
     pub(crate) async fn erase_subject(
         &self,
         context: &RequestContext,
@@ -128,7 +129,7 @@ impl Subjects {
         Ok((index, response))
     }
 
-    /// Copies the keys that are needed to read a past state of a session from other nodes, if they are missing here.
+    /// Fetches any missing keys that are needed to read a past state of a session.
     pub(crate) async fn copy_past_keys(
         &self,
         context: &RequestContext,

@@ -1,4 +1,5 @@
-//! Reads earlier versions of a variable from the event log. Each event of a variable links to events before it.
+//! Reads earlier versions of a variable from the event log. Each version's event links to earlier ones like a skip
+//! list, so finding any version takes a logarithmic number of reads.
 
 use std::io;
 
@@ -14,9 +15,9 @@ use crate::replica::events::event_at;
 /// A version of a variable, with the event that created it.
 pub(crate) struct Version {
     pub event: Event,
-    /// Number of the version, from 1.
+    /// The version number, starting at 1.
     pub number: u64,
-    /// Positions of earlier versions.
+    /// Links to the positions of earlier versions.
     past: Past,
     /// The variable's id.
     pub id: String,
@@ -42,7 +43,7 @@ impl Version {
         })
     }
 
-    /// The version that an event has made, if any.
+    /// Returns the version that an event created, if any.
     pub fn of(mut event: Event) -> Option<Self> {
         macro_rules! version {
             ($body:expr, $value:expr) => {
@@ -67,7 +68,7 @@ impl Version {
         })
     }
 
-    /// The variable in this version.
+    /// Returns the variable's identity and access rules as of this version.
     pub fn variable(&self) -> PastVariable<'_> {
         PastVariable {
             id: &self.id,
@@ -77,7 +78,7 @@ impl Version {
         }
     }
 
-    /// The end of the list, if this version is a change of a list.
+    /// Returns a cursor at the end of the list, if this version came from a list operation.
     pub fn list_end(&self) -> Option<ListCursor> {
         match &self.event.payload {
             Payload::ListChanged(body) => {
@@ -87,7 +88,7 @@ impl Version {
         }
     }
 
-    /// The variable's value in this version, as clients receive it. After a change of a list, only the new items.
+    /// Encodes this version's value for clients. For a list operation, this contains only the new items.
     pub fn encode_value(&self, readable: Readable<'_>) -> Result<EncodedValue, Failure> {
         readable.note_read(self.number);
         match &self.event.payload {
@@ -98,7 +99,7 @@ impl Version {
         }
     }
 
-    /// The variable's whole value in this version, as clients receive it. `None` for a list that is too long for that.
+    /// Encodes this version's full value for clients. Returns `None` for a list that is too large to send as one value.
     pub fn encode_whole_value(
         &self,
         state: &StateStore,
@@ -116,7 +117,7 @@ impl Version {
             .map(Some)
     }
 
-    /// The version before this one, if there is one.
+    /// Reads the previous version, if there is one.
     pub fn previous(&self, state: &StateStore) -> io::Result<Option<Self>> {
         let position = self.past.previous;
         (position > 0)
@@ -133,8 +134,7 @@ pub(crate) fn new_items(change: &stored::ListChanged) -> ListItems {
     }
 }
 
-/// Finds a version, from 1 to the current one. The number of events to read grows with the logarithm of the number of
-/// versions.
+/// Finds version `target`, which must be between 1 and the current version. Reads a logarithmic number of events.
 pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Result<Version> {
     let Some(mut position) = start_position(row, target) else {
         return Err(io::Error::new(
@@ -164,7 +164,7 @@ pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Re
     }
 }
 
-/// Position of the lowest version in the row's chain that is not below the target.
+/// Returns the position of the lowest version in the row's chain that is at least `target`.
 fn start_position(row: &VariableRow, target: u64) -> Option<u64> {
     if target == 0 || target > row.version {
         return None;

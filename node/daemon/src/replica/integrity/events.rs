@@ -1,4 +1,4 @@
-//! Scrubs the stored events to detect disk corruption, and decides how to repair it.
+//! Scrubs the stored events in the background to detect disk corruption, and decides how to repair it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ use super::{HealRecord, IntegrityStatus, leave_service};
 use crate::replica::segments::ArchiveRepair;
 use crate::replica::{Replica, segments};
 
-/// Size of the stored events that are checked in each round, in bytes.
+/// The bytes of stored events to check per round.
 const ROUND_BYTES: usize = 4 << 20;
 /// The pause between full scrubs. Disks degrade slowly, and an idle node should stay idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Progress is saved after this many rounds. Scrubbing a long log takes weeks, so it must survive restarts.
 const UNSAVED_ROUNDS_MAX: u32 = 16;
 
-/// Damage in the stored events of this node.
+/// Corruption found in this node's stored events.
 #[derive(Clone, Debug)]
 pub(super) struct Damage {
     /// Position of an event near the damage.
@@ -29,11 +29,11 @@ pub(super) struct Damage {
     reason: String,
 }
 
-/// Checks all stored events, a few in each round, and then pauses.
+/// The progress of the scrubber, which checks a batch of events per round and pauses after each full pass.
 #[derive(Debug, Default)]
 pub(super) struct EventChecks {
     check: EventCheck,
-    /// End of the last complete check.
+    /// When the last full pass finished.
     completed: Option<Instant>,
     /// Where the progress of a long scrub is saved.
     file: PathBuf,
@@ -41,7 +41,7 @@ pub(super) struct EventChecks {
 }
 
 impl EventChecks {
-    /// Continues the check that an earlier process has begun. Without a readable position, it begins again.
+    /// Resumes the scrub of a previous process. Starts over if the saved position can't be read.
     pub(super) fn resume(data_dir: &Path) -> Self {
         let file = data_dir.join("checked.json");
         let stored = std::fs::read(&file).ok();
@@ -53,7 +53,7 @@ impl EventChecks {
         }
     }
 
-    /// Checks the next events, if it is time to do so.
+    /// Checks the next batch of events, unless the scrubber is pausing.
     fn run(&mut self, state: &StateStore, round_bytes: usize, now: Instant) -> io::Result<()> {
         if let Some(completed) = self.completed {
             if now.saturating_duration_since(completed) < CHECK_INTERVAL {
@@ -64,7 +64,7 @@ impl EventChecks {
         self.unsaved_rounds += 1;
         if state.check_events(&mut self.check, round_bytes)? {
             (self.completed, self.unsaved_rounds) = (Some(now), 0);
-            // Only a long check has a file.
+            // Only long scrubs save their progress, so the file may not exist.
             let _ = std::fs::remove_file(&self.file);
         } else if self.unsaved_rounds >= UNSAVED_ROUNDS_MAX {
             self.unsaved_rounds = 0;
@@ -76,7 +76,7 @@ impl EventChecks {
     }
 }
 
-/// Checks the next stored events against their hashes. Returns damage that copies of archived segments cannot repair.
+/// Checks the next batch of events against their hashes. Returns any damage that fetching a segment can't repair.
 pub(super) async fn check_stored_events(
     replica: &Replica,
     checks: &mut EventChecks,
@@ -119,7 +119,7 @@ pub(super) async fn check_stored_events(
     }
 }
 
-/// Replaces the state if another node has an intact copy. Until one does, the node is read-only.
+/// Heals the node if another node has an intact copy. Until one does, this node is read-only.
 pub(super) async fn repair(replica: &Replica, damage: &Damage) {
     let status = replica.group.status();
     let purged = status.purged.unwrap_or(0);
@@ -144,7 +144,7 @@ pub(super) async fn repair(replica: &Replica, damage: &Damage) {
     leave_service(replica, &damage.reason).await;
 }
 
-/// Hands leadership over to one of these nodes. Returns whether one has taken it.
+/// Transfers leadership to one of `nodes`. Returns whether any of them took over.
 async fn transfer_leadership(replica: &Replica, nodes: &[u64]) -> bool {
     for &node in nodes {
         match replica.group.transfer_leader(Some(node)).await {

@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use snakepit_raft::wall_clock_ms;
 
-/// Minimum time between replacements of the state. If it is wrong again sooner, another replacement would not help.
+/// Minimum time between heals. If the state is corrupt again sooner, healing again wouldn't help.
 const HEAL_INTERVAL_MIN_MS: u64 = 10 * 60_000;
-/// Version of the format of `heal.json`.
+/// The format version of `heal.json`.
 const VERSION: u32 = 1;
 
-/// The file in a data directory that says whether the state must be replaced.
+/// The contents of `heal.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HealRecord {
-    /// Version of the format; missing in files of the first release. It stays the same when a release adds a field,
-    /// because missing fields get defaults.
+    /// The format version, which the first release didn't write. Adding a field doesn't change it, because missing
+    /// fields get defaults.
     pub version: u32,
-    /// Why the state must be replaced; empty if it need not be.
+    /// Why the state must be replaced. Empty if no heal is pending.
     pub reason: String,
     /// When the state was last replaced, in Unix milliseconds; 0 for never.
     pub healed_ms: u64,
@@ -61,11 +61,11 @@ impl HealRecord {
         snakepit_storage::identity::write_json(&Self::path(data_dir), self)
     }
 
-    /// Requests that the state is replaced on the next start. Returns false if it was replaced in the last ten minutes,
-    /// because another replacement would not help.
+    /// Requests a heal on the next start. Returns `false` if the node healed in the last ten minutes, because healing
+    /// again wouldn't help.
     pub fn request(data_dir: &Path, reason: &str) -> io::Result<bool> {
         let mut record = Self::read(data_dir)?;
-        // A time in the future comes from a wrong clock, and says nothing.
+        // Ignore a time in the future, which can only come from a wrong clock.
         let since_ms = wall_clock_ms().checked_sub(record.healed_ms);
         if since_ms.is_some_and(|since_ms| since_ms < HEAL_INTERVAL_MIN_MS) {
             return Ok(false);

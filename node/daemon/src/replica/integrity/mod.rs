@@ -23,10 +23,10 @@ use crate::replica::Replica;
 /// Whether a node's own data is correct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum IntegrityStatus {
-    /// No error is known.
+    /// No problem has been detected.
     #[default]
     Healthy,
-    /// The logs of the nodes differ, and no majority shows which is correct.
+    /// The nodes' logs differ, and no majority shows which one is correct.
     Suspect(String),
     /// The data is damaged, and no other node has an intact copy. The node only serves reads.
     ReadOnly(String),
@@ -38,7 +38,7 @@ pub enum IntegrityStatus {
 #[derive(Debug, Default)]
 pub struct Integrity {
     status: watch::Sender<IntegrityStatus>,
-    /// Cancelled if the state must be replaced.
+    /// Cancelled when the state must be replaced.
     heal: CancellationToken,
 }
 
@@ -56,7 +56,7 @@ impl Integrity {
         self.status.send_replace(status);
     }
 
-    /// Applies the result of a comparison. That never clears known damage, which a comparison can't disprove.
+    /// Applies the result of a log comparison. This never clears known damage, which a comparison can't disprove.
     fn update(&self, status: IntegrityStatus) {
         self.status.send_if_modified(|current| {
             let is_damaged = matches!(
@@ -73,7 +73,7 @@ impl Integrity {
 }
 
 impl Replica {
-    /// Fails if the data of this node is wrong.
+    /// Fails if this node's data is corrupt.
     pub(crate) fn check_in_service(&self) -> Result<(), Failure> {
         match &*self.integrity.status.borrow() {
             IntegrityStatus::Corrupt(reason) => Err(Failure::Unavailable(format!(
@@ -86,7 +86,7 @@ impl Replica {
         }
     }
 
-    /// Fails if this node only serves reads.
+    /// Fails if this node is read-only.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
         match &*self.integrity.status.borrow() {
             IntegrityStatus::ReadOnly(reason) => Err(Failure::Refused(format!(
@@ -97,7 +97,7 @@ impl Replica {
         }
     }
 
-    /// Only serve reads, because the data is damaged and no other node has an intact copy.
+    /// Makes the node read-only, because its data is damaged and no other node has an intact copy.
     pub fn set_read_only(&self, reason: &str) {
         tracing::error!(
             reason,
@@ -108,14 +108,14 @@ impl Replica {
     }
 }
 
-/// Checks the log periodically, until `stop`.
+/// Compares and scrubs the log periodically, until `stop`.
 pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     let replica = &*replica;
     let interval = Duration::from_millis(replica.settings.audit.compare_interval_ms);
     let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
     let mut checks = EventChecks::resume(&replica.settings.node.data_dir);
     let mut damage: Option<Damage> = None;
-    // So that monitoring can tell a healthy node from a missing metric.
+    // Export zeros, so that monitoring can tell a healthy node from a missing metric.
     metrics::gauge!("snakepit_log_differs").set(0.0);
     metrics::gauge!("snakepit_out_of_service").set(0.0);
     while pause().await.is_some() {
@@ -141,7 +141,7 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
 /// Updates the status after a comparison. If this node's log is the corrupt one, returns the reason instead.
 async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String> {
     if let Verdict::Wrong(_) = verdict {
-        // Compare again before the node leaves service.
+        // Confirm the verdict before taking the node out of service.
         verdict = compare(replica).await;
     }
     let differing = match &verdict {
@@ -179,7 +179,7 @@ async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String
     }
 }
 
-/// Compares the log with those of the other voters, at a size that all of them have.
+/// Compares this node's Merkle tree with those of the other voters, at a size that all of them have reached.
 async fn compare(replica: &Replica) -> Verdict {
     let mut voters = replica.group.status().members;
     voters.retain(|member| member.voter);
@@ -209,7 +209,7 @@ async fn compare(replica: &Replica) -> Verdict {
     majority_verdict(&own, &heads, voters.len())
 }
 
-/// Rejects all requests, and heal from another node.
+/// Takes the node out of service, so that it rejects all requests, and requests a heal.
 async fn leave_service(replica: &Replica, reason: &str) {
     tracing::error!(reason, "this node is taking itself out of service");
     metrics::gauge!("snakepit_out_of_service").set(1.0);
@@ -228,7 +228,7 @@ async fn leave_service(replica: &Replica, reason: &str) {
     }
 }
 
-/// The heads of other nodes' trees, except those of nodes that are out of service or do not respond.
+/// Fetches the other nodes' tree heads, skipping nodes that are out of service or don't respond.
 async fn tree_heads(clients: &[CopyClient], size_max: u64) -> Vec<TreeHead> {
     let heads = join_all(clients.iter().map(|client| client.tree_head(size_max))).await;
     let heads = heads.into_iter().flatten();

@@ -3,16 +3,16 @@
 use snakepit_raft::TreeHead;
 use snakepit_storage::tree::Hash;
 
-/// Result of a comparison of logs. The lists contain node ids.
+/// The result of comparing logs. The lists contain node ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// All nodes that respond have the same log.
     Same,
-    /// This node has the log of most voters. These nodes have a different one.
+    /// This node agrees with the majority of voters, and the listed nodes differ.
     OthersDiffer(Vec<u64>),
-    /// This node is wrong. These nodes are a majority and have the same log.
+    /// The listed nodes form a majority with the same log, and this node differs.
     Wrong(Vec<u64>),
-    /// These nodes have a different log, and no log has a majority.
+    /// The listed nodes differ from this one, and no log has a majority.
     Split(Vec<u64>),
 }
 

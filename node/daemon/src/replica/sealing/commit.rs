@@ -1,4 +1,4 @@
-//! Encrypts the changes of a commit.
+//! Encrypts the changes in a commit to a sealed session.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +83,8 @@ impl Replica {
     }
 }
 
-/// Encrypts the value of a change. If it is invalid, [`Replica::commit`] finds the error again.
+/// Encrypts a change's value. If the value is invalid, its error is redacted, and [`Replica::commit`] recomputes it for
+/// the caller.
 fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
     match &mut change.action {
         ChangeAction::Set { value, .. } => match value {
@@ -98,13 +99,13 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
                 change.name
             )));
         }
-        // The log must not get the value. Nothing equals a sealed one anyway, so the commit has a conflict.
+        // Keep the plaintext out of the log. It could never equal a sealed value, so the commit conflicts either way.
         ChangeAction::Expect { value, .. } => *value = Value::Null,
         ChangeAction::List(_) | ChangeAction::TrimmedList { .. } | ChangeAction::Delete => {}
     }
 }
 
-/// Encrypts items.
+/// Encrypts each list item separately.
 fn seal_items(key: &Key, session_id: &str, name: &str, items: ListItems) -> ListItems {
     let aad = item_aad(session_id, name);
     let sealed = items.json.into_iter().map(|text| Sealed {

@@ -16,13 +16,13 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 snakepit_machine::text_enum! {
-    /// What went wrong with a request. The header `x-snakepit-error-kind` of a status contains its text.
+    /// The category of an error. Clients receive its name in the `x-snakepit-error-kind` header.
     pub(crate) enum ErrorKind as as_str {
         Invalid = "invalid",
         NotFound = "not_found",
         AlreadyExists = "already_exists",
         Conflict = "conflict",
-        /// The rules for a value have changed since it was checked.
+        /// A variable's rules changed after the value was validated.
         Outdated = "outdated",
         Refused = "refused",
         Denied = "denied",
@@ -30,11 +30,11 @@ snakepit_machine::text_enum! {
         /// The call would have to queue on this node, so the forwarding node should try another. Clients never see this
         /// kind.
         Busy = "busy",
-        /// The client of a watch reads too slowly.
+        /// A watch's client is reading too slowly.
         FellBehind = "fell_behind",
         Unavailable = "unavailable",
         CircuitOpen = "circuit_open",
-        /// The worker to which the session was bound has ended.
+        /// The worker that the session was bound to has exited.
         WorkerLost = "worker_lost",
         Deadline = "deadline",
         Cancelled = "cancelled",
@@ -46,7 +46,7 @@ snakepit_machine::text_enum! {
         Tool = "tool",
         /// Stored data is damaged.
         Data = "data",
-        /// An error of a different node.
+        /// An error passed on from another node.
         Remote = "remote",
     }
 }
@@ -63,10 +63,10 @@ pub enum Failure {
     /// This node is overloaded. Names the setting that controls the limit, if there is one.
     #[error("{0}")]
     Exhausted(String, Option<&'static str>),
-    /// The client of a watch reads too slowly. It can continue after this position. An export has none.
+    /// A watch's client is reading too slowly. Holds the position to resume after, which exports don't have.
     #[error("{0}")]
     FellBehind(String, Option<u64>),
-    /// This node cannot serve the request, but a different node may.
+    /// This node can't serve the request, but another node may be able to.
     #[error("{0}")]
     Unavailable(String),
     /// The state machine rejected the command.
@@ -78,10 +78,10 @@ pub enum Failure {
     /// The read barrier failed.
     #[error("{0}")]
     Read(#[from] ReadError),
-    /// The tool call has no result.
+    /// The tool call failed without a result.
     #[error("{0}")]
     Call(#[from] CallError),
-    /// A status from a different node. It is returned unchanged.
+    /// A ready-made status, usually from another node. It is returned unchanged.
     #[error("{}", .0.message())]
     Remote(Status),
     /// The stored data cannot be read.
@@ -104,7 +104,7 @@ impl Failure {
         Rejection::new(RejectionKind::Denied, message).into()
     }
 
-    /// An idempotency key or a request id belongs to a different request.
+    /// An idempotency key or a request id was already used for a different request.
     pub(crate) fn key_reused(message: impl Into<String>) -> Self {
         Rejection::invalid(message)
             .because(Reason::KeyReused)
@@ -117,12 +117,13 @@ impl Failure {
         rejection.with_limit("message_bytes_max").into()
     }
 
-    /// The failure of a call that may have run.
+    /// A call failed, but may have run.
     pub(crate) fn uncertain(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self::Remote(marked_status(Code::Unknown, kind, true, message))
     }
 
-    /// Marks a failure that came after an earlier step of the request took effect. `message` rewrites its text.
+    /// Marks the request as possibly having taken effect, because an earlier step of it succeeded. `message` rewrites
+    /// the error text.
     pub(crate) fn partly_done(self, message: impl FnOnce(&str) -> String) -> Self {
         let status = self.into_status();
         Self::Remote(maybe_done_with(&status, message(status.message())))
@@ -156,7 +157,7 @@ impl Failure {
         }
     }
 
-    /// The gRPC status, without the address of the leader.
+    /// Converts the failure to a gRPC status. `Replica::status` also adds the leader's address.
     pub(crate) fn into_status(self) -> Status {
         if let Self::Remote(status) = self {
             return status;
@@ -233,12 +234,12 @@ impl From<headers::BadHeader> for Failure {
     }
 }
 
-/// The error for stored data that cannot be read.
+/// Wraps an error about corrupt stored data.
 pub(crate) fn invalid_data(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// The kind, the gRPC code, and whether the request may have taken effect.
+/// Returns a failure's kind, its gRPC code, and whether the request may have taken effect.
 fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
     match failure {
         Failure::Invalid(_) | Failure::Propose(ProposeError::TooLarge(_)) => {
@@ -306,7 +307,8 @@ pub(crate) fn call_class(kind: CallErrorKind) -> (ErrorKind, Code) {
     }
 }
 
-/// Every release recognizes a full disk by the same text, so its hint is only improved on the way to the client.
+/// Improves the hint of a disk-full error. All releases recognize that error by its exact text, so it can only be
+/// reworded on its way to the client.
 fn with_disk_hint(message: String) -> String {
     if !message.ends_with(wording::NO_SPACE) {
         return message;
@@ -316,14 +318,13 @@ fn with_disk_hint(message: String) -> String {
     wording::join_hint(wording::without_hint(&message), hint)
 }
 
-/// Maximum length of a message in bytes, as it is encoded in its header. The clients of Python and C++ refuse some
-/// responses with more than 8 KiB of headers.
+/// Maximum length of a message after header encoding, in bytes. The Python and C++ gRPC clients reject some responses
+/// with more than 8 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 6_000;
-/// The same for the type of an exception.
+/// Maximum length of an exception type in its header, in bytes.
 const EXCEPTION_BYTES_MAX: usize = 256;
 
-/// The length of a character in the header of a message. Most special characters are encoded as `%` and two digits for
-/// each byte.
+/// Returns a character's length in the `grpc-message` header, which percent-encodes most special characters.
 fn encoded_len(character: char) -> usize {
     match character {
         '"' | '#' | '%' | '<' | '>' | '`' | '?' | '{' | '}' => 3,
@@ -342,7 +343,8 @@ fn fitting_len(characters: impl Iterator<Item = char>, bytes_max: usize) -> usiz
     characters.take_while(fits).map(char::len_utf8).sum()
 }
 
-/// Shortens a message that quotes a long input. The beginning and the end remain, because the hint is at the end.
+/// Cuts the middle out of an overlong message, usually one that quotes a long input. The end is kept, because it has
+/// the hint.
 fn shorten(message: String) -> String {
     if fitting_len(message.chars(), MESSAGE_BYTES_MAX) == message.len() {
         return message;
@@ -357,7 +359,7 @@ fn shorten(message: String) -> String {
     )
 }
 
-/// A status with metadata: the kind of the error, and whether the request may have taken effect.
+/// Builds a status whose metadata has the error's kind, and whether the request may have taken effect.
 pub(crate) fn marked_status(
     code: Code,
     kind: ErrorKind,
@@ -373,19 +375,19 @@ pub(crate) fn marked_status(
     status
 }
 
-/// A status from [`marked_status`], with a reason.
+/// Adds a reason to a status from [`marked_status`].
 pub(crate) fn with_reason(mut status: Status, reason: Reason) -> Status {
     let reason = MetadataValue::from_static(reason.name());
     status.metadata_mut().insert(headers::REASON, reason);
     status
 }
 
-/// The status for a request that this node does not serve now.
+/// Builds the status for a request that this node can't serve right now.
 pub(crate) fn unavailable(reason: impl Into<String>) -> Status {
     Failure::Unavailable(reason.into()).into_status()
 }
 
-/// A status as a page of plain text, with the hint in a line of its own.
+/// Renders a status as plain text, with the hint on its own line.
 pub(crate) fn plain_page(status: &Status) -> String {
     match wording::split_hint(status.message()) {
         (message, Some(hint)) => format!("{message}\nhint: {hint}\n"),
@@ -393,19 +395,19 @@ pub(crate) fn plain_page(status: &Status) -> String {
     }
 }
 
-/// The kind of the error in a status from [`marked_status`]. `None` if this release does not know it.
+/// Reads the error kind from a status. Returns `None` if it is missing, or unknown to this release.
 pub(crate) fn error_kind(status: &Status) -> Option<ErrorKind> {
     ErrorKind::from_name(status.metadata().get(headers::ERROR_KIND)?.to_str().ok()?)
 }
 
-/// Whether the request may have taken effect, from a status from [`marked_status`].
+/// Reads from a status whether the request may have taken effect. Returns `None` if it doesn't say.
 pub(crate) fn maybe_done(status: &Status) -> Option<bool> {
     Some(status.metadata().get(headers::DONE)? == "maybe")
 }
 
-/// The status of a call whose last attempt did not run, although an earlier one may have run.
+/// Builds the status for a call whose last attempt didn't run, but whose earlier attempt may have.
 pub(crate) fn after_lost_attempt(last: &Status) -> Status {
-    // The hint says that the call did not run.
+    // Drop the hint, which says that the call didn't run.
     let reason = wording::without_hint(last.message());
     let message = format!(
         "{reason}; an earlier attempt of the call may have run; hint: check whether it did, or retry if running it twice is safe"
@@ -421,7 +423,7 @@ fn maybe_done_with(old: &Status, message: String) -> Status {
     status
 }
 
-/// Rejects a text in a request that is too long.
+/// Fails if a request's string field is longer than `bytes_max`.
 pub(crate) fn check_length(
     field: impl Display,
     text: &str,
@@ -435,7 +437,7 @@ pub(crate) fn check_length(
     }
 }
 
-/// The stored answer belongs to a different kind of request with the same request id.
+/// The error for a request id whose stored answer belongs to a different kind of request.
 pub(crate) fn request_id_reused() -> Failure {
     let message = "the request id was already used for a different kind of request; \
                    hint: use a new id for each request";
@@ -446,7 +448,7 @@ pub(crate) fn request_id_reused() -> Failure {
 mod tests {
     use super::*;
 
-    /// The length of a message in its header.
+    /// Returns a message's length after header encoding.
     fn header_len(message: &str) -> usize {
         let status = marked_status(Code::Unknown, ErrorKind::Tool, true, message);
         let response = status.into_http::<()>();
@@ -477,7 +479,7 @@ mod tests {
         assert_eq!(shorten(longest.clone()), longest);
     }
 
-    /// The headers of a failure: the missing object, the limit and the time until a retry.
+    /// Returns a status's detail headers: the missing object, the limit and the retry delay.
     fn data(status: &Status) -> [&str; 3] {
         let value = |name| {
             status
@@ -519,7 +521,7 @@ mod tests {
     #[test]
     fn a_full_queue_of_the_leader_names_its_limit() {
         let text = "2 writes are waiting, the limit propose_queue_max; hint: back off and retry";
-        // A leader of an earlier release sends only this text.
+        // A leader on an older release sends only the text, without details.
         let mut rejection = Rejection::exhausted(text);
         rejection.known_details = None;
         let status = Failure::from(ProposeError::Exhausted(rejection)).into_status();

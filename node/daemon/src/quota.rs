@@ -1,8 +1,8 @@
-//! A limit that a single user can fill, but can't use to lock other users out.
+//! A shared limit that one user can fill, but can't use to lock other users out.
 //!
-//! There is a reserve above the limit. A user may draw on it while holding fewer units than the reserve has left. A
-//! user who has filled the limit therefore gets none of it, the next user up to half, the third half of the rest, and
-//! so on. Nothing is ever taken away.
+//! Above the limit, there is a reserve. A user may draw on it while holding fewer units than the reserve has left. So a
+//! user who has filled the limit gets none of it, the next user gets up to half, the third gets half of the rest, and
+//! so on. Permits are never revoked.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ pub(crate) struct QuotaPermit {
 }
 
 impl Quota {
-    /// The reserve is an eighth of the limit.
+    /// Creates a quota whose reserve is an eighth of `max`.
     pub(crate) fn new(max: usize) -> Arc<Self> {
         Self::with_reserve(max, max.div_ceil(8))
     }
@@ -63,7 +63,7 @@ impl Quota {
 }
 
 impl QuotaPermit {
-    /// The limit of the quota, without its reserve.
+    /// Returns the quota's limit, excluding its reserve.
     pub(crate) fn limit(&self) -> usize {
         self.quota.max
     }

@@ -1,4 +1,5 @@
-//! Reads the items of a job from the node that runs it.
+//! Streams the items that a job yields from the node that runs it. After a broken connection, the stream resumes where
+//! it left off.
 
 use std::time::Duration;
 
@@ -11,14 +12,15 @@ use tonic::{Code, Status};
 
 use super::Peers;
 
-/// The pause after a failed request.
+/// The delay before retrying a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a batch may wait for its reader. Unread data uses up the flow-control window that all streams of a
-/// connection share.
+/// How long a batch may wait for its reader before the stream is closed. Unread data uses up the flow-control window
+/// that all streams on a connection share.
 const STALL_MAX: Duration = Duration::from_millis(100);
 
 impl Peers {
-    /// The batches of an attempt on another node, across broken connections. Ends if that node's release keeps no items.
+    /// Streams an attempt's item batches from another node, reconnecting as needed. Ends if that node runs a release
+    /// that doesn't buffer items.
     pub(crate) fn read_items(
         &self,
         node: u64,
@@ -40,7 +42,8 @@ impl Peers {
         })
     }
 
-    /// Forwards batches, and advances the request. Returns once a reader that has stalled reads again.
+    /// Forwards batches to `sender`, and advances `request` past them. If the reader stalls, closes the stream and
+    /// returns `Ok` once the reader resumes.
     async fn forward_items(
         &self,
         node: u64,

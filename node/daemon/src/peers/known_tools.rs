@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use prost::Message as _;
 use snakepit_proto::peer::CapacityResponse;
 
-/// Sets the digest of the tools in a report. Leave them out if the other node knows this digest.
+/// Sets a report's tools digest, and removes the tools if the requesting node already has that digest.
 pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
     let mut hasher = DefaultHasher::new();
     for pool in &report.pools {
@@ -15,14 +15,14 @@ pub(crate) fn omit_if_known(report: &mut CapacityResponse, known_digest: u64) {
             spec.encode_to_vec().hash(&mut hasher);
         }
     }
-    // Nodes of earlier releases send 0.
+    // 0 is reserved for older releases, which send no digest.
     report.tools_digest = hasher.finish().max(1);
     if report.tools_digest == known_digest {
         report.pools.iter_mut().for_each(|pool| pool.tools.clear());
     }
 }
 
-/// Takes the tools from the previous report if the new one has left them out.
+/// Copies the tools from the previous report if the new one omits them.
 pub(super) fn restore(report: &mut CapacityResponse, previous: CapacityResponse) {
     if report.tools_digest != 0 && report.tools_digest == previous.tools_digest {
         for (pool, previous) in report.pools.iter_mut().zip(previous.pools) {

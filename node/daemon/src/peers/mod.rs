@@ -1,4 +1,5 @@
-//! The other nodes of the cluster: polls the tools and load of their workers, and forwards calls to them.
+//! Tracks the other nodes of the cluster: polls their tools and worker load, and forwards calls to them. Load figures
+//! are estimates, based on each node's last report and the calls sent since.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -38,10 +39,10 @@ use self::requests::with_timeout;
 use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::locks::Locked as _;
 
-/// Pause between requests for a node's capacity.
+/// How often to poll each node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum wait for a node's capacity or the state of a call. A node that does not report its capacity gets only the
-/// calls of sessions that are bound to its workers.
+/// The timeout for capacity polls and call state requests. A node that misses a poll only gets calls from sessions that
+/// are bound to its workers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// For this long, a node that doesn't report is assumed to be busy rather than down.
 const LATE_MAX: Duration = Duration::from_secs(5);
@@ -53,48 +54,48 @@ struct Peer {
     client: CallsClient<WholeRequests<PeerChannel>>,
     keys: KeysClient<PeerChannel>,
     releases: ReleasesClient<PeerChannel>,
-    /// For the items of jobs. There are several, because a connection carries only 1,024 requests.
+    /// Separate connections for job items. There are several, because each carries at most 1,024 concurrent requests.
     items: [CallsClient<PeerChannel>; 4],
     load: Mutex<PeerLoad>,
 }
 
-/// What this node knows about the load of another one.
+/// This node's view of a peer's load.
 #[derive(Debug, Default)]
 struct PeerLoad {
-    /// The last report of the node. `None` if it did not respond the last request.
+    /// The peer's last report. `None` if it didn't answer the last poll.
     report: Option<CapacityResponse>,
-    /// Number of unfinished calls that this node has sent since the last poll.
+    /// The number of unfinished calls sent to the peer since the last poll.
     new_calls: u32,
-    /// Number of unfinished calls that this node has sent to selected workers, by worker id.
+    /// The number of unfinished calls sent to specific workers, by worker id.
     worker_calls: HashMap<String, u32>,
-    /// Number of finished polls, including those without a response.
+    /// The number of completed polls, including failed ones.
     polls: u64,
-    /// While the node does not respond: since when, and its last report.
+    /// While the peer is unresponsive: when that started, and its last report.
     unresponsive: Option<(Instant, CapacityResponse)>,
-    /// How often the node has stopped responding.
+    /// How many times the peer has become unresponsive.
     outages: u64,
 }
 
 impl PeerLoad {
-    /// The last report about a pool.
+    /// Returns a pool's entry in the last report.
     fn pool(&mut self, name: &str) -> Option<&mut PoolCapacity> {
         let mut pools = self.report.as_mut()?.pools.iter_mut();
         pools.find(|pool| pool.name == name)
     }
 
-    /// The last report of a node that has only just stopped responding.
+    /// Returns the last report of a peer that stopped responding less than [`LATE_MAX`] ago.
     fn late_report(&self) -> Option<&CapacityResponse> {
         let (since, report) = self.unresponsive.as_ref()?;
         (since.elapsed() < LATE_MAX).then_some(report)
     }
 }
 
-/// A call that this node has sent to another one. When it ends, its slot counts as free without waiting for a poll.
+/// A guard for a call in flight to a peer. Dropping it counts the slot as free, without waiting for the next poll.
 #[derive(Debug)]
 struct SentCall {
     peer: Arc<Peer>,
     pool: String,
-    /// The selected worker; empty means any.
+    /// The target worker, or empty for any.
     worker: String,
     /// The value of [`PeerLoad::polls`] when the call was sent.
     polls: u64,
@@ -126,7 +127,7 @@ impl Drop for SentCall {
         if load.polls == self.polls {
             load.new_calls -= 1;
         } else if let Some(pool) = load.pool(&self.pool) {
-            // The node sent its last report during the call, so the report does not count this slot as free.
+            // The last report arrived during the call, so it counts this slot as busy.
             pool.free = (pool.free + 1).min(pool.slots);
             let is_selected = |worker: &&mut WorkerCapacity| worker.id == self.worker;
             if let Some(worker) = pool.workers.iter_mut().find(is_selected) {
@@ -147,7 +148,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Polls the capacity of all other members of the group. Follows changes of the membership until `stop`.
+    /// Starts polling the capacity of all other members, and follows membership changes until `stop`.
     pub fn start(group: &Group, message_bytes_max: usize, stop: &CancellationToken) -> Self {
         let peers = Self::default();
         let (group, this) = (group.clone(), peers.clone());
@@ -180,7 +181,7 @@ impl Peers {
         *self.peers.locked() = peers;
     }
 
-    /// Creates the clients for a node, and starts to poll its capacity.
+    /// Creates the clients for a node, and starts polling its capacity.
     fn connect(&self, group: &Group, member: &MemberStatus, message_bytes_max: usize) -> Arc<Peer> {
         let channel = group.channel_to(member.id, &member.address);
         let peer = Arc::new(Peer {
@@ -199,12 +200,12 @@ impl Peers {
         peer
     }
 
-    /// Waits until the capacity of a node has been polled.
+    /// Waits until a poll of any node completes.
     pub async fn wait_for_poll(&self) {
         self.polled.notified().await;
     }
 
-    /// Calls `read` with the last report about each pool on the other nodes, and returns the results.
+    /// Calls `read` with the last report of each pool on the other nodes, and collects the results.
     fn read_pools<T: IntoIterator>(
         &self,
         mut read: impl FnMut(u64, &PeerLoad, &PoolCapacity) -> T,
@@ -226,8 +227,8 @@ impl Peers {
         self.read_pools(read).into_iter().next()
     }
 
-    /// Number of free slots of a pool on the other nodes. Nodes where calls wait for the pool do not count, nor do
-    /// those that cannot run `tool`.
+    /// Counts a pool's free slots on the other nodes. Excludes nodes where calls are queued for the pool, and nodes
+    /// that can't run `tool`.
     pub fn free_slots(&self, name: &str, tool: Option<&str>) -> usize {
         let free_slots = self.read_pools(|_, load, pool| {
             let runs =
@@ -238,7 +239,7 @@ impl Peers {
         free_slots.into_iter().sum()
     }
 
-    /// Reads each tool of each pool on the other nodes, without copying it.
+    /// Visits every tool of every pool on the other nodes, without cloning.
     pub fn read_tools(&self, mut read: impl FnMut(KnownTool<'_>)) {
         self.read_pools(|node, _, pool| {
             for spec in &pool.tools {
@@ -253,7 +254,7 @@ impl Peers {
         });
     }
 
-    /// Reads each pool on the other nodes that has a tool: the one called `name`; empty means all.
+    /// Maps `read` over the pools on other nodes that provide `tool`. A nonempty `name` selects only that pool.
     pub fn providers<T>(&self, tool: &str, name: &str, read: impl Fn(Provider<'_>) -> T) -> Vec<T> {
         self.read_pools(|_, _, pool| {
             let is_selected = (name.is_empty() || pool.name == name) && offers(pool, tool);
@@ -267,22 +268,23 @@ impl Peers {
         })
     }
 
-    /// The pools whose first worker is starting on another node.
+    /// Returns the pools whose first worker is still starting on another node.
     pub fn starting(&self) -> Vec<StartingPool> {
         self.read_pools(|_, _, pool| StartingPool::of_report(pool))
     }
 
-    /// The names of the pools whose tools another node knows.
+    /// Returns the names of the pools for which another node reports tools.
     pub fn with_tools(&self) -> Vec<String> {
         self.read_pools(|_, _, pool| (!pool.tools.is_empty()).then(|| pool.name.clone()))
     }
 
-    /// The pools of the other nodes, except offers, and whether each has a worker there.
+    /// Returns the other nodes' pools, excluding offers, and whether each has a worker there.
     pub fn served_pools(&self) -> Vec<(String, bool)> {
         self.read_pools(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
     }
 
-    /// Waits until no other node is draining. Each check waits for new reports, because nodes may be stopped together.
+    /// Waits until no other node is draining. Each check waits for fresh reports, because several nodes may be stopped
+    /// at once.
     pub async fn wait_until_none_drains(&self) {
         let is_draining = |peer: &Arc<Peer>| {
             let load = peer.load.locked();
@@ -297,20 +299,20 @@ impl Peers {
         }
     }
 
-    /// Whether each node was asked for its pools at least once.
+    /// Whether every node has been polled at least once.
     pub fn are_polled(&self) -> bool {
         self.all().values().all(|peer| peer.load.locked().polls > 0)
     }
 
-    /// The address of a node for MCP clients and browsers; `None` if the node does not respond.
+    /// Returns a node's web address, or `None` if the node is unresponsive.
     pub fn web_address(&self, node: u64) -> Option<String> {
         let peer = self.peer(node).ok()?;
         let load = peer.load.locked();
         Some(load.report.as_ref()?.web_address.clone())
     }
 
-    /// The load of the other nodes' pools that offer a tool: their last reports, plus all calls that were sent to them
-    /// since then.
+    /// Returns the load of the other nodes' pools that provide `tool`, based on their last reports and the calls sent
+    /// since.
     pub fn loads(&self, tool: &str) -> Vec<Load> {
         self.read_pools(|node, load, pool| {
             offers(pool, tool).then(|| Load {
@@ -326,7 +328,7 @@ impl Peers {
         })
     }
 
-    /// The first node that runs a pool.
+    /// Returns the first node that runs a pool.
     pub fn node_with_pool(&self, name: &str) -> Option<u64> {
         self.find_pool(|node, _, pool| (pool.name == name).then_some(node))
     }
@@ -336,7 +338,7 @@ impl Peers {
         self.find_pool(|_, _, pool| Affinity::named(&pool.affinity).filter(|_| pool.name == name))
     }
 
-    /// The workers of a pool on the other nodes, each with its node.
+    /// Returns a pool's workers on the other nodes: node id, worker id, and whether the worker is busy.
     pub fn workers(&self, name: &str) -> Vec<(u64, String, Busy)> {
         self.read_pools(|node, load, pool| {
             let busy = |worker: &WorkerCapacity| match load.worker_calls.get(&worker.id) {
@@ -350,7 +352,7 @@ impl Peers {
         })
     }
 
-    /// Records that a pool has no free slot, because its node sent a call back. Valid until the next report.
+    /// Marks a pool as full until the next report, because its node rejected a call as busy.
     pub fn mark_full(&self, node: u64, pool: &str) {
         if let Ok(peer) = self.peer(node)
             && let Some(pool) = peer.load.locked().pool(pool)
@@ -359,7 +361,7 @@ impl Peers {
         }
     }
 
-    /// Removes a worker that has ended from the last report of its node.
+    /// Removes a worker that has exited from its node's last report.
     pub fn remove_worker(&self, node: u64, pool: &str, worker_id: &str) {
         if let Ok(peer) = self.peer(node)
             && let Some(pool) = peer.load.locked().pool(pool)
@@ -368,13 +370,13 @@ impl Peers {
         }
     }
 
-    /// Whether a node responded to the last request for its capacity.
+    /// Whether a node answered the last capacity poll.
     pub fn is_reachable(&self, node: u64) -> bool {
         self.peer(node)
             .is_ok_and(|peer| peer.load.locked().report.is_some())
     }
 
-    /// Whether a node had a tool until a moment ago, when it stopped responding. `name` selects a pool; empty means any.
+    /// Whether a node that only just became unresponsive provided `tool`. A nonempty `name` selects only that pool.
     pub fn recently_had_tool(&self, tool: &str, name: &str) -> bool {
         let has_tool =
             |pool: &PoolCapacity| (name.is_empty() || pool.name == name) && offers(pool, tool);
@@ -385,7 +387,7 @@ impl Peers {
         })
     }
 
-    /// A number that changes when a node stops responding or leaves the cluster.
+    /// Returns a number that changes when a node becomes unresponsive or leaves the cluster.
     pub fn outages(&self) -> u64 {
         self.all()
             .values()
@@ -433,7 +435,7 @@ impl Peers {
     }
 }
 
-/// Polls the capacity of a node until the node is removed from [`Peers`].
+/// Polls a node's capacity until it is removed from [`Peers`].
 async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
     while let Some(peer) = peer.upgrade() {
         let mut client = peer.client.clone();
@@ -469,8 +471,8 @@ fn offers(pool: &PoolCapacity, tool: &str) -> bool {
     pool.tools.iter().any(matches)
 }
 
-/// The error of a call to another node. An error that the node itself returned stays unchanged. An error of the
-/// connection says whether the call may have run.
+/// Converts the error of a forwarded call. The remote node's own errors pass through unchanged, and connection errors
+/// say whether the call may have run.
 fn call_error(node: u64, status: Status) -> Status {
     if status.metadata().contains_key(headers::ERROR_KIND) || status.code() == Code::Unimplemented {
         return status;

@@ -1,4 +1,4 @@
-//! Short requests to other nodes: about subject keys, releases, running calls and advisory leases.
+//! Unary requests to other nodes, about subject keys, releases, running calls and advisory leases.
 
 use std::time::Duration;
 
@@ -16,21 +16,22 @@ use tonic::{Code, Status};
 
 use super::{Peers, RESPONSE_TIMEOUT};
 
-/// Maximum number of keys that are read with one request.
+/// Maximum number of keys fetched per request.
 pub(crate) const KEYS_PER_REQUEST_MAX: usize = 256;
-/// Maximum wait for the response to a request about a key.
+/// The timeout for key requests.
 const KEY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of requests to delete a key on a node, and the pause between two of them.
+/// How many times to ask a node to delete a key, and the delay between attempts.
 const DROP_ATTEMPTS_MAX: u32 = 20;
 const DROP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// For a plan, the node must run Python.
+/// The timeout for planning a release, which allows for running Python.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node that installs a release and starts workers is busy, and must not be taken for one that is down.
+/// The timeout for rollout progress. A node that is busy installing a release and starting workers must not be mistaken
+/// for one that is down.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
-    /// Stores the key of a subject on another node.
+    /// Stores a subject's key on another node.
     pub async fn put_key(&self, node: u64, key: &[u8]) -> Result<(), Status> {
         let key = bytes::Bytes::copy_from_slice(key);
         let request = PutKeyRequest { key };
@@ -40,7 +41,7 @@ impl Peers {
             .map(drop)
     }
 
-    /// Reads those of these keys from another node that it has.
+    /// Fetches whichever of these keys another node has.
     pub async fn get_keys(&self, node: u64, ids: &[KeyId]) -> Result<Vec<bytes::Bytes>, Status> {
         let key_ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
         let mut client = self.keys_client(node)?;
@@ -48,7 +49,7 @@ impl Peers {
             key_ids: key_ids.clone(),
         };
         match with_timeout(KEY_TIMEOUT, client.get_keys(request)).await {
-            // Earlier releases give one key at a time.
+            // Older releases only serve one key per request.
             Err(status) if status.code() == Code::Unimplemented => {}
             result => return Ok(result?.keys),
         }
@@ -60,7 +61,7 @@ impl Peers {
         Ok(keys)
     }
 
-    /// Deletes the key of an erased subject on another node. Returns whether that node confirms that the key is gone.
+    /// Deletes an erased subject's key on another node. Returns whether that node confirmed the deletion.
     pub async fn drop_key(&self, node: u64, key_id: &KeyId) -> bool {
         let Ok(mut client) = self.keys_client(node) else {
             return false;
@@ -78,7 +79,7 @@ impl Peers {
         false
     }
 
-    /// `None` if the node does not respond.
+    /// Asks a node for its progress in a rollout. Returns `None` if it doesn't respond.
     pub(crate) async fn rollout_progress(
         &self,
         node: u64,
@@ -93,7 +94,7 @@ impl Peers {
         with_timeout(PROGRESS_TIMEOUT, request).await.ok()
     }
 
-    /// The plan of the first node that can run the pool.
+    /// Asks each reachable node in turn to plan a release, and returns the first plan.
     pub(crate) async fn plan_release(
         &self,
         request: &PlanReleaseRequest,
@@ -109,12 +110,12 @@ impl Peers {
         None
     }
 
-    /// Whether a node has accepted or runs a call that has not ended. `None` if the node does not respond.
+    /// Whether a node has an unfinished call with this id, queued or running. Returns `None` if it doesn't respond.
     pub async fn has_call(&self, node: u64, call_id: &str) -> Option<bool> {
         Some(self.call_state(node, call_id, false).await?.known)
     }
 
-    /// What a node knows about a call. `None` if the node does not respond.
+    /// Asks a node for a call's state. Returns `None` if it doesn't respond.
     pub async fn call_state(
         &self,
         node: u64,
@@ -129,7 +130,7 @@ impl Peers {
         self.ask_call_state(node, request).await
     }
 
-    /// The ids of the jobs that a node has claimed but not started. Empty if the node does not respond.
+    /// Returns the ids of the jobs that a node has claimed but not started. Empty if it doesn't respond.
     pub async fn unstarted_jobs(&self, node: u64) -> Vec<String> {
         let request = CallStateRequest {
             with_unstarted_jobs: true,

@@ -1,6 +1,7 @@
-//! Makes the request for a tool from its arguments in JSON.
+//! Builds a tool call request from JSON arguments.
 //!
-//! The arguments stay one text, which is replaced if something changes. So they are in memory at most three times.
+//! The arguments stay in a single buffer that is replaced on each change, so at most three copies are in memory at
+//! once.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -14,10 +15,10 @@ use crate::markers;
 use crate::schema::{Checker, Tidy, tidy};
 use crate::text::{Edits, Text};
 
-/// Maximum number of arguments of a call. Each needs about 200 bytes, however short it is.
+/// Maximum number of arguments per call. Each has about 200 bytes of overhead, however short it is.
 const ARGUMENTS_MAX: usize = 10_000;
 
-/// The text of a JSON object.
+/// A call's arguments, as the text of a JSON object.
 pub struct Arguments(pub Bytes);
 
 impl Arguments {
@@ -26,14 +27,14 @@ impl Arguments {
         Text::trusted(std::str::from_utf8(&self.0).unwrap_or("{}"))
     }
 
-    /// Replaces the arguments, if there is a new text.
+    /// Replaces the arguments with `changed`, if it is `Some`.
     pub fn update(&mut self, changed: Option<String>) {
         if let Some(text) = changed {
             self.0 = text.into();
         }
     }
 
-    /// See [`tidy`]. Returns whether a key looks like a marker.
+    /// Normalizes the arguments with [`tidy`]. Returns whether any key looks like a marker.
     pub fn tidy(&mut self) -> Result<bool, String> {
         if self.text().members().nth(ARGUMENTS_MAX).is_some() {
             let problem = format!(
@@ -59,7 +60,7 @@ impl Arguments {
         self.update(edits.finish());
     }
 
-    /// A request with only these arguments, which the checker has accepted.
+    /// Builds a request that contains only these arguments. `checker` must already have accepted them.
     pub fn into_request(
         mut self,
         checker: &Checker,
@@ -78,7 +79,8 @@ impl Arguments {
     }
 }
 
-/// A value keeps its text, so that maps keep their order. Bytes are a payload.
+/// Converts a JSON value to a parameter and its binary payload. The text is kept verbatim, which preserves key order. A
+/// bytes marker is decoded into the payload.
 pub fn parameter(value: Text<'_>) -> (Any, Bytes) {
     let any = |name: &str, text: &str| Any {
         type_url: format!("{TYPE_URL_PREFIX}{name}"),

@@ -1,5 +1,5 @@
-//! Converts an embedding or a tensor in JSON to an array. A tree of all elements would need thirty times the size of their
-//! text.
+//! Converts a JSON embedding or tensor to a binary array. It works in batches, because a tree of all elements would
+//! take thirty times the memory of their text.
 
 use bytes::Bytes;
 use jsonschema::JsonType;
@@ -10,9 +10,9 @@ use snakepit_proto::values::TYPE_URL_PREFIX;
 
 use crate::text::Text;
 
-/// Number of elements that are converted at once.
+/// Number of elements per batch.
 const BATCH: usize = 4_096;
-/// Maximum size of the text of a shape, in bytes.
+/// Maximum length of a shape's JSON text, in bytes.
 const SHAPE_BYTES_MAX: usize = 4_096;
 
 /// Like [`parse`], but returns a raw value and its payload.
@@ -30,7 +30,8 @@ pub fn raw(
     Ok((any, data.into()))
 }
 
-/// Read a list, or a map with `shape` and `data`. `room` is what remains of `change_bytes_max`.
+/// Parses a list, or an object with `shape` and `data`. The array's size is deducted from `room`, the remaining budget
+/// of `change_bytes_max`.
 pub fn parse(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Result<Array, Rejection> {
     let invalid = |problem: &str| {
         Rejection::invalid(format!(
@@ -49,7 +50,7 @@ pub fn parse(value: Text<'_>, dtype: Option<&str>, room: &mut u64) -> Result<Arr
         }
         _ => return Err(invalid("a tensor needs a shape and data")),
     };
-    // No valid element contains one of these characters.
+    // Splitting flattens nested lists, and is safe because no valid element contains these characters.
     let parts = data.as_str().split(['[', ',', ']']).map(str::trim);
     let mut elements = parts.filter(|part| !part.is_empty());
     let own = value.get("dtype").filter(|own| !own.is_null());

@@ -1,7 +1,7 @@
-//! Finds the blocks of content in the value of a tool: those of a `Content`, and those of the MCP SDK for Python.
+//! Finds the MCP content blocks in a tool's result, whether they come from a `Content` or from the MCP Python SDK.
 //!
-//! Objects of the SDK arrive as maps with all their fields. Some of these are null, and some have names that only Python
-//! uses, so they differ from ordinary maps.
+//! SDK objects arrive as maps with all of their fields. Null fields and Python-only field names distinguish them from
+//! ordinary maps.
 
 use jsonschema::JsonType;
 use serde_json::json;
@@ -10,7 +10,7 @@ use snakepit_machine::json::DEPTH_MAX;
 use crate::text::{Edits, Text};
 use crate::{digits, markers};
 
-/// The fields of the blocks and of the results of the SDK, in its releases 1 and 2.
+/// The fields of the SDK's block and result types, in its versions 1 and 2.
 const BLOCK_FIELDS: [&str; 14] = [
     "type",
     "text",
@@ -37,17 +37,17 @@ const RESULT_FIELDS: [&str; 7] = [
     "meta",
 ];
 
-/// Whether a value may have markers or blocks. Most have neither.
+/// A fast check for whether a value may contain markers or blocks. Most contain neither.
 pub fn may_be_special(value: &str) -> bool {
     value.contains(markers::PREFIX) || value.contains("\"meta\":")
 }
 
-/// The JSON of a content block with this text.
+/// Builds the JSON for a text block.
 pub fn text_block(text: &str) -> String {
     quoted_block(&json!(text).to_string())
 }
 
-/// The block with the content of a string, or with the JSON of any other value.
+/// Builds a text block from a string's content, or from the JSON of any other value.
 pub fn block_of(value: Text<'_>) -> String {
     match value.kind() {
         JsonType::String => quoted_block(value.as_str()),
@@ -59,18 +59,18 @@ fn quoted_block(string: &str) -> String {
     format!(r#"{{"text":{string},"type":"text"}}"#)
 }
 
-/// A whole result of the SDK or of FastMCP.
+/// A complete tool result from the SDK or FastMCP.
 pub struct SdkResult<'a> {
     /// The list of content blocks.
     pub blocks: Text<'a>,
-    /// The value for programs.
+    /// The structured content, if any.
     pub structured: Option<Text<'a>>,
     /// Whether the tool reports a failure.
     pub is_error: bool,
 }
 
 impl<'a> SdkResult<'a> {
-    /// `None` if the value has another shape.
+    /// Returns `None` if the value doesn't look like an SDK result.
     pub fn of(value: Text<'a>) -> Option<Self> {
         has_fields(value, &RESULT_FIELDS, &["meta"]).then_some(())?;
         let either = |one, other| value.get(one).or_else(|| value.get(other));
@@ -92,7 +92,8 @@ fn has_fields(map: Text<'_>, allowed: &[&str], required: &[&str]) -> bool {
         && required.iter().all(|name| map.get(name).is_some())
 }
 
-/// The blocks that a value itself stands for, if it does. The error says why one is not valid.
+/// Returns the blocks that this value represents, or `None` if it is an ordinary value. The error says why a block is
+/// invalid.
 pub fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
     if let Some(list) = value
         .get(markers::BLOCKS)
@@ -107,7 +108,8 @@ pub fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
             .is_some_and(|field| field.is_null() || field.kind() == JsonType::Object)
     };
     (is_map_or_null("annotations") && is_map_or_null("meta")).then_some(())?;
-    // A broken image would reach the model as a long text. Other maps may only look like blocks.
+    // Report a broken image or audio block, which would otherwise reach the model as a long string. Any other invalid
+    // block may be an ordinary map that only looks like one.
     let is_media = value.get("data").is_some()
         && value
             .get("type")
@@ -118,7 +120,7 @@ pub fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
     }
 }
 
-/// A block with the names of MCP and without nulls.
+/// Validates a block, renames its fields to their MCP names, and removes nulls.
 pub fn block(value: Text<'_>) -> Result<String, String> {
     let block = with_fields_of_mcp(value, true);
     let text = Text::trusted(&block);
@@ -175,20 +177,22 @@ fn with_fields_of_mcp(map: Text<'_>, is_block: bool) -> String {
     format!("{{{}}}", fields.map(field).collect::<Vec<_>>().join(","))
 }
 
-/// The value in plain JSON. Blocks in it stay as they are.
+/// Converts a value to plain JSON, leaving any blocks in place.
 pub fn without_markers(value: Text<'_>) -> String {
     let plain = Plain::of(value, None).ok().flatten();
     plain.unwrap_or_else(|| value.as_str().to_owned())
 }
 
-/// Replaces bytes by their text in Base64, floats that JSON lacks by null, and escaped keys by the original ones.
+/// Rewrites a value as plain JSON: bytes become Base64 strings, non-finite floats become null, and escaped keys are
+/// restored.
 pub struct Plain<'a> {
     edits: Edits<'a>,
     blocks: Option<&'a mut Vec<String>>,
 }
 
 impl<'a> Plain<'a> {
-    /// The new text, if there is one. With `blocks`, these move there, and a text with their numbers takes their place.
+    /// Returns the rewritten text, or `None` if nothing changed. If `blocks` is given, content blocks are moved into it
+    /// and replaced with numbered placeholders.
     pub fn of(
         value: Text<'a>,
         blocks: Option<&'a mut Vec<String>>,

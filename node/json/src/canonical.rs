@@ -1,7 +1,7 @@
-//! One spelling for equal JSON, so that the digests of two requests are equal if their values are: no white space, sorted
-//! keys, only the necessary escapes, and one notation for floats. Integers stay, because tools tell `1` from `1.0`.
+//! Canonicalizes JSON, so that requests with equal values have equal digests: no whitespace, sorted keys, minimal
+//! escapes, and a single notation for floats. Integers are left alone, because tools distinguish `1` from `1.0`.
 //!
-//! The log keeps such digests, so this form must stay the same in all releases.
+//! The log stores these digests, so the canonical form must never change between releases.
 
 use std::borrow::Cow;
 
@@ -11,14 +11,14 @@ use snakepit_machine::json::DEPTH_MAX;
 
 use crate::text::Text;
 
-/// The canonical form of a text. `None` if it is not JSON.
+/// Returns the canonical form of `json`, or `None` if it is invalid.
 pub fn text(json: &[u8]) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(json.len());
     write(Text::parse(json).ok()?, 0, &mut output)?;
     Some(output)
 }
 
-/// The content of a value in canonical form. Bytes stay as they are, even if they look like JSON.
+/// Returns a value's content in canonical form. Binary values are unchanged, even if they look like JSON.
 pub fn content(any: &Any) -> Cow<'_, [u8]> {
     let is_binary = ["bytes", "binary", "BytesValue"].map(|name| any.type_url.ends_with(name));
     let canonical = (!is_binary.contains(&true)).then(|| text(&any.value));
@@ -27,7 +27,7 @@ pub fn content(any: &Any) -> Cow<'_, [u8]> {
         .map_or(Cow::Borrowed(&any.value), Cow::Owned)
 }
 
-/// Put values into canonical form.
+/// Canonicalizes values in place.
 pub fn rewrite<'a>(values: impl IntoIterator<Item = &'a mut Any>) {
     for any in values {
         if let Cow::Owned(canonical) = content(any) {
@@ -52,7 +52,7 @@ fn write(value: Text<'_>, depth: usize, output: &mut Vec<u8>) -> Option<()> {
                 .members()
                 .map(|(key, value)| Some((key.string()?, value)));
             let mut members = members.collect::<Option<Vec<_>>>()?;
-            // The values of a repeated key keep their order, because the last one counts.
+            // The sort must be stable, because the last of several duplicate keys wins.
             members.sort_by(|(one, _), (other, _)| one.cmp(other));
             output.push(b'{');
             for (index, (key, value)) in members.into_iter().enumerate() {
@@ -74,7 +74,7 @@ fn write(value: Text<'_>, depth: usize, output: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// The value of a number with a fraction or an exponent.
+/// Parses a number that has a fraction or an exponent.
 fn float(text: &str) -> Option<f64> {
     let number: f64 = text.parse().ok()?;
     (text.contains(['.', 'e', 'E']) && number.is_finite()).then_some(number)

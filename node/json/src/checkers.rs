@@ -1,4 +1,4 @@
-//! Keeps the compiled schemas of tools, and runs checks so that none can stop the node.
+//! Caches compiled tool schemas, and runs checks with bounded time and threads, so that no check can stall the node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -12,19 +12,19 @@ use tonic::Status;
 use crate::schema::Checker;
 use crate::schema::budget::{Budget, STACK_BYTES_MAX};
 
-/// If the schemas need more memory, or if there are more, all are dropped.
+/// The cache is cleared when it exceeds this size or reaches this number of schemas.
 const KEPT_BYTES_MAX: usize = 256 << 20;
 const KEPT_MAX: usize = 4_096;
-/// Larger arguments and schemas always get a thread.
+/// Larger arguments and schemas are always checked on a dedicated thread.
 const QUICK_BYTES_MAX: usize = 16 << 10;
-/// Maximum number of threads for all checks, and for those of one schema. So one tool cannot take all.
+/// Maximum number of check threads, in total and per schema. The second limit keeps one tool from taking them all.
 const THREADS_MAX: usize = 16;
 const SCHEMA_THREADS_MAX: usize = 4;
 
 /// A cache of compiled schemas, and the threads that run expensive checks.
 #[derive(Debug)]
 pub struct Checkers {
-    /// By the hash of their text.
+    /// Keyed by the hash of the schema's text.
     kept: Mutex<HashMap<blake3::Hash, Arc<Schema>>>,
     threads: Arc<Semaphore>,
     time_limit: Duration,
@@ -43,13 +43,13 @@ impl Schema {
     }
 
     fn bytes(&self) -> usize {
-        // Lists of choices are kept as trees.
+        // `enum` values are kept as parsed trees, which are much larger than their text.
         32 * self.text_bytes + self.compiled().map_or(0, |checker| checker.bytes)
     }
 }
 
 impl Checkers {
-    /// An empty cache whose checks have this timeout.
+    /// Creates an empty cache. Checks time out after `time_limit`.
     pub fn new(time_limit: Duration) -> Self {
         Self {
             kept: Mutex::default(),
@@ -58,7 +58,7 @@ impl Checkers {
         }
     }
 
-    /// Run a check of arguments with this size. It gets its own thread unless it is short.
+    /// Runs `check` on arguments of size `bytes`. A cheap check runs inline, and any other on a dedicated thread.
     pub async fn run<T: Send + 'static>(
         &self,
         spec: &ToolSpec,
@@ -113,7 +113,8 @@ impl Checkers {
         schema
     }
 
-    /// The threads of the runtime have too small a stack, and the node would wait for them at its end.
+    /// Runs `work` on a new thread. Tokio's threads have too little stack, and the node would wait for them at
+    /// shutdown.
     async fn on_thread<T: Send + 'static>(
         &self,
         own_threads: Arc<Semaphore>,
@@ -123,7 +124,7 @@ impl Checkers {
         let permit = self.threads.clone().acquire_owned().await;
         let (sender, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("schema-check".into());
-        // If no thread starts, the sender is dropped.
+        // If the spawn fails, the sender is dropped, which is reported below.
         let _ = thread.stack_size(4 * STACK_BYTES_MAX).spawn(move || {
             let _permits = (own_permit, permit);
             let _ = sender.send(work());

@@ -1,6 +1,6 @@
-//! Base64 as clients write it: with either alphabet, with or without padding, and with white space.
+//! Lenient Base64 handling. Clients may use either alphabet, omit the padding, and include whitespace.
 
-/// Whether the text stands for bytes.
+/// Whether `text` is valid Base64 under these rules.
 pub fn is_base64(text: &str) -> bool {
     let (mut count, mut last) = (0_usize, 0_u8);
     for byte in text.as_bytes() {
@@ -15,7 +15,7 @@ pub fn is_base64(text: &str) -> bool {
         };
         count += 1;
     }
-    // The bits of the last digit that belong to no byte must be 0.
+    // The unused bits of the last digit must be 0.
     match count % 4 {
         0 => true,
         1 => false,
@@ -24,7 +24,7 @@ pub fn is_base64(text: &str) -> bool {
     }
 }
 
-/// Append the standard form of a text for which [`is_base64`] holds.
+/// Appends `text` as standard, padded Base64. It must satisfy [`is_base64`].
 pub fn push_standard(text: &str, output: &mut String) {
     let start = output.len();
     let (bytes, mut done) = (text.as_bytes(), 0);

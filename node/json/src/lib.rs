@@ -1,4 +1,7 @@
-//! The arguments and results of tools as plain JSON, for MCP and the HTTP API.
+//! Validates and converts tool arguments and results as plain JSON, for MCP and the HTTP API.
+//!
+//! Both arguments and schemas are untrusted. This crate therefore works on JSON text instead of parsed trees, and
+//! bounds the time and memory of every schema check.
 
 pub mod arguments;
 pub mod array;
@@ -13,5 +16,5 @@ pub mod results;
 pub mod schema;
 pub mod text;
 
-/// The key in the metadata of a call or job that tells its worker that the caller reads plain JSON. It is in no digest.
+/// The metadata key that tells a worker that the caller of a call or job reads plain JSON. Digests never include it.
 pub const READS_JSON: &str = "snakepit_reads_json";

@@ -1,16 +1,17 @@
-//! Inside the cluster, maps with special keys stand for bytes and for floats that JSON lacks (docs/reference/values.md). Callers
-//! of tools over HTTP send and get plain JSON, in which these keys mean nothing.
+//! *Markers* are maps with special keys, which represent bytes and non-finite floats inside the cluster (see
+//! `docs/reference/values.md`). HTTP callers send and receive plain JSON, where these keys have no special meaning and
+//! must be escaped.
 
-/// The special keys begin with this.
+/// The prefix of all marker keys.
 pub const PREFIX: &str = "__snakepit_";
-/// Ordinary keys that would be special begin with this instead.
+/// Replaces [`PREFIX`] in ordinary keys that would be mistaken for markers.
 const ESCAPED: &str = "__snakepit_=";
 pub const BYTES: &str = "__snakepit_bytes__";
 pub const FLOAT: &str = "__snakepit_float__";
-/// The key of a map with blocks of content, such as images.
+/// The marker key for content blocks, such as images.
 pub const BLOCKS: &str = "__snakepit_content__";
 
-/// The key that stands for a key of a client, if it is another one.
+/// Escapes a client's key. Returns `None` if it needs no escaping.
 pub fn escaped(key: &str) -> Option<String> {
     let is_special = [BYTES, FLOAT, BLOCKS].contains(&key) || key.starts_with(ESCAPED);
     is_special.then(|| key.replacen(PREFIX, ESCAPED, 1))

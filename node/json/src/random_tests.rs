@@ -1,6 +1,7 @@
-//! The configuration of property tests, here and in the daemon.
+//! Shared configuration for the property tests in this crate and the daemon.
 
-/// The settings of a property test. `SNAKEPIT_SEED` repeats a run, and `SNAKEPIT_ROUNDS` multiplies its cases.
+/// Returns a property test's configuration. `SNAKEPIT_SEED` reproduces a run, and `SNAKEPIT_ROUNDS` multiplies the
+/// number of cases.
 pub fn seeded(cases: u32) -> proptest::test_runner::Config {
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
     let seed = number("SNAKEPIT_SEED").unwrap_or_else(rand::random);

@@ -1,4 +1,5 @@
-//! The values in responses as JSON text, with their markers. Where they are JSON already, they keep their form.
+//! Converts tool results and stream chunks to JSON text, with markers intact. Values that are already JSON are passed
+//! through verbatim.
 
 use std::borrow::Cow;
 
@@ -9,7 +10,7 @@ use snakepit_proto::values::{BadValue, any_to_json, bytes_to_json};
 
 use crate::text::Text;
 
-/// A protobuf value, or its binary payload, as JSON text.
+/// Converts a protobuf value, or its binary payload, to JSON text.
 pub fn value_text<'a>(value: Option<&'a Any>, payload: &[u8]) -> Result<Cow<'a, str>, BadValue> {
     let own = value.filter(|any| !any.type_url.contains("google.protobuf") && payload.is_empty());
     match own.and_then(|any| Text::parse(&any.value).ok()) {
@@ -18,7 +19,7 @@ pub fn value_text<'a>(value: Option<&'a Any>, payload: &[u8]) -> Result<Cow<'a, 
     }
 }
 
-/// `None` if the chunk only marks the end of its stream.
+/// Converts a chunk to JSON text. Returns `None` if it only marks the end of its stream.
 pub fn chunk_text(chunk: &ToolChunk) -> Option<Cow<'_, str>> {
     let data = &chunk.data;
     if data.is_empty() && chunk.is_final {

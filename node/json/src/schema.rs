@@ -1,7 +1,8 @@
-//! Checks values against the JSON Schema of a tool. The crate `jsonschema` decides what is valid.
+//! Validates arguments against a tool's JSON Schema, using the `jsonschema` crate.
 //!
-//! Callers choose the values, and each process that offers a tool chooses its schema. So the crate gets neither as it is:
-//! `parts` copies what is safe of a schema, and `instance` shows it values without a tree, within a `budget`.
+//! Both inputs are untrusted: callers choose the values, and any process that offers a tool chooses its schema. So
+//! `jsonschema` sees neither directly. `parts` copies the safe subset of the schema, and `instance` exposes values
+//! without building a tree, within a `budget`.
 
 pub mod budget;
 mod explain;
@@ -22,23 +23,23 @@ use self::parts::{ANY, NOTHING, Part, PartId, Parts};
 pub use self::rewrite::{Tidy, tidy};
 use crate::text::Text;
 
-/// What a node does not check of a schema, such as a pattern that it cannot compile.
+/// Lists the parts of a schema that a node can't check, such as a pattern that doesn't compile.
 pub fn unchecked_parts(schema: &Json) -> Vec<String> {
     Parts::read(schema).unchecked
 }
 
-/// The compiled schema of the arguments of a tool. Its methods must run within a [`budget`].
+/// A tool's compiled argument schema. Its methods must run within a [`budget`].
 #[derive(Debug)]
 pub struct Checker {
-    /// Checks a map whose only key is the name of a part. So one compilation serves all parts.
+    /// Validates an object whose only key is a part's name, so that one compiled validator serves all parts.
     validator: Validator<Texts>,
     parts: Vec<Part>,
     root: PartId,
     /// See [`unchecked_parts`].
     pub unchecked: Vec<String>,
-    /// The arguments that MCP clients must repeat in a header.
+    /// The arguments that MCP clients must mirror in a header.
     pub mirrored: Vec<Mirrored>,
-    /// An estimate of its memory.
+    /// The estimated memory use.
     pub(crate) bytes: usize,
     /// See [`Parts::name_width`].
     pub(crate) name_width: u64,
@@ -69,7 +70,7 @@ impl Checker {
         })
     }
 
-    /// Whether the arguments of a call match the schema.
+    /// Whether a call's arguments match the schema.
     pub fn accepts(&self, arguments: Text<'_>) -> bool {
         self.is_valid(self.root, arguments)
     }
@@ -87,7 +88,7 @@ impl Checker {
         }
     }
 
-    /// Whether a part may allow values of this kind. Numbers and integers are one kind.
+    /// Whether a part might accept values of this type. Numbers and integers count as one type.
     fn takes(&self, id: PartId, kind: JsonType) -> bool {
         let part = &self.parts[id];
         let takes = |inner: &PartId| self.takes(*inner, kind);

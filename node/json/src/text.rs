@@ -1,11 +1,11 @@
-//! Reads and edits JSON in its text. A tree of values can need thirty times as much memory.
+//! Reads and edits JSON directly as text, because a parsed tree can take thirty times as much memory.
 
 use std::borrow::Cow;
 
 use jsonschema::JsonType;
 use serde_json::value::RawValue;
 
-/// The text of one JSON value, without white space around it.
+/// The text of one valid JSON value, without surrounding whitespace.
 #[derive(Clone, Copy, Debug)]
 pub struct Text<'a>(&'a str);
 
@@ -15,7 +15,8 @@ impl<'a> Text<'a> {
         serde_json::from_slice::<&RawValue>(bytes).map(|raw| Self(raw.get()))
     }
 
-    /// `text` must be the result of [`Self::as_str`] or of [`Edits`], or JSON that this node has written.
+    /// Wraps `text` without validating it. It must come from [`Self::as_str`] or [`Edits`], or be JSON that this node
+    /// wrote.
     pub fn trusted(text: &'a str) -> Self {
         Self(text)
     }
@@ -25,7 +26,7 @@ impl<'a> Text<'a> {
         self.0
     }
 
-    /// Never `Integer`.
+    /// Returns the value's type. All numbers are `Number`, never `Integer`.
     pub fn kind(self) -> JsonType {
         match self.0.as_bytes() {
             [b'{', ..] => JsonType::Object,
@@ -42,23 +43,23 @@ impl<'a> Text<'a> {
         self.kind() == JsonType::Null
     }
 
-    /// The items of a list; none for other values.
+    /// Iterates over a list's items. Empty for other values.
     pub fn items(self) -> Items<'a> {
         Items(self.0.strip_prefix('[').unwrap_or_default())
     }
 
-    /// The keys and values of a map; none for other values.
+    /// Iterates over a map's keys and values. Empty for other values.
     pub fn members(self) -> Members<'a> {
         Members(Items(self.0.strip_prefix('{').unwrap_or_default()))
     }
 
-    /// The value of a key in a map.
+    /// Looks up a key in a map.
     pub fn get(self, name: &str) -> Option<Self> {
         let member = self.members().find(|(key, _)| key.name() == name);
         member.map(|(_, value)| value)
     }
 
-    /// The content of a string. Returns `None` for other values, and if it has half of a surrogate pair.
+    /// Returns a string's unescaped content. Returns `None` for other values, and for strings with a lone surrogate.
     pub fn string(self) -> Option<Cow<'a, str>> {
         let mut rest = self.0.strip_prefix('"')?.strip_suffix('"')?;
         if !rest.contains('\\') {
@@ -75,13 +76,13 @@ impl<'a> Text<'a> {
         Some(content.into())
     }
 
-    /// The content of a key.
+    /// Like [`Self::string`], but falls back to an empty string. Mainly used for keys.
     pub fn name(self) -> Cow<'a, str> {
         self.string().unwrap_or_default()
     }
 }
 
-/// The character for the text after a backslash, and the length of its escape.
+/// Decodes the escape sequence after a backslash. Returns the character and the number of bytes consumed.
 fn unescape(escaped: &str) -> Option<(char, usize)> {
     let unit = |start: usize| u16::from_str_radix(escaped.get(start..start + 4)?, 16).ok();
     let letter = match escaped.bytes().next()? {
@@ -103,7 +104,7 @@ fn unescape(escaped: &str) -> Option<(char, usize)> {
     Some((letter, 1))
 }
 
-/// The values up to the end of a list or map.
+/// An iterator over the remaining values in a list or map.
 #[derive(Clone, Debug)]
 pub struct Items<'a>(&'a str);
 
@@ -153,7 +154,7 @@ fn closing_quote(text: &str, mut quote: usize) -> usize {
     quote
 }
 
-/// The keys and values of a map.
+/// An iterator over a map's keys and values.
 #[derive(Clone, Debug)]
 pub struct Members<'a>(Items<'a>);
 
@@ -171,11 +172,11 @@ impl<'a> Iterator for Members<'a> {
     }
 }
 
-/// Changes of parts of a text, from its start to its end. All other parts keep their form and their order.
+/// Applies edits to JSON text in a single forward pass. Everything else is preserved byte for byte.
 #[derive(Debug)]
 pub struct Edits<'a> {
     source: &'a str,
-    /// The length of the part of the source that `output` stands for.
+    /// How many bytes of `source` have been processed into `output`.
     done: usize,
     output: String,
     count: usize,
@@ -192,24 +193,24 @@ impl<'a> Edits<'a> {
         }
     }
 
-    /// Number of changes so far.
+    /// Returns the number of edits so far.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Number of bytes that the changes have added so far.
+    /// Returns how many bytes the edits have added so far.
     pub fn growth(&self) -> usize {
         self.output.len().saturating_sub(self.done)
     }
 
-    /// Leave out a value or a key. The caller appends the new one to the result.
+    /// Removes a value or a key. Append its replacement to the returned buffer.
     pub fn replace(&mut self, part: Text<'a>) -> &mut String {
         let (start, end) = self.range(part);
         self.cut(start, end);
         &mut self.output
     }
 
-    /// Remove a member of a map. It `is_first` if no member before it stays.
+    /// Removes a map member and its comma. Set `is_first` if no earlier member is kept.
     pub fn remove(&mut self, key: Text<'a>, value: Text<'a>, is_first: bool) {
         let (mut start, mut end) = (self.range(key).0, self.range(value).1);
         if !is_first {
@@ -220,7 +221,8 @@ impl<'a> Edits<'a> {
         self.cut(start, end);
     }
 
-    /// Change parts of a value, and undo this unless `accept` likes the new value. Returns whether changes stay.
+    /// Applies `change` to a value, and rolls it back unless `accept` approves the result. Returns whether any edit was
+    /// kept.
     pub fn attempt(
         &mut self,
         value: Text<'a>,
@@ -242,7 +244,7 @@ impl<'a> Edits<'a> {
         false
     }
 
-    /// The new text; `None` if nothing has changed.
+    /// Returns the edited text, or `None` if nothing changed.
     pub fn finish(mut self) -> Option<String> {
         (self.count > 0).then(|| {
             self.copy_until(self.source.len());
@@ -263,7 +265,7 @@ impl<'a> Edits<'a> {
 
     fn copy_until(&mut self, end: usize) {
         if self.output.capacity() == 0 {
-            // To grow, it would have to be copied.
+            // Reserve extra space up front, because growing would copy the buffer.
             self.output.reserve(self.source.len() / 2 * 3);
         }
         self.output.push_str(&self.source[self.done..end]);

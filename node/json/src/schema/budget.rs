@@ -1,36 +1,37 @@
-//! Limits the work of one check. Unions of recursive types can take exponential time, and references can make a circle.
+//! Bounds the work of one check. Unions of recursive types can take exponential time, and references can form cycles.
 //!
-//! The crate `jsonschema` cannot be interrupted. So after the end of the budget, all values look empty to it, it follows
-//! no more references, and its answer is dropped. The budget belongs to the thread, because the crate passes no context on.
+//! `jsonschema` can't be interrupted. So once the budget is exhausted, all values look empty to it, it follows no more
+//! references, and its result is discarded. The budget is thread-local, because `jsonschema` passes no context to
+//! callbacks.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Weak;
 
-/// Steps of a check that runs between the other tasks of a thread.
+/// The step and stack limits for a check that runs inline on an async thread.
 const QUICK_STEPS: u64 = 4_000;
 const QUICK_STACK_BYTES_MAX: usize = 128 << 10;
-/// Steps of a check on its own thread, and further ones for each byte of the arguments.
+/// The step limit for a check on a dedicated thread: a base amount, plus more per byte of arguments.
 const STEPS: u64 = 1_000_000;
 const STEPS_PER_BYTE: u64 = 64;
-/// The stack that such a check may use. Its thread needs some more.
+/// The stack limit for a check on a dedicated thread. The thread itself needs some headroom beyond it.
 pub const STACK_BYTES_MAX: usize = 2 << 20;
-/// Reading this number of bytes is a step.
+/// Reading this many bytes costs one step.
 const STEP_BYTES: u64 = 32;
-/// Maximum of the length of a text times the width of its pattern. A match cannot be interrupted either.
+/// The limit on a string's length times its pattern's width, because a regex match can't be interrupted either.
 const MATCH_WORK_MAX: u64 = 1 << 33;
-/// Maximum number of errors that the crate may make. Unions keep all errors of their choices.
+/// Maximum number of errors that `jsonschema` may create. A union keeps the errors of all its branches.
 const ERRORS_MAX: u32 = 200;
-/// Number of steps after which a check looks whether its caller still waits.
+/// How often a check tests whether its caller is still waiting, in steps.
 const LOOK_STEPS: u64 = 1 << 10;
 
-/// How much a check may do.
+/// How much work a check may do.
 #[derive(Debug)]
 pub enum Budget {
-    /// Small enough to run on the thread of the request.
+    /// Little enough to run inline on the request's thread.
     Quick,
-    /// For arguments of this size, as long as the caller lives.
+    /// An amount that scales with the arguments, for a dedicated thread.
     Full {
-        /// The size of the arguments.
+        /// The size of the arguments, in bytes.
         bytes: usize,
         /// The check is abandoned once this is dropped.
         caller: Weak<()>,
@@ -38,7 +39,7 @@ pub enum Budget {
 }
 
 struct State {
-    /// 0 if the budget has ended.
+    /// The remaining steps; 0 once the budget is exhausted.
     steps: Cell<u64>,
     errors: Cell<u32>,
     stack_start: Cell<usize>,
@@ -60,7 +61,8 @@ thread_local! {
 }
 
 impl Budget {
-    /// Run a check. Returns `None` if it needs more. `name_width` is that of its schema.
+    /// Runs a check, and returns `None` if it exhausts the budget. `name_width` is the total width of the schema's
+    /// `patternProperties` patterns.
     pub fn run<T>(self, name_width: u64, check: impl FnOnce() -> T) -> Option<T> {
         let (steps, caller) = match self {
             Self::Quick => (QUICK_STEPS, None),
@@ -92,7 +94,7 @@ fn end() -> bool {
     false
 }
 
-/// Take steps. Like the functions below, it returns whether the check may go on.
+/// Spends steps. Like most functions below, this returns whether the check may continue.
 pub(super) fn spend(steps: u64) -> bool {
     STATE.with(|state| {
         let before = state.steps.get();
@@ -107,12 +109,12 @@ pub(super) fn spend(steps: u64) -> bool {
     })
 }
 
-/// Read a text of this length.
+/// Charges for reading `bytes` of text.
 pub fn read(bytes: usize) -> bool {
     spend(1 + bytes as u64 / STEP_BYTES)
 }
 
-/// Take a step that can lead to a deeper one.
+/// Charges for a step that may recurse, and checks the stack depth.
 pub(super) fn step() -> bool {
     let bytes_max = match is_quick() {
         true => QUICK_STACK_BYTES_MAX,
@@ -125,18 +127,18 @@ pub(super) fn step() -> bool {
     }
 }
 
-/// Match a text against a pattern of this width.
+/// Charges for matching `bytes` of text against a pattern of this width.
 pub(super) fn matching(bytes: usize, width: u64) -> bool {
     let work = width.saturating_mul(bytes as u64 + 1);
     match work {
         _ if is_quick() => spend(work / STEP_BYTES),
-        // Most patterns are much faster than their width says, so the time limit of the caller decides.
+        // Width is a worst case that most patterns never reach, so leave the limit to the caller's timeout.
         ..=MATCH_WORK_MAX => has_caller() && read(bytes),
         _ => end(),
     }
 }
 
-/// Match a text against a pattern that tries one way after the other.
+/// Charges for a match with the backtracking engine, which never runs inline.
 pub(super) fn backtracking(bytes: usize) -> bool {
     match is_quick() {
         true => end(),
@@ -149,7 +151,7 @@ fn has_caller() -> bool {
     STATE.with(|state| state.caller.borrow().as_ref().is_some_and(is_alive)) || end()
 }
 
-/// Match a key of a map against the patterns for names.
+/// Charges for matching an object key against the schema's `patternProperties`.
 pub(super) fn name(bytes: usize) -> bool {
     match STATE.with(|state| state.name_width.get()) {
         0 => true,
@@ -157,7 +159,7 @@ pub(super) fn name(bytes: usize) -> bool {
     }
 }
 
-/// Count an error of the crate.
+/// Counts an error that `jsonschema` created, and exhausts the budget if there are too many.
 pub(super) fn error() {
     if STATE.with(|state| state.errors.replace(state.errors.get() + 1)) >= ERRORS_MAX {
         end();

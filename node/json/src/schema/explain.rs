@@ -1,6 +1,7 @@
-//! Says why a value does not match a schema, so that a model can correct it.
+//! Explains why a value doesn't match a schema, so that a model can correct it.
 //!
-//! The crate would collect all errors of all choices of a union. So this finds the wrong place first, and asks only there.
+//! `jsonschema` would collect every error from every branch of a union. So this module first locates the mismatch
+//! itself, and only asks `jsonschema` about that part of the value.
 
 use std::fmt;
 
@@ -12,14 +13,14 @@ use super::parts::{NOTHING, Part, PartId};
 use super::{Checker, budget};
 use crate::text::Text;
 
-/// Maximum number of wrong arguments that an error names.
+/// Maximum number of invalid arguments listed in one error.
 const PROBLEMS_MAX: usize = 5;
-/// Maximum size of a value in which the crate looks for the wrong place.
+/// Maximum size of a value in which `jsonschema` is allowed to search for the mismatch.
 const SEARCH_BYTES_MAX: usize = 16 << 10;
 const NO_MATCH: &str = "does not match the schema";
 
 struct Mismatch {
-    /// The way from the value to the wrong part, such as `.points[2].x`.
+    /// The path from the value to the mismatch, such as `.points[2].x`.
     place: String,
     problem: String,
 }
@@ -32,7 +33,7 @@ impl Mismatch {
         }
     }
 
-    /// The same mismatch, for the list or map that contains the value.
+    /// Prepends a path segment, making the mismatch relative to the enclosing list or map.
     fn inside(mut self, step: impl fmt::Display) -> Self {
         self.place = format!("{step}{:.200}", self.place);
         self
@@ -51,7 +52,7 @@ impl fmt::Display for Mismatch {
 }
 
 impl Checker {
-    /// What is wrong with arguments that the schema does not accept.
+    /// Describes what is wrong with arguments that the schema rejects.
     pub fn problems(&self, arguments: Text<'_>) -> Vec<String> {
         let root = &self.parts[self.root];
         let is_missing = |name: &&String| !members(arguments).any(|(key, _)| key.name() == **name);
@@ -80,7 +81,7 @@ impl Checker {
         (!self.is_valid(id, value)).then(|| self.explain(id, value))
     }
 
-    /// The value must not match the part.
+    /// Locates and describes a mismatch. `value` must be invalid for the part.
     fn explain(&self, id: PartId, value: Text<'_>) -> Mismatch {
         let part = &self.parts[id];
         if id == NOTHING || !budget::step() {
@@ -107,7 +108,7 @@ impl Checker {
         if choices.iter().any(|id| self.is_valid(*id, value)) {
             return None;
         }
-        // The caller has probably meant the choice with the type of the value.
+        // The caller probably meant the branch that matches the value's type.
         if let Some(meant) = choices.iter().find(|id| self.takes(**id, value.kind())) {
             return Some(self.explain(*meant, value));
         }
@@ -121,7 +122,7 @@ impl Checker {
         Some(Mismatch::new(problems.join(", or ")))
     }
 
-    /// Ask the crate about a value in which no wrong place was found.
+    /// Asks `jsonschema` for the error, when the mismatch can't be narrowed down any further.
     fn ask(&self, part: &Part, value: Text<'_>) -> Mismatch {
         let is_container = matches!(value.kind(), JsonType::Array | JsonType::Object);
         if part.is_indirect && is_container && value.as_str().len() > SEARCH_BYTES_MAX {
@@ -130,7 +131,7 @@ impl Checker {
         let Err(error) = self.validator.validate(Instance::named(&part.name, value)) else {
             return Mismatch::new(NO_MATCH);
         };
-        // The path begins with the name of the part.
+        // Skip the first path segment, which is the part's name.
         let path = error.instance_path().as_str().split('/').skip(2);
         let path: Vec<_> = path
             .map(|step| step.replace("~1", "/").replace("~0", "~"))

@@ -1,4 +1,4 @@
-//! Shows JSON text to the crate `jsonschema`. Each look at it is paid from the budget.
+//! Lets `jsonschema` validate JSON text directly, without a parsed tree. Every access is charged to the budget.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher as _, RandomState};
@@ -11,7 +11,7 @@ use serde_json::{Number, Value as Json};
 use super::budget;
 use crate::text::{Items, Members, Text};
 
-/// The representation whose values are [`Instance`]s.
+/// The `jsonschema` representation whose nodes are [`Instance`]s.
 #[derive(Debug)]
 pub(super) struct Texts;
 
@@ -19,7 +19,7 @@ impl Representation for Texts {
     type Node<'a> = Instance<'a>;
     type PreparedKey = String;
     type StringBuffer = String;
-    // A lookup reads the whole map.
+    // Each lookup scans the whole map, so make `jsonschema` prefer iterating over members.
     const MEMBERS_PER_PROPERTY: usize = 1 << 20;
 
     fn prepare_key(key: &str) -> String {
@@ -36,7 +36,7 @@ impl Representation for Texts {
     }
 }
 
-/// A value, or a map with this value as its only member.
+/// A JSON value. If `key` is set, it appears wrapped in an object with that single key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Instance<'a> {
     text: Text<'a>,
@@ -116,13 +116,13 @@ impl<'a> Node<'a, Texts> for Instance<'a> {
         equals(self.text, expected)
     }
 
-    /// Only errors use this, and our wording does not repeat the value.
+    /// Only errors call this, and our messages never quote the value.
     fn to_value(&self) -> Cow<'a, Json> {
         budget::error();
         Cow::Owned(Json::Null)
     }
 
-    /// With identities, the crate would remember a result for each list and map.
+    /// With identities, `jsonschema` would cache a result for every list and map.
     fn identity(&self) -> Option<NodeIdentity> {
         None
     }
@@ -176,7 +176,7 @@ impl<'a> Array<'a, Texts> for Instance<'a> {
     }
 }
 
-/// The members of an [`Instance`].
+/// An iterator over the members of an [`Instance`].
 pub(super) enum Entries<'a> {
     One(Option<(&'a str, Text<'a>)>),
     All(Paid<Members<'a>>),
@@ -197,7 +197,7 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Items or members, which end with the budget.
+/// An iterator over items or members that charges the budget, and ends early once it is exhausted.
 pub(super) struct Paid<I>(I);
 
 pub(super) fn items(list: Text<'_>) -> Paid<Items<'_>> {
@@ -228,7 +228,7 @@ impl<'a> Iterator for Paid<Members<'a>> {
     }
 }
 
-/// The digits of a number before its exponent, and the exponent.
+/// Splits a number into its mantissa and exponent.
 fn split_number(number: &str) -> (&str, i64) {
     match number.split_once(['e', 'E']) {
         Some((digits, exponent)) => (digits, exponent.parse().unwrap_or(i64::MAX)),
@@ -236,13 +236,13 @@ fn split_number(number: &str) -> (&str, i64) {
     }
 }
 
-/// About the number of digits that a number has without an exponent.
+/// Estimates how many digits a number has when written without an exponent.
 pub(super) fn digits_of(number: &str) -> u64 {
     let exponent = split_number(number).1.unsigned_abs();
     exponent.saturating_add(number.len() as u64)
 }
 
-/// The sign, digits and exponent of a number. They are the same for all ways to write it.
+/// Normalizes a number to its sign, digits and exponent, which are the same for every notation.
 fn canonical(number: &str) -> (bool, String, i64) {
     let (digits, exponent) = split_number(number);
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
@@ -257,7 +257,7 @@ fn canonical(number: &str) -> (bool, String, i64) {
     }
 }
 
-/// Whether two values are equal. Numbers are compared by their value.
+/// Whether two values are equal. Numbers are compared numerically.
 pub fn equals(value: Text<'_>, expected: &Json) -> bool {
     let can_read = || budget::read(value.as_str().len());
     budget::spend(1)
@@ -284,7 +284,7 @@ pub fn equals(value: Text<'_>, expected: &Json) -> bool {
         }
 }
 
-/// Equal values have the same hash.
+/// Hashes a value consistently with [`equals`].
 fn hash(value: Text<'_>, state: &RandomState) -> u64 {
     match value.kind() {
         _ if !budget::step() => 0,
@@ -301,7 +301,7 @@ fn hash(value: Text<'_>, state: &RandomState) -> u64 {
     }
 }
 
-/// Whether no hash comes twice. It stops soon after a repetition, so many short items need little memory.
+/// Whether all hashes are distinct. Stops soon after the first duplicate, so many short items need little memory.
 pub(super) fn are_distinct(hashes: impl Iterator<Item = u64>) -> bool {
     let are_distinct = |seen: &mut Vec<u64>| {
         seen.sort_unstable();

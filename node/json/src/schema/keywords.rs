@@ -1,4 +1,4 @@
-//! The keywords that `parts` adds to a schema.
+//! Implements the custom keywords that `parts` adds to a schema.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use super::instance::{Instance, Texts};
 use super::patterns::Pattern;
 use crate::digits;
 
-/// Holds as long as the budget allows a deeper step.
+/// Passes as long as the budget allows another level of recursion.
 pub(super) const STEP: &str = "x-step";
-/// Text must be Base64.
+/// Requires strings to be Base64.
 pub(super) const BASE64: &str = "x-base64";
-/// Like `pattern`, within the budget.
+/// Like `pattern`, but charged to the budget.
 pub(super) const PATTERN: &str = "x-pattern";
-/// Like `multipleOf`, for a fraction: 0.1 + 0.2 is a multiple of 0.1, although their floats are not exact.
+/// Like `multipleOf`, but tolerates rounding errors, so that 0.1 + 0.2 counts as a multiple of 0.1.
 pub(super) const FLOAT_STEP: &str = "x-float-step";
 
 type Options<'a> = ValidationOptions<'a, Arc<dyn Retrieve>, Texts>;

@@ -1,20 +1,20 @@
-//! Finds the arguments that MCP clients must repeat in a header, by the keyword `x-mcp-header`.
+//! Finds the arguments marked with `x-mcp-header`, which MCP clients must mirror in an HTTP header.
 
 use serde_json::Value as Json;
 
-/// Maximum number of such arguments in a schema. A request cannot have more headers.
+/// Maximum number of mirrored arguments per schema. A request can't have more headers than this.
 const MIRRORED_MAX: usize = 100;
 
-/// An argument that has a header.
+/// An argument that is mirrored in a header.
 #[derive(Debug)]
 pub struct Mirrored {
-    /// The name of the header.
+    /// The header's name.
     pub header: String,
-    /// The keys that lead to it.
+    /// The keys that lead to the argument.
     pub path: Vec<String>,
 }
 
-/// The arguments of a schema that have a header.
+/// Collects a schema's mirrored arguments.
 pub(super) fn mirrored(schema: &Json) -> Vec<Mirrored> {
     let mut found = Vec::new();
     collect(schema, &mut Vec::new(), &mut found);

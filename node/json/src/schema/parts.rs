@@ -1,7 +1,7 @@
-//! Copies a schema into a flat list of parts, which refer to each other by number.
+//! Flattens a schema into a list of subschemas, called *parts*, which refer to each other by index.
 //!
-//! The copy has only keywords that are well formed and within limits, and no address outside of itself. A tool with other
-//! keywords can still be called. They are named in [`Parts::unchecked`].
+//! The copy only contains keywords that are well-formed and within limits, and has no external references. Other
+//! keywords are skipped and listed in [`Parts::unchecked`], so the tool can still be called.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -17,16 +17,16 @@ pub(super) type PartId = usize;
 /// The schemas `true` and `false`.
 pub(super) const ANY: PartId = 0;
 pub(super) const NOTHING: PartId = 1;
-/// About the memory of a compiled part.
+/// The approximate memory use of a compiled part.
 pub(super) const PART_BYTES: usize = 2 << 10;
 const PARTS_MAX: usize = 20_000;
-/// Maximum number of the keywords `unevaluated…`. Each compiles all parts beside it again.
+/// Maximum number of `unevaluated…` keywords. Each one recompiles all of its sibling parts.
 const UNEVALUATED_MAX: usize = 32;
-/// Maximum number of digits of a number in a schema, without an exponent. All floats have fewer.
+/// Maximum digits of a number in a schema, when written without an exponent. Every `f64` has fewer.
 const DIGITS_MAX: u64 = 400;
-/// Maximum number of different entries in [`Parts::unchecked`].
+/// Maximum number of distinct entries in [`Parts::unchecked`].
 const UNCHECKED_MAX: usize = 10;
-/// With these keywords, the place of a fault is found only by the crate.
+/// Keywords for which only `jsonschema` can locate a mismatch.
 const INDIRECT: [&str; 7] = [
     "if",
     "oneOf",
@@ -37,27 +37,27 @@ const INDIRECT: [&str; 7] = [
     "unevaluatedProperties",
 ];
 
-/// What is needed to go through a value beside its schema.
+/// A subschema, reduced to what is needed to walk a value alongside it.
 #[derive(Debug, Default)]
 pub(super) struct Part {
-    /// Its number as text.
+    /// The part's index, as a string.
     pub(super) name: String,
-    /// Empty: all.
+    /// The allowed types. Empty means any.
     pub(super) types: Vec<JsonType>,
     pub(super) properties: BTreeMap<String, PartId>,
     pub(super) required: Vec<String>,
-    /// For all other members of a map.
+    /// The part for members that aren't in `properties`.
     pub(super) others: PartId,
     pub(super) first_items: Vec<PartId>,
-    /// For all other items of a list.
+    /// The part for items after `first_items`.
     pub(super) items: PartId,
-    /// The value must also match these parts, and one of each union.
+    /// The value must also match all of these parts, and one branch of each union.
     pub(super) all: Vec<PartId>,
     pub(super) unions: Vec<Vec<PartId>>,
     pub(super) is_base64: bool,
-    /// Whether this part or one in it is Base64.
+    /// Whether this part or any nested part is Base64.
     pub(super) has_base64: bool,
-    /// Whether it has a keyword of [`INDIRECT`].
+    /// Whether the part has one of the [`INDIRECT`] keywords.
     pub(super) is_indirect: bool,
 }
 
@@ -76,7 +76,7 @@ impl Part {
         self.first_items.get(index).copied().unwrap_or(self.items)
     }
 
-    /// Whether it says anything about the items of a list.
+    /// Whether the part constrains a list's items.
     pub(super) fn has_items(&self) -> bool {
         self.items != ANY || !self.first_items.is_empty()
     }
@@ -86,25 +86,25 @@ impl Part {
 pub(super) struct Parts {
     pub(super) list: Vec<Part>,
     pub(super) root: PartId,
-    /// The schema of each part, by its name.
+    /// Each part's schema, by name.
     pub(super) schemas: Map<String, Json>,
     pub(super) patterns: Patterns,
-    /// The width of all patterns for the keys of maps.
+    /// The total width of all `patternProperties` patterns.
     pub(super) name_width: u64,
     pub(super) unchecked: Vec<String>,
 }
 
 struct Reader<'a> {
     root: &'a Json,
-    /// The schemas that have an anchor or an id, by the reference to them.
+    /// The schemas with an anchor or an id, keyed by the reference that targets them.
     anchors: HashMap<String, &'a Json>,
-    /// The source of each part, and the part for the address of each source.
+    /// Each part's source schema, and the reverse mapping from a source's memory address.
     sources: Vec<&'a Json>,
     ids: HashMap<usize, PartId>,
-    /// The parts that contain each part.
+    /// Each part's parents.
     outer: Vec<Vec<PartId>>,
     current: PartId,
-    /// The parts that allow more than their source.
+    /// The parts that accept more values than their source does.
     lenient: Vec<PartId>,
     unevaluated: usize,
     parts: Parts,
@@ -155,7 +155,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The part for a schema in the current one. It is copied later.
+    /// Returns the id for a subschema of the current part, and queues it for copying if it is new.
     fn id(&mut self, schema: &'a Json) -> PartId {
         let address = std::ptr::from_ref(schema).addr();
         let id = match (schema, self.ids.get(&address)) {
@@ -190,7 +190,7 @@ impl<'a> Reader<'a> {
         };
         let (mut copy, mut all) = (Map::new(), Vec::new());
         for (keyword, value) in source.as_object().into_iter().flatten() {
-            // Earlier drafts have other names for the items of tuples.
+            // Older drafts use different keywords for tuples.
             let keyword = match (keyword.as_str(), source["items"].is_array()) {
                 ("items", true) => "prefixItems",
                 ("additionalItems", true) => "items",
@@ -211,7 +211,7 @@ impl<'a> Reader<'a> {
             }
         }
         if source.get("patternProperties").is_some() {
-            // It applies only to names that no pattern matches.
+            // `additionalProperties` only applies to keys that match no pattern.
             part.others = ANY;
             if !copy.contains_key("patternProperties") {
                 copy.remove("additionalProperties");
@@ -226,11 +226,11 @@ impl<'a> Reader<'a> {
         (part, copy)
     }
 
-    /// The copy of a keyword: `Some(None)` if it checks nothing, and `None` if it cannot be checked.
+    /// Copies a keyword's value. Returns `Some(None)` if it validates nothing, and `None` if it can't be checked.
     fn keyword(&mut self, part: &mut Part, keyword: &str, value: &'a Json) -> Option<Option<Json>> {
         let same_if = |is_right: bool| is_right.then(|| value.clone());
         let copy = match keyword {
-            // White space and padding are optional in Base64.
+            // Whitespace and padding are optional in Base64, so these can't be enforced.
             "minLength" | "maxLength" | "pattern" if part.is_base64 => return Some(None),
             "type" => {
                 let names = texts(value).or_else(|| Some(vec![value.as_str()?.to_owned()]))?;
@@ -265,7 +265,7 @@ impl<'a> Reader<'a> {
             "$ref" => {
                 let id = self.id(self.resolve(value.as_str()?)?);
                 part.all.push(id);
-                // Only references can make a circle, or lead to one part on many ways.
+                // Charge each reference, because only references can form a cycle or reach one part by many paths.
                 json!([{"if": {keywords::STEP: true}, "then": reference(id)}])
             }
             "$dynamicRef" | "$recursiveRef" | "dependencies" => return None,
@@ -278,7 +278,7 @@ impl<'a> Reader<'a> {
         Some(Some(copy))
     }
 
-    /// Like [`Self::keyword`], for those with schemas.
+    /// Like [`Self::keyword`], for keywords that contain subschemas.
     fn applicator(
         &mut self,
         part: &mut Part,
@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
                 part.others = self.id(value);
                 reference(part.others)
             }
-            // pydantic describes the keys of `dict[IntEnum, …]` as numbers, although they are sent as text.
+            // pydantic describes the keys of `dict[IntEnum, …]` as numbers, although they are sent as strings.
             "propertyNames" if !self.takes_only_text(value) => return None,
             "propertyNames" | "contains" | "not" | "if" | "then" | "else" => {
                 reference(self.id(value))
@@ -338,7 +338,7 @@ impl<'a> Reader<'a> {
         Some(Some(copy))
     }
 
-    /// Whether a schema names no type and no value that a key of a map cannot have.
+    /// Whether a schema's `type`, `const` and `enum` only mention strings, as object keys require.
     fn takes_only_text(&self, schema: &'a Json) -> bool {
         let target = schema["$ref"]
             .as_str()
@@ -350,7 +350,7 @@ impl<'a> Reader<'a> {
             && schema["enum"].as_array().is_none_or(is_text)
     }
 
-    /// The target of a reference, if it is in this schema.
+    /// Resolves a reference, if its target is in this schema.
     fn resolve(&self, reference: &str) -> Option<&'a Json> {
         if let Some(schema) = self.anchors.get(reference) {
             return Some(schema);
@@ -363,7 +363,7 @@ impl<'a> Reader<'a> {
         (base.pointer(pointer)).or_else(|| base.pointer(&percent_decoded(pointer)?))
     }
 
-    /// For each part, whether it is one of these or contains one.
+    /// Returns, for each part, whether it is one of `ids` or contains one.
     fn containing(&self, mut ids: Vec<PartId>) -> Vec<bool> {
         let mut found = vec![false; self.sources.len()];
         while let Some(id) = ids.pop() {
@@ -389,20 +389,21 @@ impl<'a> Reader<'a> {
             .iter()
             .any(|(_, copy)| copy.get("if").is_some_and(is_loose));
         for (id, (mut part, mut copy)) in copies.into_iter().enumerate() {
-            // Without a condition, it is unknown which members its branches have evaluated.
+            // If an `if` is dropped, there is no telling which members its branches would have evaluated.
             for keyword in ["unevaluatedItems", "unevaluatedProperties"] {
                 if lacks_condition && is_lenient[id] && copy.remove(keyword).is_some() {
                     self.skip(keyword.to_owned());
                 }
             }
-            // Where a match is a reason to refuse, a part that allows too much would refuse valid values.
+            // Under `not` and `if`, a match can cause a rejection, so a lenient part would reject valid values.
             for keyword in ["not", "if"] {
                 if copy.get(keyword).is_some_and(is_loose) {
                     copy.remove(keyword);
                     self.skip(keyword.to_owned());
                 }
             }
-            // pydantic writes `oneOf` for unions whose choice a function makes. A valid value can match several choices.
+            // Relax `oneOf` to `anyOf`. pydantic emits it for unions with a callable discriminator, where a valid value
+            // can match several branches.
             if copy.contains_key("oneOf") {
                 let union = json!({"anyOf": copy.remove("oneOf")});
                 let all = copy.entry("allOf").or_insert_with(|| json!([]));
@@ -425,7 +426,7 @@ fn reference(id: PartId) -> Json {
     }
 }
 
-/// The different items of a list of texts.
+/// Returns the distinct strings in an array, or `None` if it isn't an array of strings.
 fn texts(list: &Json) -> Option<Vec<String>> {
     let mut seen = BTreeSet::new();
     let texts: Vec<_> = (list.as_array()?.iter().map(Json::as_str)).collect::<Option<_>>()?;

@@ -1,7 +1,8 @@
-//! Compiles the patterns of a schema within limits of memory, and matches text within the budget.
+//! Compiles a schema's regex patterns within memory limits, and matches strings within the budget.
 //!
-//! Patterns have the syntax of the crate `regex`, in which `\w` matches all scripts, as in Python. That crate needs linear
-//! time, but lacks look-arounds and references to groups. For these, `jsonschema` has an engine that backtracks.
+//! Patterns use the syntax of the `regex` crate, where `\w` is Unicode-aware, as in Python. That crate runs in linear
+//! time, but lacks lookarounds and backreferences. Patterns that need those use the backtracking engine of
+//! `jsonschema`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,32 +15,33 @@ use serde_json::json;
 use super::budget;
 use super::instance::{Instance, Texts};
 
-/// Maximum size of a compiled pattern. `\w` needs about 50 KB for each repetition.
+/// Maximum size of a compiled pattern. Each repetition of `\w` takes about 50 KB.
 pub(super) const PATTERN_BYTES_MAX: usize = 32 << 20;
-/// The engines do not tell the size of a pattern. So it counts as the first of these limits with which it compiles.
+/// The engines don't report a pattern's size, so it is estimated as the smallest of these limits that it compiles
+/// under.
 const SIZES: [usize; 5] = [32 << 10, 256 << 10, 2 << 20, 8 << 20, PATTERN_BYTES_MAX];
-/// Maximum size of all patterns of a schema.
+/// Maximum total size of a schema's patterns.
 const TOTAL_BYTES_MAX: usize = 96 << 20;
-/// Maximum number of patterns of a schema that do not compile. Each has cost time.
+/// Maximum number of compile failures per schema, because each one wastes time.
 const FAILURES_MAX: usize = 8;
-/// Maximum length of a pattern, and number of its escapes. The parser needs kilobytes for each class such as `\w`.
+/// Limits on a pattern's length and number of escapes. The parser needs kilobytes for each class such as `\w`.
 const SOURCE_BYTES_MAX: usize = 64 << 10;
 const ESCAPES_MAX: usize = 2_000;
-/// Maximum length of a text for the engine that backtracks, and number of its returns. Each can cost quadratic time.
+/// Limits on the backtracking engine's input length and backtrack count. Each backtrack can take quadratic time.
 const BACKTRACK_TEXT_BYTES_MAX: usize = 2_048;
 const BACKTRACKS_MAX: usize = 20_000;
 
 #[derive(Debug)]
 pub(super) struct Pattern {
     pub(super) source: String,
-    /// About the number of places in the pattern at which a match can be at once.
+    /// An estimate of how many of the pattern's states can be active at once during a match.
     pub(super) width: u64,
     engine: Engine,
 }
 
 #[derive(Debug)]
 enum Engine {
-    /// Expressions, and whether each must match or must not.
+    /// Regexes, each with whether it must match or must not.
     Linear(Vec<(Regex, bool)>),
     Backtracking(Box<Validator<Texts>>),
 }
@@ -55,14 +57,14 @@ impl Pattern {
                 budget::matching(text.len(), self.width) && conditions.iter().all(holds)
             }
             Engine::Backtracking(validator) => {
-                // A longer text would take too long, and can be valid. Python workers check it themselves.
+                // Accept longer strings, which may be valid but would take too long. Python workers check them anyway.
                 text.len() > BACKTRACK_TEXT_BYTES_MAX
                     || (budget::backtracking(text.len()) && validator.is_valid(value))
             }
         }
     }
 
-    /// Whether the crate `regex` can compile it as it is.
+    /// Whether the `regex` crate can compile the pattern unchanged.
     pub(super) fn is_plain(&self) -> bool {
         matches!(&self.engine, Engine::Linear(conditions) if conditions.len() == 1)
     }
@@ -77,7 +79,7 @@ pub(super) struct Patterns {
 }
 
 impl Patterns {
-    /// Returns `None` if the pattern is wrong or too large.
+    /// Compiles a pattern, or reuses it. Returns `None` if it is invalid or too large.
     pub(super) fn compile(&mut self, source: &str) -> Option<Arc<Pattern>> {
         if let Some(known) = self.compiled.get(source) {
             return Some(known.clone());
@@ -122,7 +124,7 @@ fn engine(source: &str, conditions: &[(String, bool)], size: usize) -> Option<En
         Err(regex::Error::CompiledTooBig(_)) => return None,
         Err(_) => {}
     }
-    // The limit applies to each part between groups and escapes.
+    // This engine applies the limit separately to each piece between groups and escapes, so divide it.
     let size = size / (1 + count(source, &['(', '\\', '|']));
     let options = PatternOptions::fancy_regex()
         .syntax(PatternSyntax::Engine)
@@ -139,13 +141,13 @@ enum Token {
     Open,
     Close,
     Or,
-    /// At most this number of repetitions, or at least if it has no maximum.
+    /// A counted repetition, with its maximum, or its minimum if it is unbounded.
     Repeat(u64),
     /// A character or a class.
     Other,
 }
 
-/// The structure of a pattern, and the offset of each token.
+/// Tokenizes a pattern. Returns each token with its byte offset.
 fn tokens(source: &str) -> Vec<(usize, Token)> {
     let (mut tokens, mut classes) = (Vec::new(), 0_usize);
     let mut letters = source.char_indices().peekable();
@@ -161,7 +163,7 @@ fn tokens(source: &str) -> Vec<(usize, Token)> {
             }
             '[' => {
                 classes += 1;
-                // At the start of a class, a bracket is a character.
+                // At the start of a class, `]` is a literal.
                 letters.next_if(|(_, next)| *next == '^');
                 letters.next_if(|(_, next)| *next == ']');
                 Token::Other
@@ -194,9 +196,9 @@ fn tokens(source: &str) -> Vec<(usize, Token)> {
     tokens
 }
 
-/// The number of characters and classes in a pattern, if its repetitions were written out.
+/// Counts the characters and classes that a pattern would have with its counted repetitions expanded.
 fn width(tokens: &[(usize, Token)]) -> u64 {
-    // The widths of the open groups, of the innermost one, and of its last part.
+    // The widths of the enclosing groups, the current group, and its last element.
     let (mut outer, mut sum, mut last) = (Vec::new(), 0_u64, 0_u64);
     for (_, token) in tokens {
         match token {
@@ -215,7 +217,8 @@ fn width(tokens: &[(usize, Token)]) -> u64 {
     outer.into_iter().fold(sum, u64::saturating_add)
 }
 
-/// Most look-aheads are at the start: `^(?!\.)(?=.*\d).+`. These are conditions of their own, and need no backtracking.
+/// Splits leading lookaheads, as in `^(?!\.)(?=.*\d).+`, into separate regexes that must or must not match. This covers
+/// most lookaheads, and avoids backtracking.
 fn conditions(source: &str, tokens: &[(usize, Token)]) -> Vec<(String, bool)> {
     let whole = vec![(source.to_owned(), true)];
     if !source.starts_with('^') {

@@ -1,4 +1,5 @@
-//! Changes arguments into what their sender has meant, and into the form that workers read.
+//! Rewrites arguments: removes duplicate keys, repairs common mistakes by language models, and adds the markers that
+//! workers expect.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -13,21 +14,22 @@ use super::{Checker, budget};
 use crate::text::{Edits, Text};
 use crate::{digits, markers};
 
-/// Maximum number of members of a map that has a key twice.
+/// Maximum number of members in a map with duplicate keys.
 const REPEATING_MEMBERS_MAX: usize = 10_000;
-/// Markers may add this to the arguments, and a quarter of their size.
+/// Markers may grow the arguments by this much, plus a quarter of their size.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
 /// The result of [`tidy`].
 #[derive(Debug, Default)]
 pub struct Tidy {
-    /// The arguments with only the last value of each key; `None` if they have no key twice.
+    /// The arguments with only the last value of each duplicate key, or `None` if there were no duplicates.
     pub changed: Option<String>,
-    /// Whether a key looks like a marker.
+    /// Whether any key looks like a marker.
     pub has_markers: bool,
 }
 
-/// Make sure that the checker and the worker read the same values. All other functions need such arguments.
+/// Removes duplicate keys, and rejects lone surrogates and excessive nesting, so that the checker and the worker see
+/// the same values. Arguments must go through this before they reach a [`Checker`].
 pub fn tidy(arguments: Text<'_>) -> Result<Tidy, String> {
     let (mut edits, mut tidy) = (Edits::new(arguments), Tidy::default());
     tidy.value(arguments, 0, &mut edits)?;
@@ -96,7 +98,8 @@ impl Tidy {
 }
 
 impl Checker {
-    /// Correct the habits of models where the schema refuses them; `None` if there are none. The result can have more.
+    /// Repairs common mistakes by language models, where the schema would reject them. Returns `None` if nothing
+    /// changed. The result may need another pass.
     pub fn forgive(&self, arguments: Text<'_>) -> Option<String> {
         let mut edits = Edits::new(arguments);
         self.repair(self.root, arguments, true, &mut edits);
@@ -119,7 +122,7 @@ impl Checker {
             JsonType::Array => {}
             _ => return,
         }
-        // Edits only go forward, so only one of the parts can change the value in each round.
+        // Edits only move forward through the text, so only one part can change the value per pass.
         for inner in &part.all {
             if edits.count() == count {
                 self.repair(*inner, value, is_call, edits);
@@ -137,8 +140,8 @@ impl Checker {
         for (key, value) in members(map) {
             let name = key.name();
             let inner = part.member(&name);
-            // Some models must name all fields, and send null for those that they do not want to set. But a map with
-            // free keys would lose an entry.
+            // Some models must send every field, and use null for those that they don't want to set. Drop such nulls,
+            // except in a map with arbitrary keys, which would lose an entry.
             let is_optional = || {
                 (is_call || inner == NOTHING || part.properties.contains_key(&*name))
                     && budget::read(part.required.len())
@@ -153,7 +156,7 @@ impl Checker {
         }
     }
 
-    /// Take the first choice for which the value becomes valid, or else the first for which it changes.
+    /// Repairs a value for the first union branch that makes it valid, or else for the first that changes it.
     fn repair_choice<'a>(&self, choices: &[PartId], value: Text<'a>, edits: &mut Edits<'a>) {
         let fitting = choices.iter().filter(|id| self.takes(**id, value.kind()));
         let fitting: Vec<_> = fitting.copied().collect();
@@ -172,8 +175,8 @@ impl Checker {
         }
     }
 
-    /// Mark text in Base64 as bytes where the schema says so, and escape keys that look like markers. Returns `None` if
-    /// nothing changes.
+    /// Wraps Base64 strings in bytes markers where the schema expects bytes, and escapes keys that look like markers.
+    /// Returns `None` if nothing changed.
     pub fn mark(&self, arguments: Text<'_>, has_markers: bool) -> Result<Option<String>, String> {
         let mut marker = Marker {
             checker: self,
@@ -191,7 +194,7 @@ impl Checker {
     }
 }
 
-/// Other models send numbers, lists and maps as text.
+/// Replaces a string with the JSON that it contains. Some models send numbers, lists and maps as strings.
 fn unquote<'a>(value: Text<'a>, edits: &mut Edits<'a>) {
     let content = value.name();
     if budget::read(content.len())
@@ -210,7 +213,7 @@ struct Marker<'a> {
 }
 
 impl<'a> Marker<'a> {
-    /// Mark a value that matches these parts. Returns false if the arguments grow too much.
+    /// Adds markers to a value that matches the parts `ids`. Returns `false` if the arguments grow too much.
     fn value(&mut self, ids: Vec<PartId>, value: Text<'a>, is_call: bool) -> bool {
         let ids = self.with_inner(ids, value);
         if ids.is_empty() && !self.has_markers {
@@ -230,7 +233,7 @@ impl<'a> Marker<'a> {
             })
             && members(value).all(|(key, member)| {
                 let name = key.name();
-                // The names of arguments are no keys of a value.
+                // Top-level keys are argument names, which need no escaping.
                 if let Some(escaped) = markers::escaped(&name).filter(|_| !is_call) {
                     *self.edits.replace(key) += &Json::from(escaped).to_string();
                 }
@@ -242,7 +245,8 @@ impl<'a> Marker<'a> {
             })
     }
 
-    /// The parts with Base64 that describe a value: these, those in them, and the first valid choice of each union.
+    /// Expands `ids` through `allOf`, references and each union's first valid branch, keeping only the parts that
+    /// contain Base64.
     fn with_inner(&self, mut ids: Vec<PartId>, value: Text<'_>) -> Vec<PartId> {
         let (checker, mut found) = (self.checker, Vec::new());
         while let Some(id) = ids.pop() {

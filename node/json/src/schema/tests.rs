@@ -12,7 +12,7 @@ fn schema_of(property: &str) -> Json {
     json::read(&format!(r#"{{"properties":{{"x":{property}}}}}"#)).unwrap()
 }
 
-/// The changed value, the problem, or nothing.
+/// Checks a value. Returns the rewritten value, the problems, or an empty string if it is valid and unchanged.
 fn check(schema: &str, value: &str) -> String {
     let (schema, arguments) = (schema_of(schema), format!(r#"{{"x":{value}}}"#));
     let work = move || {
@@ -186,7 +186,7 @@ fn what_cannot_be_checked_is_named_and_refuses_nothing() {
     }
 }
 
-/// Any JSON, whose keys are often keywords.
+/// Generates arbitrary JSON whose keys are often schema keywords.
 fn any_json() -> impl Strategy<Value = Json> {
     let words = "type|enum|const|items|prefixItems|properties|required|anyOf|allOf|pattern|minimum|multipleOf|\\$ref|#|array|.{0,2}";
     let leaf = prop_oneof![
@@ -204,7 +204,7 @@ fn any_json() -> impl Strategy<Value = Json> {
     })
 }
 
-/// Values with few different parts, so that they often meet the keywords of a schema.
+/// Generates values from a small alphabet, so that they often exercise a schema's keywords.
 fn small_value() -> impl Strategy<Value = Json> {
     let leaves = json!([null, true, 0, 1, 1.0, 2.5, "", "a", "ab"]);
     let leaf = prop::sample::select(leaves.as_array().unwrap().clone());
@@ -245,7 +245,7 @@ proptest! {
         let tree = json!({"properties": {"a": {"$ref": "#/properties/x/$defs/tree"}}, "type": ["object", "null"]});
         let schema = schema_of(&json!({"allOf": [schema], "$defs": {"tree": tree}}).to_string());
         let (checker, plain) = (Checker::new(&schema).unwrap(), jsonschema::validator_for(&schema).unwrap());
-        // The others allow more than their schema, but must not refuse a valid value either.
+        // An inexact copy may accept more than its schema, but must still never reject a valid value.
         let is_exact = unchecked_parts(&schema).is_empty() && !schema.to_string().contains("oneOf");
         let waiting = Arc::new(());
         for value in values {

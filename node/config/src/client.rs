@@ -6,20 +6,20 @@ use snakepit_proto::transport::NodeKeys;
 use crate::NodeSettings;
 
 impl NodeSettings {
-    /// The addresses in `node.join`.
+    /// Parses the addresses in `node.join`.
     pub fn join_endpoints(&self) -> Result<Vec<Endpoint>, ClientError> {
         let addresses = self.join.split(',').map(str::trim);
         let addresses = addresses.filter(|address| !address.is_empty());
         addresses.map(str::parse).collect()
     }
 
-    /// How this node connects to the nodes of its cluster as a client.
+    /// Returns the credentials that this node uses to connect to its cluster as a client.
     ///
     /// # Errors
     ///
-    /// If the node key cannot be read.
+    /// Fails if the node key can't be read.
     pub fn access(&self) -> Result<Access, ClientError> {
-        // Insecure nodes accept plain text, and some of them may have no key yet.
+        // Insecure nodes accept plaintext connections, and some of them may not have a key yet.
         if self.insecure || self.key.as_os_str().is_empty() {
             return Ok(Access::default());
         }

@@ -1,19 +1,19 @@
-//! Defaults that depend on other settings. Without them, some files that set a single value would not be valid.
+//! Derives defaults from other settings. Without them, changing a single value could make the configuration invalid.
 
 use figment::Figment;
 
 use crate::sources::assignment;
 use crate::{ConfigError, Settings};
 
-/// Number of heartbeats in an election timeout that is set without a heartbeat interval.
+/// The number of heartbeats per election timeout, when the heartbeat interval is derived.
 const HEARTBEATS: u64 = 4;
-/// Shortest heartbeat interval that is derived from an election timeout, in milliseconds.
+/// The minimum derived heartbeat interval, in milliseconds.
 const HEARTBEAT_MIN_MS: u64 = 10;
 
-/// The reason, the key and the value of a default.
+/// A derived default: what it was derived from, its key, and its value.
 type Default = (&'static str, String, String);
 
-/// Add the defaults that depend on other settings. Values that the user has set stay as they are.
+/// Adds the derived defaults. Values that the user set are never overridden.
 pub(crate) fn add_defaults(mut sources: Figment) -> Result<Figment, ConfigError> {
     let settings: Settings = sources.extract()?;
     let mut defaults = advertised_addresses(&settings);
@@ -27,7 +27,7 @@ pub(crate) fn add_defaults(mut sources: Figment) -> Result<Figment, ConfigError>
     let is_timeout_set = is_set("raft.election_timeout_min_ms");
     defaults.extend(raft_times(&settings, is_heartbeat_set, is_timeout_set));
     for (reason, key, value) in defaults {
-        // This keeps existing values.
+        // Unlike `merge`, `join` keeps existing values.
         sources = sources.join(assignment(format!("default, from {reason}"), &key, &value));
     }
     Ok(sources)
@@ -45,7 +45,7 @@ fn advertised_addresses(settings: &Settings) -> Vec<Default> {
         .collect()
 }
 
-/// Shorter times than the usual ones, if the user has set only a short election timeout.
+/// Shortens the other Raft timings to fit, if the user only set a short election timeout.
 fn raft_times(settings: &Settings, is_heartbeat_set: bool, is_timeout_set: bool) -> Vec<Default> {
     let mut defaults = Vec::new();
     let raft = &settings.raft;

@@ -1,4 +1,4 @@
-//! Checks that `docs/reference/settings.md` has the ranges that a node enforces.
+//! Checks that `docs/reference/settings.md` lists the ranges that a node enforces.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::Settings;
 use crate::references::PAGE;
 
-/// The default and range of each setting in the tables of the page.
+/// Parses each setting's default and range from the page's tables.
 pub(crate) fn documented() -> BTreeMap<String, (String, String)> {
     let mut rows = BTreeMap::new();
     let page = std::fs::read_to_string(PAGE).unwrap();
@@ -24,7 +24,7 @@ pub(crate) fn documented() -> BTreeMap<String, (String, String)> {
     rows
 }
 
-/// Whether a number is refused because of its range.
+/// Whether validation rejects a number as out of range.
 fn is_out_of_range(key: &str, number: u64) -> bool {
     let (section, name) = key.split_once('.').unwrap();
     let (settings, field) = match section {

@@ -1,4 +1,4 @@
-//! Settings files of earlier releases load, and mean the same.
+//! Checks that settings files from earlier releases still load, with the same meaning.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ fn load_text(text: &str) -> Settings {
     load(Some(file.path()), &IDENTITY).unwrap()
 }
 
-/// The folders with the settings of earlier releases.
+/// The folders with recorded settings from earlier releases.
 fn releases() -> Vec<PathBuf> {
     let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cluster-tests/earlier");
     let releases = (0..=4).map(|number| Path::new(earlier).join(format!("format-{number}")));
@@ -37,7 +37,7 @@ fn recorded_settings_files_load() {
     }
 }
 
-/// Each line has a value that was valid without any other setting: the lowest and the highest one.
+/// Each line holds a setting's lowest or highest value that was valid on its own.
 #[test]
 fn single_settings_of_earlier_releases_are_valid() {
     for release in releases() {
@@ -110,7 +110,7 @@ fn invalid_members_are_reported() {
     }
 }
 
-/// Every setting whose range is a path in `docs/reference/settings.md`.
+/// Covers every setting that `docs/reference/settings.md` lists as a path.
 #[test]
 fn paths_may_begin_with_the_home_directory() {
     let home = std::env::home_dir().unwrap();
@@ -122,7 +122,7 @@ fn paths_may_begin_with_the_home_directory() {
         }
         paths += 1;
         let (section, name) = key.split_once('.').unwrap();
-        // These two settings need each other.
+        // These two settings must be set together.
         let other = match name {
             "certificate" => "certificate_key = \"k\"",
             "certificate_key" => "certificate = \"c\"",

@@ -1,7 +1,8 @@
-//! Settings of a node, from four sources. Later sources override earlier ones: defaults, the TOML file, environment
-//! variables `SNAKEPIT_<SECTION>__<KEY>`, and flags. `docs/reference/settings.md` lists all settings.
+//! Loads and validates a node's settings. There are four sources, each overriding the ones before it: defaults, the
+//! TOML file, `SNAKEPIT_<SECTION>__<KEY>` environment variables, and flags. `docs/reference/settings.md` lists all
+//! settings.
 //!
-//! To add a setting, add a line to [`sections`], and run the test `references::settings` with `SNAKEPIT_RECORD=1`.
+//! To add a setting, add a line to `sections.rs`, and run the test `references::settings` with `SNAKEPIT_RECORD=1`.
 
 mod client;
 mod dependent;
@@ -50,58 +51,58 @@ pub use validate::is_address;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// Identity of the node, and access to it.
+    /// The node's identity and access control.
     pub node: NodeSettings,
     /// Addresses that the node binds.
     pub listen: ListenSettings,
     /// Addresses at which others reach the node.
     pub advertise: AdvertiseSettings,
-    /// Timeouts, log and queues of Raft.
+    /// Raft's timeouts, log and queues.
     pub raft: RaftSettings,
-    /// Protection of the event log against changes.
+    /// Tamper evidence for the event log.
     pub audit: AuditSettings,
     /// Continuous backup of the event log.
     pub archive: ArchiveSettings,
-    /// Limits of the state and of requests.
+    /// Limits on stored state and requests.
     pub limits: LimitSettings,
     /// Defaults for new sessions.
     pub session: SessionSettings,
     /// Jobs that run on this node.
     pub jobs: JobSettings,
-    /// Log records on standard error.
+    /// Logging to standard error.
     pub log: LogSettings,
-    /// Spans of requests.
+    /// Request tracing.
     pub telemetry: TelemetrySettings,
     /// The nodes of a new cluster: `[[member]]`. Empty if `snakepit cluster init` creates the cluster, or if the node
     /// joins an existing one.
     #[serde(rename = "member")]
     pub members: Vec<Member>,
-    /// Pools of workers on this node: `[[pool]]`.
+    /// Worker pools on this node: `[[pool]]`.
     #[serde(rename = "pool")]
     pub pools: Vec<PoolSettings>,
     /// The file, environment variables and flags from which the settings were loaded.
     #[serde(skip)]
     sources: Figment,
-    /// Environment variables that are probably meant as settings, but are not.
+    /// Warnings for the operator, for example about environment variables that look like misspelled settings.
     #[serde(skip)]
     pub warnings: Vec<String>,
-    /// Whether neither the settings nor a cluster have given the node the id that it runs with.
+    /// Whether the node's id is a placeholder, because neither the settings nor a cluster assigned one.
     #[serde(skip)]
     pub has_no_id: bool,
 }
 
-/// Settings could not be loaded. The node has not started and has not written anything. Each problem names the setting,
-/// where it was written, and how to correct it.
+/// The settings couldn't be loaded, so the node hasn't started or written anything. Each problem names the setting, its
+/// source, and how to fix it.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct ConfigError(Vec<String>);
 
 impl Settings {
-    /// Load the settings from all sources, and validate them.
+    /// Loads the settings from all sources, and validates them.
     ///
     /// # Errors
     ///
-    /// The first setting that cannot be understood. If there is none, all values that break a limit.
+    /// Returns the first setting that can't be parsed or, if all parse, every validation problem.
     pub fn load(
         flags: &Flags,
         env: impl Iterator<Item = (String, String)>,
@@ -123,7 +124,7 @@ impl Settings {
         }
         settings.expand_home();
         let cluster_id = &settings.node.cluster_id;
-        // A cluster cannot change its id, so such a node must still start.
+        // Only warn: a cluster can't change its id, so existing nodes must still start.
         if cluster_id.contains(char::is_control) {
             settings.warnings.push(format!(
                 "node.cluster_id is {cluster_id:?}; hint: give new clusters an id without line breaks and other control characters"
@@ -137,7 +138,7 @@ impl Settings {
         }
     }
 
-    /// The addresses at which others reach this node. `incarnation` is the id of its data directory.
+    /// Returns this node's advertised addresses. `incarnation` is the id of its data directory.
     pub fn address(&self, incarnation: &str) -> NodeAddress {
         let (advertise, listen) = (&self.advertise, &self.listen);
         let address = |advertised: &String, listen: SocketAddr| match advertised.as_str() {
@@ -152,7 +153,7 @@ impl Settings {
         }
     }
 
-    /// The address at which MCP clients and browsers reach this node; empty if there is none.
+    /// Returns the advertised address for MCP clients and browsers. Empty if the web port is disabled.
     pub fn web_address(&self) -> String {
         let Some(web) = self.listen.web() else {
             return String::new();
@@ -166,12 +167,12 @@ impl Settings {
         }
     }
 
-    /// The settings as a settings file, with the source of each value in a comment. It includes the environment
-    /// variables of pools, which may contain secrets.
+    /// Renders the settings as TOML, with each value's source in a comment. The output includes the pools' environment
+    /// variables, which may contain secrets.
     ///
     /// # Errors
     ///
-    /// A number is too large for TOML.
+    /// Fails if a number is too large for TOML.
     pub fn render(&self) -> Result<String, toml::ser::Error> {
         let mut text = "# settings in effect: value # source\n".to_owned();
         for warning in &self.warnings {
@@ -203,7 +204,7 @@ impl Settings {
         Ok(format!("\n# [[{name}]]: {}\n{tables}", self.source(name)))
     }
 
-    /// The source of the value of `section.key`, `member` or `pool`.
+    /// Returns where the value of `section.key`, `member` or `pool` came from.
     fn source(&self, key: &str) -> &str {
         let metadata = self.sources.find_metadata(key);
         metadata.map_or("default", |metadata| &metadata.name)

@@ -1,4 +1,4 @@
-//! Tests of the sources of settings, and of errors in settings that cannot be understood.
+//! Tests for the sources of settings, and for parse errors.
 
 use crate::{ConfigError, Flags, LogFormat, Settings};
 
@@ -20,7 +20,7 @@ fn load(text: &str, env: &[(&str, &str)], flags: Flags) -> Result<Settings, Conf
     )
 }
 
-/// The error, without the folder of the file.
+/// Returns the load error, with the temporary directory removed from its path.
 fn load_error(text: &str, env: &[(&str, &str)], set: &[&str]) -> String {
     let set = set.iter().map(|text| (*text).to_owned()).collect();
     let flags = Flags {
@@ -45,7 +45,7 @@ fn missing_settings_have_defaults() {
     assert_eq!(settings.raft.heartbeat_interval_ms, 100);
     assert_eq!(
         settings.limits.machine_limits(),
-        // Recorded entries contain the defaults of the state machine, so those do not change.
+        // Recorded log entries contain the state machine's defaults, so those can't change.
         snakepit_machine::Limits {
             batch_variables_max: 10_000,
             ttl_max_ms: 100 * 366 * 24 * 3_600_000,

@@ -1,6 +1,6 @@
-//! The origins of web pages in settings.
+//! Parses and normalizes the CORS origins in `listen.web_origins`.
 
-/// The origins in a list with commas. An error has a text that is none.
+/// Parses a comma-separated list of origins. Each invalid entry is returned as an error.
 pub fn origins(list: &str) -> impl Iterator<Item = Result<String, &str>> {
     let texts = list
         .split(',')
@@ -9,7 +9,8 @@ pub fn origins(list: &str) -> impl Iterator<Item = Result<String, &str>> {
     texts.map(|text| origin_of(text).ok_or(text))
 }
 
-/// An origin as browsers send it: in lower case, and without a slash or the usual port. `None` if the text is none.
+/// Normalizes an origin to the form that browsers send: lowercase, without a trailing slash or default port. Returns
+/// `None` if it is invalid.
 fn origin_of(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let (scheme, host) = text.split_once("://")?;

@@ -1,4 +1,4 @@
-//! `~` and `$HOME` at the beginning of paths. No shell replaces them in settings files.
+//! Expands a leading `~` or `$HOME` in paths, because no shell does that for settings files.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use snakepit_pool::PoolSettings;
 use crate::Settings;
 
 impl Settings {
-    /// Replace `~` and `$HOME` at the beginning of all paths.
+    /// Expands the home directory in all path settings.
     pub(crate) fn expand_home(&mut self) {
         for path in [
             &mut self.node.data_dir,
@@ -23,7 +23,7 @@ impl Settings {
     }
 }
 
-/// Replace `~` and `$HOME` at the beginning of all paths of a pool.
+/// Expands the home directory in a pool's path settings.
 pub(crate) fn expand_home_in_pool(pool: &mut PoolSettings) {
     for path in [
         &mut pool.python,
@@ -37,18 +37,18 @@ pub(crate) fn expand_home_in_pool(pool: &mut PoolSettings) {
     }
 }
 
-/// The path, with the home directory instead of `~` or `$HOME` at its beginning.
+/// Replaces a leading `~` or `$HOME` with the home directory.
 pub fn expand_home(path: PathBuf) -> PathBuf {
     let expanded = path.to_str().and_then(expanded);
     expanded.map_or(path, PathBuf::from)
 }
 
-/// The path with the home directory, if it begins with `~` or `$HOME`.
+/// Returns the expanded path, or `None` if it should stay unchanged.
 fn expanded(path: &str) -> Option<String> {
     let rest = ["~", "$HOME", "${HOME}"]
         .iter()
         .find_map(|home| path.strip_prefix(home))?;
-    // Earlier releases created folders with these names, and their data must be found again.
+    // Older releases created folders literally named `~` or `$HOME`, and their data must still be found.
     if !(rest.is_empty() || rest.starts_with('/')) || Path::new(path).exists() {
         return None;
     }

@@ -5,7 +5,7 @@ use snakepit_pool::PoolSettings;
 
 use crate::paths::expand_home_in_pool;
 
-/// Parses and validates the definition of a pool.
+/// Parses and validates a pool's definition.
 pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> {
     let value = json::read(definition).map_err(|error| {
         format!("the definition is not JSON: {error}; hint: send a JSON object")
@@ -40,7 +40,7 @@ pub fn parse_pool(name: &str, definition: &str) -> Result<PoolSettings, String> 
     }
 }
 
-/// The error of each invalid field, with the field's name, which is missing in serde's error for the whole definition.
+/// Reports each invalid field by name, which serde's error for the whole definition doesn't do.
 fn field_errors(
     fields: serde_json::Map<String, serde_json::Value>,
     error: &serde_json::Error,

@@ -1,7 +1,7 @@
-//! Makes the tables of `docs/reference/settings.md` from the declarations of the settings.
+//! Generates the tables in `docs/reference/settings.md` from the settings' declarations.
 //!
-//! The effect of a setting is its comment. The comment may end with these sentences, in this order: `See docs/PAGE.`
-//! becomes a link. `Default: TEXT.` and `Range: TEXT.` replace what the code says.
+//! A setting's doc comment becomes its "Effect" column. The comment may end with these sentences, in this order:
+//! `See docs/PAGE.` becomes a link, and `Default: TEXT.` and `Range: TEXT.` override the values from the code.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const SOURCES: &str = concat!(
     include_str!("members.rs"),
     include_str!("../../pool/src/settings.rs"),
 );
-/// Each section, and the line with which its declaration begins.
+/// Each section, and the first line of its declaration.
 const SECTIONS: [(&str, &str); 13] = [
     ("node", "    NodeSettings {"),
     ("listen", "    ListenSettings {"),
@@ -39,7 +39,7 @@ const SECTIONS: [(&str, &str); 13] = [
 /// Longer explanations belong below the table.
 const EFFECT_CHARS_MAX: usize = 300;
 
-/// The lines of a block in the sources that have a comment, each after its comment.
+/// Returns the documented lines of a source block, as `(comment, line)` pairs.
 fn commented_lines(first_line: &str) -> Vec<(String, &'static str)> {
     let (_, block) = SOURCES
         .split_once(&format!("{first_line}\n"))
@@ -56,7 +56,7 @@ fn commented_lines(first_line: &str) -> Vec<(String, &'static str)> {
     found
 }
 
-/// The values of a type with their descriptions; empty unless it is an enum.
+/// Returns an enum's variants and their descriptions. Empty for other types.
 fn choices(type_name: &str) -> Vec<(String, String)> {
     let choice = |(comment, line): (String, &str)| {
         let quoted = line.split('"').nth(1);
@@ -65,7 +65,7 @@ fn choices(type_name: &str) -> Vec<(String, String)> {
             comment,
         )
     };
-    // The enums of pools are declared by a macro.
+    // The pool's enums are declared by a macro.
     let first_lines = [
         format!("enum {type_name} {{"),
         format!("    {type_name} {{"),
@@ -74,7 +74,7 @@ fn choices(type_name: &str) -> Vec<(String, String)> {
     lines.map(choice).collect()
 }
 
-/// The range that a node names when it refuses a number that is too large.
+/// Extracts a number's range from the error for a value that is too large.
 fn number_range(section: &str, name: &str) -> Option<String> {
     let settings = [u64::MAX, u32::MAX.into()].into_iter().find_map(|number| {
         let settings = match section {
@@ -88,7 +88,7 @@ fn number_range(section: &str, name: &str) -> Option<String> {
     Some(Regex::new(&pattern).unwrap().captures(&problems)?[1].to_owned())
 }
 
-/// Removes the last sentence of a comment if it begins with the label, and returns the rest of this sentence.
+/// Cuts off the end of a comment at `label`, and returns the text after the label.
 fn take_labelled(comment: &mut String, label: &str) -> Option<String> {
     let sentence = comment.split_off(comment.find(label)?);
     Some(sentence[label.len()..].trim_end_matches('.').to_owned())
@@ -165,7 +165,7 @@ fn settings() {
     let old = std::fs::read_to_string(PAGE).unwrap();
     let mut new = old.clone();
     for (section, first_line) in SECTIONS {
-        // The first table below the heading of the section.
+        // Match the first table under the section's heading.
         let pattern = format!(r"(?m)^## `\[+{section}\].*\n(?:[^|#\n].*\n|\n)*((?:\|.*\n)+)");
         let found = Regex::new(&pattern).unwrap().captures(&new);
         let place = found.unwrap_or_else(|| panic!("the page has no table for {section}"));

@@ -1,4 +1,4 @@
-//! Merges the sources of settings.
+//! Merges settings from the file, the environment and flags, and remembers each value's source for error messages.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use figment::{Figment, Metadata, Profile, Provider};
 
 use crate::{ConfigError, Settings};
 
-/// The flags of the command line that concern settings.
+/// The command-line flags that affect settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
     /// `--config`: the settings file.
@@ -25,17 +25,17 @@ pub struct Flags {
     pub listen_http: Option<SocketAddr>,
     /// `--insecure`: `node.insecure = true`.
     pub insecure: bool,
-    /// `--print-config`: print the settings in effect and exit. [`Settings::load`] ignores it.
+    /// `--print-config`: print the effective settings and exit. [`Settings::load`] ignores it.
     pub print_config: bool,
     /// `--set section.key=value`, in order. The flags above override it.
     pub set: Vec<String>,
 }
 
 const PREFIX: &str = "SNAKEPIT_";
-/// The settings whose text is a list with commas. A file may have an array instead.
+/// The settings that hold comma-separated lists. A file may use an array instead.
 const LISTS: [(&str, &str); 2] = [("listen", "web_origins"), ("node", "join")];
 
-/// Environment variables of this process that begin with `SNAKEPIT_`. Bytes that are not valid UTF-8 are replaced.
+/// Returns this process's `SNAKEPIT_*` environment variables. Invalid UTF-8 in values is replaced.
 pub fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
@@ -44,7 +44,7 @@ pub fn environment() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// A warning about a variable that is no setting because it has one underscore too few, such as `SNAKEPIT_NODE_ID`.
+/// Returns a warning if a variable would be a setting but for a missing underscore, such as `SNAKEPIT_NODE_ID`.
 pub(crate) fn warning(variable: &str) -> Option<String> {
     let name = variable.strip_prefix(PREFIX)?;
     let (section, key) = name
@@ -57,9 +57,9 @@ pub(crate) fn warning(variable: &str) -> Option<String> {
     ))
 }
 
-/// The settings of one source.
+/// The settings from one source.
 pub(crate) struct SettingsSource {
-    /// Errors and `--print-config` name it.
+    /// The name shown in errors and by `--print-config`.
     name: String,
     settings: Value,
 }
@@ -75,8 +75,8 @@ impl Provider for SettingsSource {
     }
 }
 
-/// Merge the file, the environment variables named `SNAKEPIT_<SECTION>__<KEY>`, and the flags. Variables without two
-/// underscores, such as `SNAKEPIT_ENDPOINTS`, are not settings.
+/// Merges the file, the `SNAKEPIT_<SECTION>__<KEY>` environment variables, and the flags. Variables without a double
+/// underscore, such as `SNAKEPIT_ENDPOINTS`, aren't settings.
 pub(crate) fn merge(
     flags: &Flags,
     env: impl Iterator<Item = (String, String)>,
@@ -143,7 +143,7 @@ fn file(path: &Path) -> Result<SettingsSource, ConfigError> {
     Ok(SettingsSource { name, settings })
 }
 
-/// Replace an array of strings by one text with commas.
+/// Replaces an array of strings with a comma-separated string.
 fn join_list(settings: &mut Value, (section, key): (&str, &str)) {
     if let Value::Dict(_, sections) = settings
         && let Some(Value::Dict(_, section)) = sections.get_mut(section)
@@ -154,16 +154,16 @@ fn join_list(settings: &mut Value, (section, key): (&str, &str)) {
     }
 }
 
-/// One setting that is written as text.
+/// Creates a source with a single setting, parsed from text.
 pub(crate) fn assignment(source: String, path: &str, text: &str) -> SettingsSource {
-    // If the text is not of the same kind as the default, reading the settings fails later, with a good message.
+    // If the text doesn't parse as the default's type, keep it as a string. Extraction then fails with a clear error.
     let value = match default_value(path) {
         Some(Value::Num(..)) => text.replace('_', "").parse::<Num>().ok().map(Value::from),
         Some(Value::Bool(..)) => text.trim().parse::<bool>().ok().map(Value::from),
         _ => None,
     };
     let value = value.unwrap_or_else(|| text.into());
-    // Names of labels may contain dots.
+    // Label names may contain dots.
     let keys: Vec<_> = path.splitn(3, '.').collect();
     let nest = |value, key: &&str| Map::from([(*key, value)]).into();
     SettingsSource {
@@ -172,7 +172,7 @@ pub(crate) fn assignment(source: String, path: &str, text: &str) -> SettingsSour
     }
 }
 
-/// The default of a setting, if there is a setting with this path.
+/// Returns a setting's default, or `None` if there is no such setting.
 fn default_value(path: &str) -> Option<Value> {
     Value::serialize(Settings::default()).ok()?.find(path)
 }
@@ -197,7 +197,7 @@ impl From<figment::Error> for ConfigError {
                     Some(Ok(toml::Value::Array(_))) => format!(
                         "; hint: in the settings file, start each {path} with a [[{path}]] header"
                     ),
-                    // It has no valid default.
+                    // Its default, 0, would be a misleading example.
                     _ if path == "node.id" => "; hint: write a whole number, like 1".into(),
                     Some(Ok(default)) => format!("; hint: write it like the default, {default}"),
                     _ => String::new(),

@@ -1,4 +1,4 @@
-//! Checks the limits of settings, also between settings. Reports all problems together.
+//! Validates each setting's range and the constraints between settings, and reports all problems at once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,11 +12,11 @@ use crate::{LimitSettings, RaftSettings, Settings, origins};
 
 /// Maximum length of `telemetry.service_name`, in bytes.
 const SERVICE_NAME_BYTES_MAX: usize = 255;
-/// Length of a node key as base64, which ends with `=`.
+/// The length of a node key in Base64, including its trailing `=`.
 const NODE_KEY_CHARS: usize = 44;
 
 impl Settings {
-    /// The problems of all values that break a limit. Each names the setting, the limit and a remedy.
+    /// Returns all validation problems. Each names the setting, the limit and a fix.
     pub fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for (section, range_problems) in [
@@ -44,7 +44,7 @@ impl Settings {
         problems
     }
 
-    /// The problems do not repeat the URL, because somebody may have put a secret into it.
+    /// The messages never quote the URL, because it may contain a secret.
     fn validate_archive(&self, problems: &mut Vec<String>) {
         let (url, path) = (&self.archive.url, Path::new(&self.archive.url));
         if snakepit_bucket::is_url(path) {
@@ -81,7 +81,7 @@ impl Settings {
         }
         let key = self.node.key.to_string_lossy();
         if key.len() == NODE_KEY_CHARS && key.ends_with('=') {
-            // The error for a missing file would print the key.
+            // Catch this here, because the "file not found" error would print the key.
             problems.push(
                 "node.key is a key, it must be the path of a file; hint: write the key into a file that only the node \
                  can read"
@@ -295,14 +295,15 @@ impl Settings {
     }
 }
 
-/// Whether a text has the form `http://host:port`, without a path.
+/// Whether `text` has the form `http://host:port`, without a path.
 fn is_plain_http(text: &str) -> bool {
     text.strip_prefix("http://")
         .map(|rest| rest.strip_suffix('/').unwrap_or(rest))
         .is_some_and(is_address)
 }
 
-/// Whether a text has the form `host:port`. The host is a name or an IP address (IPv6 in brackets); the port is not 0.
+/// Whether `text` has the form `host:port`, where the host is a name or an IP address (IPv6 in brackets) and the port
+/// is nonzero.
 pub fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;

@@ -1,4 +1,4 @@
-//! Tests of the limits of settings. All problems are reported together, each with a hint.
+//! Tests for settings validation. All problems are reported at once, each with a hint.
 
 use crate::Settings;
 
@@ -84,7 +84,7 @@ fn addresses_beyond_loopback_must_be_allowed() {
     assert_eq!(problems_of("", true, false), 0);
     assert_eq!(problems_of("node.key", false, false), 0);
     assert_eq!(problems_of("node.key", false, true), 0);
-    // The node would serve everybody on other machines, but only one user on its own.
+    // The node would serve anyone from other machines, but only one user locally.
     assert_eq!(problems_of("", true, true), 1);
     assert_eq!(problems_of("node.key", true, true), 1);
 }

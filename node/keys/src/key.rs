@@ -1,4 +1,4 @@
-//! Encrypts with XChaCha20-Poly1305. A random nonce of 24 bytes precedes the encrypted data.
+//! Authenticated encryption with XChaCha20-Poly1305. Each ciphertext starts with a random 24-byte nonce.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
 const ID_BYTES: usize = 16;
 
-/// The public id of a key: the first 16 bytes of its SHA-256 digest, in hexadecimal.
+/// A key's public id: the first 16 bytes of its SHA-256 digest, in hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(String);
 
@@ -42,14 +42,14 @@ impl FromStr for KeyId {
     }
 }
 
-/// Data cannot be decrypted.
+/// Decryption failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the data was encrypted with a different key or for a different context, or it was modified"
 )]
 pub struct OpenError;
 
-/// A key. Its bytes are overwritten when it is dropped.
+/// A secret key. Its bytes are zeroed on drop.
 pub struct Key {
     id: KeyId,
     bytes: [u8; KEY_BYTES],
@@ -71,14 +71,14 @@ impl Drop for Key {
 }
 
 impl Key {
-    /// Create a random key.
+    /// Generates a random key.
     pub fn generate() -> Self {
         let mut bytes = [0; KEY_BYTES];
         rand::rng().fill_bytes(&mut bytes);
         Self::new(bytes)
     }
 
-    /// The key with these bytes; `None` if there are not exactly 32.
+    /// Creates a key from its bytes. Returns `None` unless there are exactly 32.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self::new)
     }
@@ -91,17 +91,17 @@ impl Key {
         }
     }
 
-    /// The id of the key.
+    /// Returns the key's public id.
     pub fn id(&self) -> &KeyId {
         &self.id
     }
 
-    /// The secret bytes of the key.
+    /// Returns the secret bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// A digest that reveals nothing about the data without the key. The digest of empty data is empty.
+    /// Computes a keyed hash, which reveals nothing about `data` without the key. Empty data has an empty digest.
     pub fn digest(&self, data: &[u8]) -> Vec<u8> {
         if data.is_empty() {
             return Vec::new();
@@ -109,7 +109,8 @@ impl Key {
         blake3::keyed_hash(&self.bytes, data).as_bytes().to_vec()
     }
 
-    /// Encrypt data for one place, for example one variable. [`Self::open`] refuses it for any other place.
+    /// Encrypts `data`, bound to the associated data `place`, which identifies a variable, for example. [`Self::open`]
+    /// fails for any other `place`.
     pub fn seal(&self, place: &[u8], data: &[u8]) -> Vec<u8> {
         let mut nonce = [0; NONCE_BYTES];
         rand::rng().fill_bytes(&mut nonce);
@@ -118,7 +119,7 @@ impl Key {
             aad: place,
         };
         let mut sealed = nonce.to_vec();
-        // The cipher fails only for data of 256 GiB and more.
+        // Encryption only fails for inputs of 256 GiB or more.
         sealed.extend(
             self.cipher
                 .encrypt(&XNonce::from(nonce), payload)
@@ -127,7 +128,7 @@ impl Key {
         sealed
     }
 
-    /// Decrypt data that [`Self::seal`] has encrypted for the same place.
+    /// Decrypts the output of [`Self::seal`], given the same `place`.
     pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
         let (nonce, encrypted) = sealed.split_first_chunk::<NONCE_BYTES>().ok_or(OpenError)?;
         let payload = Payload {

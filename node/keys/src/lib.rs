@@ -1,6 +1,6 @@
-//! Keys of subjects. The data in the sessions of a subject is encrypted before it is logged. After the key is
-//! destroyed, the data cannot be read. Each node stores keys in separate files, never in the log, the rows or a
-//! snapshot.
+//! Encryption keys for subjects. Data in a subject's sessions is encrypted before it is logged, so destroying the key
+//! makes that data unreadable (crypto-shredding). Each node stores keys in separate files, never in the log, the rows
+//! or a snapshot.
 
 mod key;
 mod store;

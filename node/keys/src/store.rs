@@ -1,4 +1,4 @@
-//! The keys on this node. Each key has its own file, which is overwritten before it is removed.
+//! Stores this node's keys, one per file. A key is durable once it is stored, and its file is zeroed before deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -14,44 +14,44 @@ use crate::{Key, KeyId};
 
 const SUFFIX: &str = ".key";
 
-/// Suffix of a key that is being written, after its id and a random number.
+/// The suffix of a key file that is still being written. It follows the key id and a unique part.
 const TEMPORARY_SUFFIX: &str = ".tmp";
-/// Suffix of a file that had the place of a key, but is none that this release knows.
+/// The suffix given to an unrecognized file that was moved aside to make way for a key.
 const UNKNOWN_SUFFIX: &str = ".unknown";
 
-/// Keys by their ids, in files that only this user may read. `<id>.key` contains the 32 bytes of a key. A new format
-/// gets a new suffix.
+/// A directory of keys that only this Unix user can read, cached in memory. `<id>.key` holds a key's 32 bytes, and any
+/// new format must use a new suffix.
 #[derive(Debug)]
 pub struct KeyStore {
     dir: PathBuf,
     files: Mutex<Files>,
-    /// Locked while a file is destroyed or repaired, so that no repair brings an erased key back.
+    /// Held while a file is destroyed or repaired, so that a repair can't resurrect an erased key.
     destroying: Mutex<()>,
 }
 
-/// What the directory contains.
+/// The directory's contents.
 #[derive(Debug, Default)]
 struct Files {
     keys: BTreeMap<KeyId, Arc<Key>>,
-    /// Names of files that this release does not know. They stay as they are until the key in their name is destroyed.
+    /// The names of unrecognized files. Each is kept until the key whose id is in its name is destroyed.
     unknown: BTreeSet<String>,
 }
 
-/// The content of a file.
+/// What a file in the directory holds.
 enum Content {
     Key(Key),
-    /// A crash interrupted the creation or the removal of a key.
+    /// Leftovers from a crash while a key was being created or destroyed.
     Remains,
     Unknown(&'static str),
 }
 
 impl KeyStore {
-    /// Read the keys in a data directory, and finish what a crash has interrupted. Other files stay as they are, because
-    /// a newer release may need them.
+    /// Loads the keys in a data directory, and cleans up after any crash. Unrecognized files are left alone, because a
+    /// newer release may need them.
     ///
     /// # Errors
     ///
-    /// The directory of the keys cannot be created or listed.
+    /// Fails if the key directory can't be created or listed.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let dir = DataDir::new(data_dir).keys();
         create_folder(&dir)?;
@@ -87,20 +87,20 @@ impl KeyStore {
         })
     }
 
-    /// Read a key in a data directory whose node may run. `None` if the node does not have it.
+    /// Reads one key from a data directory, even while its node is running. Returns `None` if the key isn't there.
     ///
     /// # Errors
     ///
-    /// The file of the key cannot be read.
+    /// Fails if the key file can't be read.
     pub fn read_key(data_dir: &Path, id: &KeyId) -> io::Result<Option<Key>> {
         Self::read_copy(&DataDir::new(data_dir).keys(), id)
     }
 
-    /// Like [`Self::read_key`], for a folder with copies of keys.
+    /// Like [`Self::read_key`], for a folder of copied keys.
     ///
     /// # Errors
     ///
-    /// The file of the key cannot be read.
+    /// Fails if the key file can't be read.
     pub fn read_copy(folder: &Path, id: &KeyId) -> io::Result<Option<Key>> {
         let name = format!("{id}{SUFFIX}");
         match read(&folder.join(&name), &name) {
@@ -125,7 +125,7 @@ impl KeyStore {
         self.files.lock().keys.keys().cloned().collect()
     }
 
-    /// Store a key. When this returns, the key is on disk.
+    /// Stores a key. It is durable when this returns.
     pub fn put(&self, key: Key) -> io::Result<Arc<Key>> {
         let key = self.get(key.id()).unwrap_or_else(|| Arc::new(key));
         self.store(std::slice::from_ref(&key))?;
@@ -151,7 +151,7 @@ impl KeyStore {
         Ok(())
     }
 
-    /// Write the keys again whose files were lost or damaged while the node ran.
+    /// Rewrites any key files that were lost or damaged while the node was running.
     pub fn repair(&self) -> io::Result<()> {
         for id in self.list() {
             let _turn = self.destroying.lock();
@@ -167,7 +167,7 @@ impl KeyStore {
         Ok(())
     }
 
-    /// Write the file of a key. Its name is not on disk yet.
+    /// Writes a key's file. The caller must sync the directory to make it durable.
     fn write(&self, key: &Key) -> io::Result<()> {
         let path = self.path(key.id());
         let random = uuid::Uuid::now_v7().simple();
@@ -186,7 +186,7 @@ impl KeyStore {
         fs::rename(&temporary, &path)
     }
 
-    /// Destroy a key, in memory and on disk, with all files that have its id in their name. Returns whether this node
+    /// Destroys a key in memory and on disk, including every file that is named after its id. Returns whether this node
     /// had it.
     pub fn destroy(&self, id: &KeyId) -> io::Result<bool> {
         let _turn = self.destroying.lock();
@@ -225,7 +225,7 @@ fn create_folder(dir: &Path) -> io::Result<()> {
     builder.recursive(true).create(dir)
 }
 
-/// Read a file and decide by its name and its content what it is.
+/// Reads a file, and classifies it by name and content.
 fn read(path: &Path, name: &str) -> io::Result<Content> {
     let (id, suffix) = name.split_at(name.find('.').unwrap_or(name.len()));
     if id.parse::<KeyId>().is_err() {
@@ -243,17 +243,17 @@ fn read(path: &Path, name: &str) -> io::Result<Content> {
     let key = Key::from_bytes(&bytes).filter(|key| key.id().as_str() == id);
     Ok(match key {
         Some(key) => Content::Key(key),
-        // The key was overwritten, but its file was not removed.
+        // The key was zeroed, but its file wasn't removed.
         None if bytes.iter().all(|byte| *byte == 0) => Content::Remains,
         None => Content::Unknown("its content does not match the key id in its name"),
     })
 }
 
-/// Overwrite a file with zeros, and remove it.
+/// Overwrites a file with zeros and removes it.
 ///
 /// # Errors
 ///
-/// If it cannot be written or removed.
+/// Fails if the file can't be written or removed.
 pub fn destroy(path: &Path) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(0);
@@ -287,7 +287,7 @@ mod tests {
         store.put(Key::from_bytes(&bytes).unwrap()).unwrap();
         assert_eq!(store.list().len(), 2);
         drop(store);
-        // A crash has interrupted the creation of one key, and the removal of another.
+        // Simulate crashes while creating one key and while destroying another.
         let zeros = "0".repeat(32);
         let keys = dir.path().join("keys");
         fs::write(keys.join(format!("{zeros}.1.tmp")), [1; 32]).unwrap();
@@ -333,7 +333,7 @@ mod tests {
         assert!(store.get(&id).is_none());
         assert_eq!(names(dir.path()), before);
 
-        // Another node sends the key. The file in its place is kept under another name.
+        // Another node sends the key. The file that had its name is moved aside.
         store.put(key).unwrap();
         assert_eq!(fs::read(keys.join(&of_newer_release)).unwrap(), bytes);
         let texts = names(dir.path()).into_iter().filter(|name| {
@@ -341,7 +341,7 @@ mod tests {
         });
         assert_eq!(texts.count(), 4);
 
-        // Whoever erases a subject wants no copy of its key to remain.
+        // Erasing a subject must leave no copy of its key.
         assert!(store.destroy(&id).unwrap());
         assert_eq!(names(dir.path()), ["lost+found", "notes.txt", "x.tmp"]);
     }

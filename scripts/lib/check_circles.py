@@ -20,7 +20,7 @@ FOLDERS = ["proto", "storage", "raft", "node", "cluster-tests"]
 LAYERS = {
     "node/daemon": """
         run web ops services calls runner transactions dispatch tools jobs retention gate replica
-        messages request peers listen telemetry system quota failure locks
+        messages request peers listen telemetry system quota failure tasks locks
     """,
     "storage": """
         restore backup base memory state_store log_store fold job_changes traits snapshot segment

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use serde_json::json;
-use snakepit_node::web::OwnConsole;
+use snakepit_node::web::LocalConsole;
 
 use crate::input::signals::interrupted;
 use crate::output::line;
@@ -24,7 +24,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     // A wrong address or token is easier to correct here than in the browser.
     client.status().await?;
     let port = args.port.unwrap_or(0);
-    let console = OwnConsole::bind(port).await.map_err(|_| {
+    let console = LocalConsole::bind(port).await.map_err(|_| {
         failed!("cannot listen on port {port}").hint("choose another port, or omit --port")
     })?;
     let interrupted = interrupted();

@@ -12,7 +12,7 @@ use super::Router;
 use super::accept::POOL;
 use super::plan::is_resumed;
 use crate::failure::Failure;
-use crate::telemetry::shared_options;
+use crate::telemetry::warnings;
 use crate::tools::placement::candidates;
 
 impl Router {
@@ -59,7 +59,7 @@ impl Router {
         }
         for (name, value) in optional {
             if declared.contains(&name) {
-                shared_options::report(call.tool(), &name);
+                warnings::shared_option(call.tool(), &name);
                 call.request.parameters.entry(name).or_insert(value);
             }
         }

@@ -95,7 +95,7 @@ fn start_span(call: &mut ToolCall, name: &'static str) -> RequestSpan {
     if let Some(job) = &call.job {
         span.set(keys::JOB_ID, || job.id().to_owned());
     }
-    if let Some(below) = span.below() {
+    if let Some(below) = span.child_context() {
         trace = below;
     }
     if !trace.parent.is_empty() {

@@ -18,6 +18,7 @@ use super::Dispatcher;
 use super::journal::end_of_lost_node;
 use crate::failure::Failure;
 use crate::replica::events::decode_event;
+use crate::tasks;
 
 /// How often to check for an outage.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -179,7 +180,7 @@ impl Dispatcher {
         let mut continues = last > open.position;
         while continues {
             let state = self.replica.state.clone();
-            let read = tokio::task::spawn_blocking(move || (search.read(&state), search));
+            let read = tasks::spawn_blocking(move || (search.read(&state), search));
             let Ok((result, returned)) = read.await else {
                 // The node is shutting down.
                 return open.calls.clear();

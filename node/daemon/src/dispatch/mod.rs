@@ -34,6 +34,7 @@ use self::prefetch::Prefetcher;
 pub(crate) use self::response::{on_stream_end, without_result};
 use crate::peers::Peers;
 use crate::replica::Replica;
+use crate::tasks;
 use crate::tools::Catalog;
 
 /// Sends calls to workers, on this node or another.
@@ -65,8 +66,8 @@ impl Dispatcher {
     /// Starts the balancer and the search for lost calls, which run until `stop`.
     pub(crate) fn start(self: &Arc<Self>, stop: &CancellationToken) {
         let (balancer, lost_calls) = (self.clone().run_balancer(), self.clone().watch_lost_calls());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(balancer));
-        tokio::spawn(stop.clone().run_until_cancelled_owned(lost_calls));
+        tasks::spawn_until(stop, balancer);
+        tasks::spawn_until(stop, lost_calls);
     }
 
     /// After each poll of a peer, bounces the queued calls for which other nodes have free slots. The nodes that accepted

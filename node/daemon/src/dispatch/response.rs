@@ -13,6 +13,7 @@ use tonic::Status;
 use super::Dispatcher;
 use crate::messages::convert;
 use crate::messages::convert::ResponseStream;
+use crate::tasks;
 
 /// Larger arrays are converted to JSON on a blocking thread.
 const LARGE_BYTES: usize = 256 * 1024;
@@ -35,7 +36,7 @@ impl Dispatcher {
         let is_large = payload.len() > LARGE_BYTES;
         let to_json = move || values::without_raw(&raw, &payload);
         let json = if is_large {
-            let json = tokio::task::spawn_blocking(to_json).await;
+            let json = tasks::spawn_blocking(to_json).await;
             json.unwrap_or_else(|error| Err(values::BadValue(error.to_string())))
         } else {
             to_json()

@@ -9,7 +9,7 @@ use super::users::Users;
 use super::warnings::Refusals;
 use super::{denied, take_token};
 use crate::failure::unavailable;
-use crate::listen::{Caller, Stranger};
+use crate::listen::{Caller, Untrusted};
 use crate::request::Permission;
 
 /// Logged instead of the request's path, which is untrusted text.
@@ -47,13 +47,13 @@ impl MetricsGate {
     /// Local callers need no token, but if anyone sends one, it determines their access.
     async fn authenticate(&self, caller: Caller, headers: &mut HeaderMap) -> Result<(), Status> {
         let token = take_token(headers)?;
-        let stranger = caller.stranger();
+        let untrusted = caller.untrusted();
         match token {
-            Some(token) if stranger.is_none_or(Stranger::may_send_token) => {
+            Some(token) if untrusted.is_none_or(Untrusted::may_send_token) => {
                 let users = self.users.get().ok_or_else(starting)?;
                 users.find(token, Permission::Observe).await.map(drop)
             }
-            _ if stranger.is_none() => Ok(()),
+            _ if untrusted.is_none() => Ok(()),
             _ => Err(denied(
                 Code::Unauthenticated,
                 "other machines may read only /livez and /readyz without a token; hint: use https, and send the token of a user with the auditor role in the header `authorization: Bearer TOKEN`",
@@ -71,23 +71,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn strangers_need_a_token_and_encryption() {
+    async fn untrusted_callers_need_a_token_and_encryption() {
         let gate = MetricsGate::default();
-        let [unnamed, plain] = [Stranger::Unnamed, Stranger::PlainText].map(Caller::Stranger);
+        let [anonymous, plain] =
+            [Untrusted::Anonymous, Untrusted::Plaintext].map(Caller::Untrusted);
         let (refused, starting) = (Err(Code::Unauthenticated), Err(Code::Unavailable));
         for (caller, token, expected) in [
-            (Caller::Anybody, "", Ok(())),
+            (Caller::Anyone, "", Ok(())),
             (Caller::Node, "", Ok(())),
-            (unnamed, "", refused),
+            (anonymous, "", refused),
             (plain, "", refused),
             // A node that starts does not know its users yet.
-            (Caller::Anybody, "Bearer sp_ann_1", starting),
-            (unnamed, "Bearer sp_ann_1", starting),
+            (Caller::Anyone, "Bearer sp_ann_1", starting),
+            (anonymous, "Bearer sp_ann_1", starting),
             (plain, "Bearer sp_ann_1", refused),
-            (Caller::Anybody, "sp_ann_1", refused),
+            (Caller::Anyone, "sp_ann_1", refused),
             // This is not for the node.
-            (Caller::Anybody, "Basic YTpi", Ok(())),
-            (unnamed, "Basic YTpi", refused),
+            (Caller::Anyone, "Basic YTpi", Ok(())),
+            (anonymous, "Basic YTpi", refused),
         ] {
             let mut headers = HeaderMap::new();
             headers.insert("authorization", token.parse().unwrap());

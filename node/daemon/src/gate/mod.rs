@@ -60,11 +60,11 @@ use self::token::take_token;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
 use self::warnings::Refusals;
-pub(crate) use self::web::{Admission, WebCaller, WebGate};
+pub(crate) use self::web::{WebCaller, WebGate};
 use crate::failure::{ErrorKind, marked_status, unavailable, with_reason};
 use crate::gate::receive_limit::count_body;
 use crate::gate::warnings::warn_about_principal;
-use crate::listen::{Caller, Remote, Stranger};
+use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, RequestOptions, VerifiedUser};
 
@@ -170,11 +170,11 @@ impl Gate {
         let Some(permission) = required_permission(path) else {
             return Err(Status::unimplemented(format!("unknown method {path}")));
         };
-        if let Some(stranger) = self.stranger(request)
+        if let Some(reason) = self.untrusted(request)
             && permission != Permission::Nothing
-            && !(has_user && stranger.may_send_token())
+            && !(has_user && reason.may_send_token())
         {
-            return Err(denied(Code::Unauthenticated, stranger.refusal()));
+            return Err(denied(Code::Unauthenticated, reason.refusal()));
         }
         if let Some(address) = &self.other_address
             && !matches!(permission, Permission::Node | Permission::Nothing)
@@ -219,12 +219,12 @@ impl Gate {
     }
 
     /// Why the sender is unauthenticated. `None` if it is known, or if the node serves everybody.
-    fn stranger<B>(&self, request: &Request<B>) -> Option<Stranger> {
+    fn untrusted<B>(&self, request: &Request<B>) -> Option<Untrusted> {
         match request.extensions().get::<Remote>() {
-            Some(remote) => remote.caller.stranger(),
+            Some(remote) => remote.caller.untrusted(),
             // The socket for workers is open only to the processes of this node.
             None if self.tools_only => None,
-            None => Some(Stranger::Unnamed),
+            None => Some(Untrusted::Anonymous),
         }
     }
 

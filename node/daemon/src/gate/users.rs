@@ -21,6 +21,7 @@ use super::{denied, invalid_token};
 use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::replica::Replica;
 use crate::request::{Permission, VerifiedUser, is_allowed, roles_with};
+use crate::tasks;
 
 /// The time between reads of the users.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +85,7 @@ impl Users {
             cache: watch::Sender::default(),
             last_read: Mutex::default(),
         });
-        tokio::spawn(stop.run_until_cancelled_owned(users.clone().follow()));
+        tasks::spawn_until(&stop, users.clone().follow());
         users
     }
 

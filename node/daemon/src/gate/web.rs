@@ -16,7 +16,7 @@ use super::warnings::Refusals;
 use super::{NODE_KEY_USER, cross_origin, denied, take_token, too_many_connections};
 use crate::failure::Failure;
 use crate::gate::warnings::warn_about_principal;
-use crate::listen::{Caller, Remote, Stranger};
+use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, VerifiedUser};
 
@@ -100,8 +100,10 @@ impl WebGate {
         let token = take_token(&mut request.headers)?;
         warn_about_principal(&request.headers);
         let remote = request.extensions.get::<Remote>();
-        let caller = remote.map_or(Caller::Stranger(Stranger::Unnamed), |remote| remote.caller);
-        let may_send_token = caller.stranger().is_none_or(Stranger::may_send_token);
+        let caller = remote.map_or(Caller::Untrusted(Untrusted::Anonymous), |remote| {
+            remote.caller
+        });
+        let may_send_token = caller.untrusted().is_none_or(Untrusted::may_send_token);
         if let (Some(token), Some(users), true) = (token, &self.users, may_send_token) {
             // A cross-origin page has no token, so skip that check. Behind a proxy, the host can have any name.
             let user = users.find(token, Permission::Nothing).await?;
@@ -113,7 +115,7 @@ impl WebGate {
         if let Some(reason) = cross_origin::rejection_reason(request, &self.address) {
             return Err(denied(Code::PermissionDenied, reason));
         }
-        if caller.stranger().is_none() {
+        if caller.untrusted().is_none() {
             keep_connection(remote, "", pending::<()>())?;
         }
         let reason = match caller {
@@ -122,13 +124,13 @@ impl WebGate {
                     NODE_KEY_USER.clone(),
                 ))));
             }
-            Caller::LocalUser | Caller::Anybody => {
+            Caller::LocalUser | Caller::Anyone => {
                 return Ok(WebCaller(Credential::Connection(None)));
             }
-            Caller::Stranger(Stranger::Unnamed | Stranger::PlainText) => {
+            Caller::Untrusted(Untrusted::Anonymous | Untrusted::Plaintext) => {
                 "authentication required; hint: send a user's token in the header `authorization: Bearer TOKEN`, and use https from other machines"
             }
-            Caller::Stranger(stranger) => stranger.refusal(),
+            Caller::Untrusted(untrusted) => untrusted.refusal(),
         };
         Err(denied(Code::Unauthenticated, reason))
     }

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! Identifies the caller at the other end of a connection, and decides whether to trust it without a token.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,70 +7,70 @@ use snakepit_client::local_user::{is_known_to_kernel, peer_user};
 use snakepit_config::NodeSettings;
 use tokio::net::TcpStream;
 
-use super::limit::Place;
+use super::limit::Slot;
 
-/// The other end of a connection. The extensions of each request contain it.
+/// The remote end of a connection. Every request carries it as an extension.
 #[derive(Clone, Debug)]
 pub(crate) struct Remote {
     pub(crate) caller: Caller,
-    pub(super) place: Arc<Place>,
+    pub(super) slot: Arc<Slot>,
 }
 
 impl Remote {
-    /// Do not close the connection to make room for others until `access_end`, because a token has said who the caller
-    /// is. Returns false if this user has too many connections.
+    /// Protects the connection from eviction until `access_end`, now that a token has identified its user. Returns
+    /// false if that user has too many connections.
     pub(crate) fn keep_connection(
         &self,
         user: &str,
         access_end: impl Future + Send + 'static,
     ) -> bool {
-        self.place.keep_until(user, access_end)
+        self.slot.claim_until(user, access_end)
     }
 }
 
-/// Who is at the other end of a connection, as far as the connection itself says so.
+/// Who the caller is, as far as the connection alone can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// Another node, or somebody else who has the node key.
+    /// Another node, or anyone else who has the node key.
     Node,
     /// The Unix user who runs the node, according to the kernel.
     LocalUser,
-    /// Anybody who can connect, because the node serves all of them.
-    Anybody,
-    /// Somebody whom the node does not know. Without a token, it answers only their health checks.
-    Stranger(Stranger),
+    /// An unauthenticated caller whom the node is configured to trust.
+    Anyone,
+    /// A caller who needs a token for anything but health checks.
+    Untrusted(Untrusted),
 }
 
 impl Caller {
     /// Why the caller isn't trusted without a token. `None` if it is.
-    pub(crate) fn stranger(self) -> Option<Stranger> {
+    pub(crate) fn untrusted(self) -> Option<Untrusted> {
         match self {
-            Self::Stranger(stranger) => Some(stranger),
-            Self::Node | Self::LocalUser | Self::Anybody => None,
+            Self::Untrusted(untrusted) => Some(untrusted),
+            Self::Node | Self::LocalUser | Self::Anyone => None,
         }
     }
 }
 
-/// Why the node does not know a caller.
+/// Why a caller isn't trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stranger {
-    /// Another Unix user of this machine.
+pub(crate) enum Untrusted {
+    /// A different Unix user on this machine.
     OtherUser,
-    /// The kernel does not say which Unix user it is.
+    /// The kernel can't identify the Unix user.
     UnknownUser,
-    /// The connection is encrypted, or comes from this machine, but does not say who the caller is.
-    Unnamed,
-    /// The connection comes from another machine, and everybody on its way can read and change it.
-    PlainText,
+    /// The connection is encrypted or local, but doesn't identify the caller.
+    Anonymous,
+    /// An unencrypted connection from another machine, which anyone on the path can read and alter.
+    Plaintext,
 }
 
-impl Stranger {
-    /// Whether a token may say who the caller is. In plain text from another machine, others could read it.
+impl Untrusted {
+    /// Whether a token is accepted. It isn't over an unencrypted remote connection, where others could read it.
     pub(crate) fn may_send_token(self) -> bool {
-        self != Self::PlainText
+        self != Self::Plaintext
     }
 
-    /// Why the node refuses the requests of this caller.
+    /// The error message for this caller's requests.
     pub(crate) fn refusal(self) -> &'static str {
         match self {
             Self::OtherUser => {
@@ -79,10 +79,10 @@ impl Stranger {
             Self::UnknownUser => {
                 "this node serves only the user who runs it, but the kernel cannot identify the caller: it lacks CONFIG_INET_TCP_DIAG, or it is gVisor; hint: use another kernel, or set node.same_user_only = false if nobody else can reach the node"
             }
-            Self::Unnamed => {
+            Self::Anonymous => {
                 "authentication required; hint: use a connection string with a token, or the node key"
             }
-            Self::PlainText => {
+            Self::Plaintext => {
                 "this node accepts only encrypted connections from other machines; hint: use a connection string; if this is a node, set its node.key to a copy of this node's file"
             }
         }
@@ -94,70 +94,68 @@ impl Stranger {
 pub(super) enum Proof {
     /// It is encrypted, and the caller has the node key.
     NodeKey,
-    /// It is encrypted.
+    /// It is encrypted, but the caller is anonymous.
     Encryption,
-    /// It is not encrypted.
+    /// It isn't encrypted.
     Nothing,
 }
 
 /// Whom a listener trusts without the node key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// Everybody who can connect.
-    Everybody,
-    /// Everybody on this machine.
-    Machine,
+    /// Anyone who can connect.
+    Everyone,
+    /// Anyone on this machine.
+    Localhost,
     /// The Unix user who runs the node. The kernel reports the user at the other end of a loopback connection, so no
     /// credentials are needed.
     SameUser,
-    /// Nobody.
     Nobody,
 }
 
 impl Trust {
-    /// Whom a listener of a node with these settings trusts. HTTP serves no data, so its clients on this machine need no
-    /// proof.
+    /// The trust level of a listener. The operations port (`is_http`) serves no data, so it trusts all local clients.
     pub(super) fn of(node: &NodeSettings, is_http: bool) -> Self {
         if node.same_user_only && !is_http {
             Self::SameUser
         } else if node.insecure {
-            Self::Everybody
+            Self::Everyone
         } else if is_http || node.key.as_os_str().is_empty() {
-            Self::Machine
+            Self::Localhost
         } else {
             Self::Nobody
         }
     }
 
-    /// The caller of a connection.
+    /// Identifies the caller of a connection.
     pub(super) fn caller(self, proof: Proof, stream: &TcpStream, peer: SocketAddr) -> Caller {
         let is_local = peer.ip().to_canonical().is_loopback();
         match (self, proof) {
             (_, Proof::NodeKey) => Caller::Node,
-            (Self::Everybody, _) => Caller::Anybody,
-            (Self::Machine, _) if is_local => Caller::Anybody,
+            (Self::Everyone, _) => Caller::Anyone,
+            (Self::Localhost, _) if is_local => Caller::Anyone,
             (Self::SameUser, Proof::Nothing) if is_local => local_caller(stream, peer),
-            (_, Proof::Nothing) if !is_local => Caller::Stranger(Stranger::PlainText),
-            (_, Proof::Encryption | Proof::Nothing) => Caller::Stranger(Stranger::Unnamed),
+            (_, Proof::Nothing) if !is_local => Caller::Untrusted(Untrusted::Plaintext),
+            (_, Proof::Encryption | Proof::Nothing) => Caller::Untrusted(Untrusted::Anonymous),
         }
     }
 }
 
-/// The caller of a loopback connection, according to the kernel.
+/// Asks the kernel who is behind a loopback connection.
 fn local_caller(stream: &TcpStream, peer: SocketAddr) -> Caller {
     let user = stream.local_addr().and_then(|local| peer_user(local, peer));
     match user {
         Ok(Some(user)) if user == rustix::process::geteuid().as_raw() => Caller::LocalUser,
         Ok(user) if user.is_some() || is_known_to_kernel() => {
             tracing::debug!(%peer, ?user, "connection from another user");
-            Caller::Stranger(Stranger::OtherUser)
+            Caller::Untrusted(Untrusted::OtherUser)
         }
         result => {
             tracing::error!(
                 ?result,
                 "the kernel cannot identify the user behind a connection; rejecting its requests"
             );
-            Caller::Stranger(Stranger::UnknownUser)
+            Caller::Untrusted(Untrusted::UnknownUser)
         }
     }
 }
@@ -176,14 +174,15 @@ mod tests {
         let _client = client.unwrap();
         let (stream, local) = accepted.unwrap();
         let remote = "10.0.0.2:40000".parse().unwrap();
-        let [unnamed, plain] = [Stranger::Unnamed, Stranger::PlainText].map(Caller::Stranger);
-        let (anybody, user) = (Caller::Anybody, Caller::LocalUser);
-        // The callers of plain text from this machine and from another one, and of TLS from both.
+        let [anonymous, plain] =
+            [Untrusted::Anonymous, Untrusted::Plaintext].map(Caller::Untrusted);
+        let (anyone, user) = (Caller::Anyone, Caller::LocalUser);
+        // In order: local plaintext, remote plaintext, local TLS, remote TLS.
         for (trust, expected) in [
-            (Trust::Everybody, [anybody, anybody, anybody, anybody]),
-            (Trust::Machine, [anybody, plain, anybody, unnamed]),
-            (Trust::SameUser, [user, plain, unnamed, unnamed]),
-            (Trust::Nobody, [unnamed, plain, unnamed, unnamed]),
+            (Trust::Everyone, [anyone, anyone, anyone, anyone]),
+            (Trust::Localhost, [anyone, plain, anyone, anonymous]),
+            (Trust::SameUser, [user, plain, anonymous, anonymous]),
+            (Trust::Nobody, [anonymous, plain, anonymous, anonymous]),
         ] {
             let caller = |proof, peer| trust.caller(proof, &stream, peer);
             let callers = [
@@ -198,15 +197,15 @@ mod tests {
     }
 
     #[test]
-    fn a_node_key_ends_the_trust_in_the_machine() {
+    fn a_node_key_disables_trust_in_localhost() {
         let mut node = NodeSettings::default();
         let trust = |node: &NodeSettings| [false, true].map(|is_http| Trust::of(node, is_http));
-        assert_eq!(trust(&node), [Trust::Machine; 2]);
+        assert_eq!(trust(&node), [Trust::Localhost; 2]);
         node.key = "node.key".into();
-        assert_eq!(trust(&node), [Trust::Nobody, Trust::Machine]);
+        assert_eq!(trust(&node), [Trust::Nobody, Trust::Localhost]);
         node.insecure = true;
-        assert_eq!(trust(&node), [Trust::Everybody; 2]);
+        assert_eq!(trust(&node), [Trust::Everyone; 2]);
         node.same_user_only = true;
-        assert_eq!(trust(&node), [Trust::SameUser, Trust::Everybody]);
+        assert_eq!(trust(&node), [Trust::SameUser, Trust::Everyone]);
     }
 }

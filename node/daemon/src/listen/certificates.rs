@@ -1,5 +1,5 @@
-//! The node key and the own certificate of a node. Their files are read again every 10 s, so that both can change
-//! without a restart.
+//! The node key and the optional custom TLS certificate. Their files are reloaded every 10 seconds, so both can be
+//! rotated without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -15,22 +15,23 @@ use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::Port;
-use super::certificate_end::{CertificateEnd, DaysLeft};
+use super::expiry::{DaysLeft, Expiry};
 use super::tls::Tls;
+use crate::tasks;
 
-/// Time between two readings of the files.
-const READ_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The current keys and certificates of a node.
+/// A node's current keys and certificates.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     files: Files,
     configs: watch::Sender<Configs>,
-    /// `None` if the node has only a certificate of its own.
+    /// `None` if the node only has a custom certificate.
     keys: Option<watch::Sender<Arc<NodeKeys>>>,
 }
 
-/// The files that the settings name. A path is empty if there is no such file.
+/// The configured files. A path is empty if it isn't set.
 #[derive(Debug)]
 struct Files {
     node_key: PathBuf,
@@ -38,7 +39,7 @@ struct Files {
     certificate_key: PathBuf,
 }
 
-/// How the listeners accept encrypted connections.
+/// The TLS configuration of each listener.
 #[derive(Debug)]
 struct Configs {
     client: Arc<ServerConfig>,
@@ -46,17 +47,13 @@ struct Configs {
     web: Arc<ServerConfig>,
     /// `None` without a node key, because nodes trust nothing else.
     peer: Option<Arc<ServerConfig>>,
-    /// `None` if there is no own certificate.
-    own_end: Option<CertificateEnd>,
+    /// `None` without a custom certificate.
+    custom_expiry: Option<Expiry>,
 }
 
 impl Certificates {
-    /// Read the files that the settings name, and follow their changes. Returns `None` if they name no file, so that
-    /// connections are not encrypted.
-    ///
-    /// # Errors
-    ///
-    /// A file cannot be used.
+    /// Loads the configured files and watches them for changes. Returns `None` if there are none, in which case
+    /// connections are unencrypted. Fails if a file is unusable.
     pub(crate) fn load(settings: &Settings) -> anyhow::Result<Option<Arc<Self>>> {
         let files = Files {
             node_key: settings.node.key.clone(),
@@ -73,11 +70,11 @@ impl Certificates {
             configs: watch::Sender::new(configs),
             keys: keys.map(watch::Sender::new),
         });
-        tokio::spawn(follow(Arc::downgrade(&certificates), digest));
+        tasks::spawn(watch_files(Arc::downgrade(&certificates), digest));
         Ok(Some(certificates))
     }
 
-    /// How a listener accepts encrypted connections now. `None` if it takes only plain text.
+    /// A listener's current TLS configuration, or `None` if it only accepts plaintext.
     pub(super) fn tls(&self, port: Port) -> Option<Tls> {
         let configs = self.configs.borrow();
         let config = match port {
@@ -90,10 +87,10 @@ impl Certificates {
         Some(Tls { config, keys })
     }
 
-    /// The time until the own certificate ends. `None` if there is none.
+    /// The time until the custom certificate expires, if there is one.
     pub(crate) fn days_left(&self) -> Option<DaysLeft> {
-        let end = self.configs.borrow().own_end;
-        end.map(CertificateEnd::days_left)
+        let end = self.configs.borrow().custom_expiry;
+        end.map(Expiry::days_left)
     }
 
     /// How this node connects to others. With `is_plain_allowed`, it also connects to nodes that have no node key yet.
@@ -105,7 +102,7 @@ impl Certificates {
         }
     }
 
-    /// Use the files if they have changed since they had this digest. Returns the digest that they have now.
+    /// Reloads the files if they no longer match `digest`, and returns their current digest.
     fn update(&self, digest: blake3::Hash) -> blake3::Hash {
         let new_digest = self.files.digest();
         if new_digest == digest {
@@ -128,8 +125,8 @@ impl Certificates {
     }
 }
 
-/// Read the files again until the node stops, and report the end of the own certificate.
-async fn follow(certificates: Weak<Certificates>, mut digest: blake3::Hash) {
+/// Reloads the files and reports the certificate's expiry until the node stops.
+async fn watch_files(certificates: Weak<Certificates>, mut digest: blake3::Hash) {
     let mut reported = None;
     while let Some(certificates) = certificates.upgrade() {
         let days_left = certificates.days_left();
@@ -137,18 +134,18 @@ async fn follow(certificates: Weak<Certificates>, mut digest: blake3::Hash) {
             days.report(reported);
         }
         reported = days_left;
-        let update = tokio::task::spawn_blocking(move || certificates.update(digest));
+        let update = tasks::spawn_blocking(move || certificates.update(digest));
         match update.await {
             Ok(new_digest) => digest = new_digest,
-            // The runtime is stopping.
+            // The runtime is shutting down.
             Err(_) => return,
         }
-        tokio::time::sleep(READ_INTERVAL).await;
+        tokio::time::sleep(RELOAD_INTERVAL).await;
     }
 }
 
 impl Files {
-    /// A value that changes with the content of the files. A file that cannot be read counts as empty.
+    /// A digest of the files' contents. An unreadable file counts as empty.
     fn digest(&self) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new();
         for path in [&self.node_key, &self.certificate, &self.certificate_key] {
@@ -159,18 +156,18 @@ impl Files {
     }
 
     fn load(&self) -> anyhow::Result<(Option<Arc<NodeKeys>>, Configs)> {
-        let own = is_set(&self.certificate).then(|| self.own_certificate());
-        let own = own.transpose()?.map(Arc::new);
-        // Those of its authorities do not count, because clients may know newer ones.
-        let own_end = own
+        let custom = is_set(&self.certificate).then(|| self.custom_certificate());
+        let custom = custom.transpose()?.map(Arc::new);
+        // Only the leaf certificate counts, because clients may know newer certificates for its issuers.
+        let custom_expiry = custom
             .as_ref()
-            .and_then(|own| CertificateEnd::of(own.cert.first()?));
+            .and_then(|custom| Expiry::of(custom.cert.first()?));
         let keys = is_set(&self.node_key).then(|| NodeKeys::load(&self.node_key));
         let keys = keys.transpose();
         let keys = keys.map_err(|error| anyhow::anyhow!("node.key cannot be used: {error}"))?;
-        let client = match (&keys, own) {
-            (Some(keys), own) => keys.client_server_config(own),
-            (None, Some(own)) => without_node_key(own)?,
+        let client = match (&keys, custom) {
+            (Some(keys), custom) => keys.client_server_config(custom),
+            (None, Some(custom)) => without_node_key(custom)?,
             (None, None) => anyhow::bail!("no file is set"),
         };
         let mut http = ServerConfig::clone(&client);
@@ -182,12 +179,12 @@ impl Files {
             http: Arc::new(http),
             web: Arc::new(web),
             peer: keys.as_ref().map(NodeKeys::peer_server_config),
-            own_end,
+            custom_expiry,
         };
         Ok((keys.map(Arc::new), configs))
     }
 
-    fn own_certificate(&self) -> anyhow::Result<CertifiedKey> {
+    fn custom_certificate(&self) -> anyhow::Result<CertifiedKey> {
         let path = &self.certificate;
         let chain = CertificateDer::pem_file_iter(path).and_then(|items| items.collect());
         let chain: Vec<_> = chain.map_err(|error| unusable("certificate", path, &error))?;
@@ -206,8 +203,7 @@ impl Files {
     }
 }
 
-/// The error for a file that is not in the PEM format. It does not have the details, because they contain parts of the
-/// file.
+/// The error for an unreadable or non-PEM file. It omits the parser's details, which would quote the file.
 fn unusable(setting: &str, path: &Path, error: &pem::Error) -> anyhow::Error {
     let path = path.display();
     match error {
@@ -222,12 +218,12 @@ fn unusable(setting: &str, path: &Path, error: &pem::Error) -> anyhow::Error {
     }
 }
 
-/// How to accept clients if there is no node key.
-fn without_node_key(own: Arc<CertifiedKey>) -> anyhow::Result<Arc<ServerConfig>> {
+/// The TLS configuration for clients when there is no node key.
+fn without_node_key(custom: Arc<CertifiedKey>) -> anyhow::Result<Arc<ServerConfig>> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(custom)));
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
 }

@@ -1,4 +1,4 @@
-//! A connection, as servers use it.
+//! An accepted connection, in the form that the gRPC and HTTP servers use.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,46 +17,46 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
 use super::caller::{Caller, Remote};
-use super::limit::Place;
+use super::limit::Slot;
 use super::tls::Socket;
 
-/// A connection and its caller. It counts towards the limit of its listener until it and its requests are dropped.
+/// A connection and its caller. It counts towards its listener's limit until it and its requests are dropped.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Socket,
     remote: Remote,
-    /// Whether the TLS handshake has chosen HTTP/2.
+    /// Whether the TLS handshake negotiated HTTP/2.
     pub(super) is_http2: bool,
-    /// Ends when the connection must make room for another one.
-    replaced: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Set by a [`ToolStream`], until the next write has removed the socket's limit for stalls.
+    /// Resolves when the connection is evicted in favor of a new one.
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Set by a [`ToolStream`] response. The next write then lifts the socket's stall timeout.
     has_tool_stream: Arc<AtomicBool>,
 }
 
-/// Marks the response with the events of a tool call. It waits for a reader that pauses, because it cannot be repeated.
+/// Marks a response that streams a tool call's events. It can't be replayed, so it waits for a reader that pauses.
 #[derive(Clone, Copy)]
 pub(super) struct ToolStream;
 
 impl Connection {
-    /// `keeps_place`: the caller needs no token, so the connection need not make room for another one.
-    pub(super) fn new(stream: Socket, caller: Caller, place: Place, keeps_place: bool) -> Self {
-        if keeps_place {
-            // If there are too many, the gate tries again with the first request, which may have a token.
-            place.keep("");
+    /// With `is_protected`, the caller needs no token, so the connection is exempt from eviction.
+    pub(super) fn new(stream: Socket, caller: Caller, slot: Slot, is_protected: bool) -> Self {
+        if is_protected {
+            // If this exceeds the quota, the gate tries again on the first request, which may carry a token.
+            slot.claim("");
         }
-        let replaced = Box::pin(place.closed().clone().cancelled_owned());
-        let place = Arc::new(place);
+        let evicted = Box::pin(slot.evicted().clone().cancelled_owned());
+        let slot = Arc::new(slot);
         Self {
             stream,
-            remote: Remote { caller, place },
-            replaced,
+            remote: Remote { caller, slot },
+            evicted,
             is_http2: false,
             has_tool_stream: Arc::default(),
         }
     }
 
-    /// The router for this connection, which marks each [`ToolStream`].
-    pub(super) fn marking_streams(&self, router: Router) -> Router {
+    /// Wraps the router for this connection, so that it marks each [`ToolStream`].
+    pub(super) fn mark_tool_streams(&self, router: Router) -> Router {
         let has_tool_stream = self.has_tool_stream.clone();
         router.layer(map_response(
             move |method: Method, mut response: Response| {
@@ -72,7 +72,8 @@ impl Connection {
         ))
     }
 
-    /// With its default timeouts, TCP waits for a peer that has no room but answers probes, and still gives up a dead one.
+    /// With its default timeouts, TCP waits for a peer whose window is full but who answers probes, and still gives up
+    /// on a dead one.
     fn before_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.has_tool_stream.swap(false, Ordering::Relaxed) {
             let _ = match &self.stream {
@@ -80,12 +81,12 @@ impl Connection {
                 Either::Right(stream) => set_tcp_user_timeout(stream.get_ref().0, 0),
             };
         }
-        self.check_place(context)
+        self.check_evicted(context)
     }
 
-    /// Fails if the connection must make room for another one. Otherwise, the task is woken when it must.
-    fn check_place(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        match self.replaced.as_mut().poll(context) {
+    /// Fails if the connection has been evicted. Otherwise, arranges for the task to be woken when it is.
+    fn check_evicted(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        match self.evicted.as_mut().poll(context) {
             Poll::Ready(()) => Err(io::ErrorKind::ConnectionAborted.into()),
             Poll::Pending => Ok(()),
         }
@@ -98,7 +99,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check_place(context)?;
+        self.check_evicted(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
@@ -152,7 +153,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tower::ServiceExt as _;
 
-    use super::super::limit::Limit;
+    use super::super::limit::ConnectionLimit;
     use super::*;
 
     #[tokio::test]
@@ -167,12 +168,14 @@ mod tests {
             let socket = TcpStream::connect(address).await.unwrap();
             set_tcp_user_timeout(&socket, 30_000).unwrap();
             let same_socket = rustix::io::dup(&socket).unwrap();
-            let (stream, place) = (Either::Left(socket), Limit::new(1).enter());
-            let mut connection = Connection::new(stream, Caller::Anybody, place, false);
+            let (stream, slot) = (Either::Left(socket), ConnectionLimit::new(1).acquire());
+            let mut connection = Connection::new(stream, Caller::Anyone, slot, false);
             let router =
                 Router::new().fallback(move || async move { [(header::CONTENT_TYPE, media_type)] });
             let request = Request::builder().method(method).body(Body::empty());
-            let response = connection.marking_streams(router).oneshot(request.unwrap());
+            let response = connection
+                .mark_tool_streams(router)
+                .oneshot(request.unwrap());
             let is_marked = (response.await.unwrap().extensions().get::<ToolStream>()).is_some();
             connection.write_all(b"x").await.unwrap();
             let has_no_limit = tcp_user_timeout(&same_socket).unwrap() == 0;

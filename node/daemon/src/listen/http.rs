@@ -1,26 +1,27 @@
-//! Serves HTTP on a listener: HTTP/2 if the handshake of TLS has chosen it, and otherwise HTTP/1.
+//! Serves HTTP on a listener: HTTP/2 if the TLS handshake negotiated it, otherwise HTTP/1.
 
 use std::io;
 use std::time::Duration;
 
 use axum::{Extension, Router, middleware};
+use futures_util::FutureExt as _;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected as _;
 
 use super::http2::Http2;
 use super::listener::Listener;
 use super::{IDLE_MAX, unread};
+use crate::tasks;
 
-/// Serve HTTP until `stop`, then wait up to `grace` for running requests. A connection without requests is closed
-/// after [`IDLE_MAX`]. The extensions of each request contain a [`Remote`](super::Remote).
+/// Serves HTTP until `stop`, and then waits up to `grace` for running requests. Idle connections are closed after
+/// [`IDLE_MAX`], and every request has a [`Remote`](super::Remote) extension.
 ///
-/// # Errors
-///
-/// The listener has no local address. An error of a connection ends only that connection.
+/// Fails only if the listener has no local address. An error on a connection ends only that connection.
 pub(crate) async fn serve_http(
     mut listener: Listener,
     router: Router,
@@ -42,23 +43,20 @@ pub(crate) async fn serve_http(
     while let Some(connection) = stop.run_until_cancelled(listener.accept()).await {
         if connection.is_http2 {
             let (served, watcher) = (http2.clone().serve(connection), graceful.watcher());
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 served.await;
                 drop(watcher);
             });
             continue;
         }
-        let router = connection.marking_streams(router.clone());
+        let router = connection.mark_tool_streams(router.clone());
         let router = router.layer(Extension(connection.connect_info()));
         let service = TowerToHyperService::new(router);
         let connection = http.serve_connection(TokioIo::new(connection), service);
-        tokio::spawn(graceful.watch(connection));
+        tasks::spawn(graceful.watch(connection).map(drop));
     }
     drop(listener);
-    if tokio::time::timeout(grace, graceful.shutdown())
-        .await
-        .is_err()
-    {
+    if timeout(grace, graceful.shutdown()).await.is_err() {
         tracing::warn!("HTTP connections were still open at the end of the grace period");
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Serves HTTP/2 within the same limits as HTTP/1. There, each running request has a connection of its own, so here each
-//! takes a place among the connections of its listener.
+//! Serves HTTP/2 under the same limits as HTTP/1. There, every running request has its own connection, so here every
+//! request takes one of the listener's connection slots.
 
 use std::future::ready;
 use std::io;
@@ -26,35 +26,36 @@ use tonic::transport::server::Connected as _;
 use tower::ServiceExt as _;
 
 use super::connection::{Connection, ToolStream};
-use super::limit::Limit;
-use super::{Caller, IDLE_MAX, Remote, STALL_MAX};
+use super::limit::ConnectionLimit;
+use super::{IDLE_MAX, Remote, STALL_MAX};
+use crate::tasks;
 
-/// Time that a client without requests has to confirm the end of its connection. Many read only during a request.
+/// How long an idle client gets to acknowledge a shutdown. Many clients only read during a request.
 const CLOSING_MAX: Duration = Duration::from_secs(1);
-/// Maximum size of the headers of a request, as in hyper's HTTP/1.
+/// The size limit for request headers, matching hyper's limit for HTTP/1.
 const HEADER_BYTES_MAX: u32 = 408 << 10;
-/// Size of the pieces in which a response is sent: that of a frame.
-const PIECE_BYTES: usize = 16 << 10;
+/// Responses are sent in chunks of one HTTP/2 frame.
+const CHUNK_BYTES: usize = 16 << 10;
 
-/// Serves the connections of one listener; cheap to clone.
+/// Serves one listener's connections. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Http2 {
     pub(super) router: Router,
-    pub(super) limit: Arc<Limit>,
+    pub(super) limit: Arc<ConnectionLimit>,
     pub(super) connections_max: usize,
     pub(super) stop: CancellationToken,
 }
 
 impl Http2 {
-    /// Serve a connection until it ends, or until it has no requests after `stop` or for [`IDLE_MAX`].
+    /// Serves a connection until it closes, becomes idle after `stop`, or stays idle for [`IDLE_MAX`].
     pub(super) async fn serve(self, connection: Connection) {
         let (remote, count) = (connection.connect_info(), watch::Sender::new(0));
-        let router = connection.marking_streams(self.router.clone());
+        let router = connection.mark_tool_streams(self.router.clone());
         let service = service_fn(|request: Request<Incoming>| {
             let running = self.admit(&request, &remote, &count);
             respond(router.clone(), request, running)
         });
-        // At a lower limit, Java fails requests instead of opening another connection.
+        // With a lower limit, Java fails requests instead of opening another connection.
         let streams_max = u32::try_from(self.connections_max).unwrap_or(u32::MAX);
         let connection = Builder::new(TokioExecutor::new())
             .max_concurrent_streams(streams_max)
@@ -76,39 +77,40 @@ impl Http2 {
         }
     }
 
-    /// Find a place for a request.
+    /// Assigns a slot to a request.
     fn admit(
         &self,
         request: &Request<Incoming>,
         connection: &Remote,
         count: &watch::Sender<usize>,
-    ) -> Running {
+    ) -> RunningRequest {
         let mut remote = connection.clone();
-        let is_known = !matches!(remote.caller, Caller::Stranger(_));
-        if !is_known && !request.headers().contains_key(header::AUTHORIZATION) {
-            // It is answered at once. The place of the connection must go to a token, or the connection is not kept.
+        let is_trusted = remote.caller.untrusted().is_none();
+        if !is_trusted && !request.headers().contains_key(header::AUTHORIZATION) {
+            // This request is answered immediately. Save the connection's own slot for a request with a token, or the
+            // connection would never be protected from eviction.
             let count = None;
-            return Running { remote, count };
+            return RunningRequest { remote, count };
         }
         if *count.borrow() > 0 {
-            // The gate keeps it for its user, or rejects the request.
-            remote.place = Arc::new(self.limit.enter());
+            // The gate either claims this slot for the request's user or rejects the request.
+            remote.slot = Arc::new(self.limit.acquire());
         }
         count.send_modify(|count| *count += 1);
         let count = Some(count.clone());
-        Running { remote, count }
+        RunningRequest { remote, count }
     }
 }
 
-/// A request, until its response is sent.
-struct Running {
-    /// The caller, with the place of this request.
+/// A request whose response hasn't been fully sent.
+struct RunningRequest {
+    /// The caller, with this request's slot.
     remote: Remote,
-    /// The number of running requests on the connection, if this one counts.
+    /// The connection's count of running requests, if this request is included in it.
     count: Option<watch::Sender<usize>>,
 }
 
-impl Drop for Running {
+impl Drop for RunningRequest {
     fn drop(&mut self) {
         if let Some(count) = &self.count {
             count.send_modify(|count| *count -= 1);
@@ -116,7 +118,7 @@ impl Drop for Running {
     }
 }
 
-/// Ends when no request has run for this time.
+/// Resolves once no request has been running for `time`.
 async fn idle(count: &watch::Sender<usize>, time: Duration) {
     let mut count = count.subscribe();
     loop {
@@ -130,9 +132,9 @@ async fn idle(count: &watch::Sender<usize>, time: Duration) {
 async fn respond(
     router: Router,
     mut request: Request<Incoming>,
-    running: Running,
+    running: RunningRequest,
 ) -> Result<Response, h2::Error> {
-    // HTTP/2 has the host in the URI, but the guards against foreign pages read the header.
+    // HTTP/2 puts the host in the URI, but the cross-origin checks read the header.
     let host = request.uri().authority();
     if let Some(Ok(host)) = host.map(|host| HeaderValue::from_str(host.as_str())) {
         request.headers_mut().insert(header::HOST, host);
@@ -141,8 +143,8 @@ async fn respond(
         *request.uri_mut() = path.into();
     }
     request.extensions_mut().insert(running.remote.clone());
-    let replaced = running.remote.place.closed().clone();
-    let response = replaced.run_until_cancelled(router.oneshot(request)).await;
+    let evicted = running.remote.slot.evicted().clone();
+    let response = evicted.run_until_cancelled(router.oneshot(request)).await;
     let Ok(response) = response.ok_or(Reason::CANCEL)?;
     let is_tool_stream = response.extensions().get::<ToolStream>().is_some();
     let stall_max = if is_tool_stream {
@@ -150,40 +152,40 @@ async fn respond(
     } else {
         STALL_MAX
     };
-    Ok(response.map(|body| in_pieces(body, running, stall_max)))
+    Ok(response.map(|body| chunked(body, running, stall_max)))
 }
 
-/// A body that keeps its request's place while it is sent, and breaks if the client stops reading it. TCP would not notice
-/// this, and h2 would keep a whole response in memory for ever.
-fn in_pieces(body: Body, running: Running, stall_max: Duration) -> Body {
+/// Wraps a body so that it holds its request's slot while being sent, and aborts if the client stops reading. TCP
+/// wouldn't notice that, and h2 would buffer the whole response forever.
+fn chunked(body: Body, running: RunningRequest, stall_max: Duration) -> Body {
     let size = body.size_hint().exact();
-    if size.is_some_and(|size| size <= PIECE_BYTES as u64) {
+    if size.is_some_and(|size| size <= CHUNK_BYTES as u64) {
         return body;
     }
-    let (pieces, receiver) = mpsc::channel(2);
-    let sending = tokio::spawn(async move {
+    let (sender, receiver) = mpsc::channel(2);
+    let sending = tasks::spawn_with_output(async move {
         let running = running;
         let send = async {
             let mut parts = body.into_data_stream();
             while let Some(part) = parts.next().await {
                 let part = part.ok()?;
-                for piece in part.chunks(PIECE_BYTES) {
-                    // A slice would keep all of its part in memory.
-                    let piece = Ok(Bytes::copy_from_slice(piece));
-                    pieces.send_timeout(piece, stall_max).await.ok()?;
+                for chunk in part.chunks(CHUNK_BYTES) {
+                    // Copy, because a slice would keep the whole buffer alive.
+                    let chunk = Ok(Bytes::copy_from_slice(chunk));
+                    sender.send_timeout(chunk, stall_max).await.ok()?;
                 }
             }
             Some(())
         };
         tokio::select! {
             sent = send => sent.is_some(),
-            () = pieces.closed() => false,
-            () = running.remote.place.closed().cancelled() => false,
+            () = sender.closed() => false,
+            () = running.remote.slot.evicted().cancelled() => false,
         }
     });
-    let end = stream::once(sending).filter_map(|is_whole| {
+    let end = stream::once(sending).filter_map(|is_complete| {
         let broken = io::Error::from(io::ErrorKind::ConnectionAborted);
-        ready((!is_whole.unwrap_or(false)).then_some(Err(broken)))
+        ready((!is_complete.unwrap_or(false)).then_some(Err(broken)))
     });
     Body::from_stream(ReceiverStream::new(receiver).chain(end))
 }
@@ -193,16 +195,17 @@ mod tests {
     use axum::body::to_bytes;
 
     use super::*;
+    use crate::listen::Caller;
 
     #[tokio::test]
-    async fn a_response_that_is_not_read_breaks_and_frees_its_place() {
-        let (limit, count) = (Limit::new(1), watch::Sender::new(0));
+    async fn an_unread_response_is_aborted_and_frees_its_slot() {
+        let (limit, count) = (ConnectionLimit::new(1), watch::Sender::new(0));
         let send = |stall_max| {
-            let (caller, place) = (Caller::Anybody, Arc::new(limit.enter()));
+            let (caller, slot) = (Caller::Anyone, Arc::new(limit.acquire()));
             count.send_replace(1);
-            let (remote, count) = (Remote { caller, place }, Some(count.clone()));
+            let (remote, count) = (Remote { caller, slot }, Some(count.clone()));
             let body = Body::from(vec![7_u8; 1 << 20]);
-            in_pieces(body, Running { remote, count }, stall_max)
+            chunked(body, RunningRequest { remote, count }, stall_max)
         };
         let read = send(STALL_MAX);
         assert_eq!(*count.borrow(), 1);

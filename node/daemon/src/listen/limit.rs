@@ -1,6 +1,6 @@
-//! The maximum number of connections of a listener. Known callers divide them as [`Quota`]. A few more connections may
-//! wait to say who their caller is, and then the oldest of those closes. So neither a stranger nor a user can lock
-//! others out.
+//! Limits a listener's connections. Identified callers share the limit through a [`Quota`]. A few extra connections may
+//! wait to authenticate, and beyond that the oldest of them is evicted. Neither anonymous callers nor a single user can
+//! therefore lock others out.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,33 +10,35 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::locks::Locked as _;
 use crate::quota::{Quota, QuotaPermit};
+use crate::tasks;
 
-/// A listener can exceed its limit by an eighth, but at most by this, for other users, and again for unknown callers.
+/// The cap on a listener's reserve, which is an eighth of its limit. There is one reserve for other users, and one for
+/// unidentified callers.
 const RESERVE_MAX: usize = 64;
 
-/// Counts the connections of a listener.
+/// Counts a listener's connections.
 #[derive(Debug)]
-pub(super) struct Limit {
+pub(super) struct ConnectionLimit {
     connections_max: usize,
-    /// This many connections of unknown callers are always allowed.
+    /// How many unidentified connections are always allowed.
     reserve: usize,
     known: Arc<Quota>,
-    /// Number of times that a known caller got no place.
+    /// How often an identified caller was refused a slot.
     refused: AtomicU64,
-    places: Mutex<Places>,
+    slots: Mutex<Slots>,
 }
 
 #[derive(Debug, Default)]
-struct Places {
-    /// Number of open connections, without those that are being closed.
+struct Slots {
+    /// Open connections, not counting those being evicted.
     taken: usize,
-    /// Number of connections so far.
+    /// Connections accepted so far.
     total: u64,
-    /// Connections whose caller is unknown, the oldest first. Cancelling the token closes the connection.
-    unknown: BTreeMap<u64, CancellationToken>,
+    /// Unidentified connections, oldest first. Cancelling a token evicts its connection.
+    evictable: BTreeMap<u64, CancellationToken>,
 }
 
-impl Limit {
+impl ConnectionLimit {
     pub(super) fn new(connections_max: usize) -> Arc<Self> {
         let reserve = connections_max.div_ceil(8).min(RESERVE_MAX);
         Arc::new(Self {
@@ -44,118 +46,118 @@ impl Limit {
             reserve,
             known: Quota::with_reserve(connections_max, reserve),
             refused: AtomicU64::new(0),
-            places: Mutex::default(),
+            slots: Mutex::default(),
         })
     }
 
-    /// Count a new connection until the place is dropped.
-    pub(super) fn enter(self: &Arc<Self>) -> Place {
-        let mut places = self.places.locked();
-        if places.taken < self.connections_max || places.unknown.len() < self.reserve {
-            places.taken += 1;
-        } else if let Some((_, oldest)) = places.unknown.pop_first() {
-            // The new connection takes over its place.
+    /// Takes a slot for a new connection, evicting the oldest unidentified one if necessary.
+    pub(super) fn acquire(self: &Arc<Self>) -> Slot {
+        let mut slots = self.slots.locked();
+        if slots.taken < self.connections_max || slots.evictable.len() < self.reserve {
+            slots.taken += 1;
+        } else if let Some((_, oldest)) = slots.evictable.pop_first() {
+            // The new connection takes over its slot.
             oldest.cancel();
         }
-        places.total += 1;
-        let number = places.total;
-        let closed = CancellationToken::new();
-        places.unknown.insert(number, closed.clone());
-        Place {
+        slots.total += 1;
+        let number = slots.total;
+        let evicted = CancellationToken::new();
+        slots.evictable.insert(number, evicted.clone());
+        Slot {
             limit: self.clone(),
             number,
-            closed,
-            share: Mutex::default(),
+            evicted,
+            permit: Mutex::default(),
             ended: CancellationToken::new().drop_guard(),
         }
     }
 
     fn report_refusal(&self, user: &str) {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
-        // Clients connect again at once, so a record for each one would fill the log.
+        // Clients reconnect immediately, so logging every refusal would flood the log.
         if refused.is_power_of_two() {
             tracing::warn!(user, refused, "too many connections; rejecting new ones");
         }
     }
 }
 
-/// The place of one connection.
+/// One connection's slot, which is released when dropped.
 #[derive(Debug)]
-pub(super) struct Place {
-    limit: Arc<Limit>,
+pub(super) struct Slot {
+    limit: Arc<ConnectionLimit>,
     number: u64,
-    closed: CancellationToken,
-    /// `None` while the place can be taken over.
-    share: Mutex<Option<QuotaPermit>>,
-    /// Is cancelled when the connection has ended.
+    evicted: CancellationToken,
+    /// `None` while the connection can be evicted.
+    permit: Mutex<Option<QuotaPermit>>,
+    /// Cancelled when the connection ends.
     ended: DropGuard,
 }
 
-impl Place {
-    /// Keep the place for a user from now on. The name is empty if the caller needs no token, but a later token still
-    /// decides whose the place is. Returns whether anything has changed, or `None` if the user has too many.
-    pub(super) fn keep(&self, user: &str) -> Option<bool> {
-        let mut share = self.share.locked();
-        if (share.as_ref()).is_some_and(|share| user.is_empty() || !share.user.is_empty()) {
+impl Slot {
+    /// Claims the slot for a user, which protects it from eviction. `user` is empty if the caller needs no token, but a
+    /// later token can still reassign the slot. Returns whether anything changed, or `None` if the user is over quota.
+    pub(super) fn claim(&self, user: &str) -> Option<bool> {
+        let mut permit = self.permit.locked();
+        if (permit.as_ref()).is_some_and(|permit| user.is_empty() || !permit.user.is_empty()) {
             return Some(false);
         }
-        // The place must not count twice.
-        *share = None;
-        *share = self.limit.known.try_acquire(user);
-        self.set_replaceable(share.is_none());
-        share.is_some().then_some(true)
+        // Release the old permit first, so that the slot isn't counted twice.
+        *permit = None;
+        *permit = self.limit.known.try_acquire(user);
+        self.set_evictable(permit.is_none());
+        permit.is_some().then_some(true)
     }
 
-    fn set_replaceable(&self, is_so: bool) {
-        let mut places = self.limit.places.locked();
-        match is_so && !self.closed.is_cancelled() {
-            true => places.unknown.insert(self.number, self.closed.clone()),
-            false => places.unknown.remove(&self.number),
+    fn set_evictable(&self, is_evictable: bool) {
+        let mut slots = self.limit.slots.locked();
+        match is_evictable && !self.evicted.is_cancelled() {
+            true => slots.evictable.insert(self.number, self.evicted.clone()),
+            false => slots.evictable.remove(&self.number),
         };
     }
 
-    /// Let others take over the place again, because the caller has lost its access.
+    /// Makes the slot evictable again, because its caller has lost access.
     fn release(&self) {
-        let mut share = self.share.locked();
-        *share = None;
-        self.set_replaceable(true);
+        let mut permit = self.permit.locked();
+        *permit = None;
+        self.set_evictable(true);
     }
 
-    /// Keep the place for a user until `access_end`. Returns false if the user has too many.
-    pub(super) fn keep_until(
+    /// Claims the slot for a user until `access_end`. Returns false if the user is over quota.
+    pub(super) fn claim_until(
         self: &Arc<Self>,
         user: &str,
         access_end: impl Future + Send + 'static,
     ) -> bool {
-        let kept = self.keep(user);
-        if kept.is_none() {
+        let claimed = self.claim(user);
+        if claimed.is_none() {
             self.limit.report_refusal(user);
-        } else if kept == Some(true) {
-            let place = Arc::downgrade(self);
+        } else if claimed == Some(true) {
+            let slot = Arc::downgrade(self);
             let ended = self.ended.token().clone();
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 if ended.run_until_cancelled(access_end).await.is_some()
-                    && let Some(place) = place.upgrade()
+                    && let Some(slot) = slot.upgrade()
                 {
-                    place.release();
+                    slot.release();
                 }
             });
         }
-        kept.is_some()
+        claimed.is_some()
     }
 
-    /// Is cancelled when the connection must close, because another one has taken over its place.
-    pub(super) fn closed(&self) -> &CancellationToken {
-        &self.closed
+    /// Cancelled when another connection takes over the slot, so this one must close.
+    pub(super) fn evicted(&self) -> &CancellationToken {
+        &self.evicted
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        let mut places = self.limit.places.locked();
-        if !self.closed.is_cancelled() {
-            places.unknown.remove(&self.number);
-            places.taken -= 1;
+        let mut slots = self.limit.slots.locked();
+        if !self.evicted.is_cancelled() {
+            slots.evictable.remove(&self.number);
+            slots.taken -= 1;
         }
     }
 }
@@ -167,53 +169,58 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_unknown_caller_makes_room() {
-        let limit = Limit::new(3);
-        let [known, oldest, newer] = [(); 3].map(|()| limit.enter());
-        known.keep("").unwrap();
-        let newest = limit.enter();
-        assert!(oldest.closed().is_cancelled());
-        for place in [&known, &newer, &newest] {
-            assert!(place.keep("").is_some() && !place.closed().is_cancelled());
+    fn the_oldest_unidentified_connection_is_evicted() {
+        let limit = ConnectionLimit::new(3);
+        let [known, oldest, newer] = [(); 3].map(|()| limit.acquire());
+        known.claim("").unwrap();
+        let newest = limit.acquire();
+        assert!(oldest.evicted().is_cancelled());
+        for slot in [&known, &newer, &newest] {
+            assert!(slot.claim("").is_some() && !slot.evicted().is_cancelled());
         }
         drop(oldest);
-        let refused = limit.enter();
-        assert_eq!(refused.keep(""), None);
+        let refused = limit.acquire();
+        assert_eq!(refused.claim(""), None);
         drop(newer);
-        assert_eq!(refused.keep(""), Some(true));
+        assert_eq!(refused.claim(""), Some(true));
         drop((known, newest, refused));
-        assert_eq!(limit.places.locked().taken, 0);
-        assert!(limit.places.locked().unknown.is_empty());
+        assert_eq!(limit.slots.locked().taken, 0);
+        assert!(limit.slots.locked().evictable.is_empty());
     }
 
     #[tokio::test]
-    async fn a_user_at_the_limit_leaves_room_for_another() {
-        let limit = Limit::new(3);
+    async fn a_user_at_the_limit_cannot_lock_out_another() {
+        let limit = ConnectionLimit::new(3);
         let connect = |user| {
-            let place = Arc::new(limit.enter());
-            (place.keep_until(user, pending::<()>()), place)
+            let slot = Arc::new(limit.acquire());
+            (slot.claim_until(user, pending::<()>()), slot)
         };
-        let places = ["ann", "ann", "ann", "ann", "ann", "bob"].map(connect);
-        let states = places
+        let slots = ["ann", "ann", "ann", "ann", "ann", "bob"].map(connect);
+        let states = slots
             .each_ref()
-            .map(|(is_kept, place)| (*is_kept, place.closed().is_cancelled()));
-        let (kept, replaced) = ((true, false), (false, true));
-        assert_eq!(states, [kept, kept, kept, replaced, replaced, kept]);
+            .map(|(is_claimed, slot)| (*is_claimed, slot.evicted().is_cancelled()));
+        let (claimed, replaced) = ((true, false), (false, true));
+        assert_eq!(
+            states,
+            [claimed, claimed, claimed, replaced, replaced, claimed]
+        );
     }
 
     #[tokio::test]
-    async fn a_caller_without_access_makes_room_again() {
-        let limit = Limit::new(2);
-        let [removed, known] = [(); 2].map(|()| Arc::new(limit.enter()));
+    async fn a_revoked_caller_becomes_evictable() {
+        let limit = ConnectionLimit::new(2);
+        let [removed, known] = [(); 2].map(|()| Arc::new(limit.acquire()));
         let (end, access_end) = tokio::sync::oneshot::channel::<()>();
-        assert!(removed.keep_until("ann", access_end) && known.keep_until("bob", pending::<()>()));
+        assert!(
+            removed.claim_until("ann", access_end) && known.claim_until("bob", pending::<()>())
+        );
         drop(end);
-        while limit.places.locked().unknown.is_empty() {
+        while limit.slots.locked().evictable.is_empty() {
             tokio::task::yield_now().await;
         }
-        let newest = limit.enter();
-        assert!(removed.closed().is_cancelled() && !known.closed().is_cancelled());
+        let newest = limit.acquire();
+        assert!(removed.evicted().is_cancelled() && !known.evicted().is_cancelled());
         drop((removed, known, newest));
-        assert_eq!(limit.places.locked().taken, 0);
+        assert_eq!(limit.slots.locked().taken, 0);
     }
 }

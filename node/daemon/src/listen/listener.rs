@@ -1,4 +1,4 @@
-//! Binds the addresses of a node and accepts connections.
+//! Binds a node's addresses and accepts connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,20 +12,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::either::Either;
 
-use super::caller::{Caller, Proof, Trust};
+use super::caller::{Proof, Trust};
 use super::certificates::Certificates;
 use super::connection::Connection;
-use super::limit::{Limit, Place};
+use super::limit::{ConnectionLimit, Slot};
 use super::tls::{Socket, Tls};
 use super::{Port, STALL_MAX};
 use crate::telemetry::CONNECTIONS;
 
-/// Pause after a connection could not be accepted, for example because there are too many open files.
+/// The pause after a failed accept, which can happen when there are too many open files.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Time that a caller has to send its first byte, and to finish the handshake of TLS.
-const OPENING_MAX: Duration = Duration::from_secs(5);
+/// How long a caller gets to send its first byte and complete the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The listeners of a node.
+/// A node's listeners.
 #[derive(Debug)]
 pub(crate) struct Listeners {
     /// For clients (gRPC).
@@ -34,12 +34,12 @@ pub(crate) struct Listeners {
     pub(crate) peer: Listener,
     /// For health checks and metrics.
     pub(crate) http: Listener,
-    /// For MCP clients and browsers, if the settings name an address.
+    /// For the HTTP API, MCP and the console, if configured.
     pub(crate) web: Option<Listener>,
 }
 
 impl Listeners {
-    /// Bind all addresses. Without certificates, all connections are in plain text.
+    /// Binds all addresses. Without certificates, all connections are plaintext.
     pub(crate) async fn bind(
         settings: &Settings,
         certificates: Option<&Arc<Certificates>>,
@@ -58,27 +58,27 @@ impl Listeners {
     }
 }
 
-/// How a listener treats its connections.
+/// Turns a listener's TCP streams into connections with an identified caller.
 #[derive(Debug)]
-struct Rules {
+struct Acceptor {
     port: Port,
     trust: Trust,
     certificates: Option<Arc<Certificates>>,
 }
 
-/// Accepts the connections to one address.
+/// Accepts connections on one address.
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: TcpListener,
-    rules: Arc<Rules>,
-    pub(super) limit: Arc<Limit>,
+    acceptor: Arc<Acceptor>,
+    pub(super) limit: Arc<ConnectionLimit>,
     pub(super) connections_max: usize,
-    /// Connections that are not ready yet. Each has a task, so that a silent caller delays nobody else.
-    opening: JoinSet<Option<Connection>>,
+    /// Connections that are still in their handshake. Each has its own task, so a silent caller delays nobody else.
+    handshakes: JoinSet<Option<Connection>>,
 }
 
 impl Listener {
-    /// A listener for browsers, in plain text, outside of a node.
+    /// A plaintext listener for browsers, outside a node.
     pub(crate) async fn for_browsers(
         address: SocketAddr,
         settings: &Settings,
@@ -98,41 +98,37 @@ impl Listener {
             Port::Http => limits.http_connections_max,
             Port::Web => limits.web_connections_max,
         };
-        // Operators look for clients in plain text, and must see a zero if there are none.
+        // Operators check for plaintext clients, and need to see a zero if there are none.
         for security in ["plain", "tls"] {
             counter!(CONNECTIONS, "listener" => port.name(), "security" => security).increment(0);
         }
-        let rules = Rules {
+        let acceptor = Acceptor {
             port,
             trust: Trust::of(&settings.node, port == Port::Http),
             certificates,
         };
         Ok(Self {
             socket: bind(port, address).await?,
-            rules: Arc::new(rules),
-            limit: Limit::new(connections_max),
+            acceptor: Arc::new(acceptor),
+            limit: ConnectionLimit::new(connections_max),
             connections_max,
-            opening: JoinSet::new(),
+            handshakes: JoinSet::new(),
         })
     }
 
     /// The bound address.
-    ///
-    /// # Errors
-    ///
-    /// The system does not know it.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
 
-    /// All connections, for a gRPC server.
+    /// The stream of connections, for a gRPC server.
     pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
         stream::unfold(self, |mut listener| async move {
             Some((Ok(listener.accept().await), listener))
         })
     }
 
-    /// The next connection.
+    /// Waits for the next connection.
     pub(crate) async fn accept(&mut self) -> Connection {
         loop {
             tokio::select! {
@@ -147,7 +143,7 @@ impl Listener {
                         tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     }
                 },
-                Some(opened) = self.opening.join_next() => {
+                Some(opened) = self.handshakes.join_next() => {
                     if let Ok(Some(connection)) = opened {
                         return connection;
                     }
@@ -156,17 +152,18 @@ impl Listener {
         }
     }
 
-    /// Count a connection. Returns it if it is ready. Otherwise, a task opens it.
+    /// Takes a slot for a connection. Returns it if it is ready, and otherwise starts its handshake in the background.
     fn admit(&mut self, stream: TcpStream, peer: SocketAddr) -> Option<Connection> {
-        let place = self.limit.enter();
-        // Otherwise, small responses are delayed until earlier ones are acknowledged.
+        let slot = self.limit.acquire();
+        // Disable Nagle's algorithm, which would hold small responses back until earlier ones are acknowledged.
         let _ = stream.set_nodelay(true);
-        let Some(tls) = self.rules.tls() else {
+        let Some(tls) = self.acceptor.tls() else {
             let stream = (Either::Left(stream), Proof::Nothing);
-            return Some(self.rules.connection(stream, peer, place));
+            return Some(self.acceptor.connection(stream, peer, slot));
         };
-        let rules = self.rules.clone();
-        self.opening.spawn(rules.open(tls, stream, peer, place));
+        let acceptor = self.acceptor.clone();
+        self.handshakes
+            .spawn(acceptor.open(tls, stream, peer, slot));
         None
     }
 }
@@ -181,25 +178,24 @@ async fn bind(port: Port, address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-impl Rules {
-    /// `None` if the port takes only plain text.
+impl Acceptor {
+    /// `None` if the port only accepts plaintext.
     fn tls(&self) -> Option<Tls> {
         self.certificates.as_ref()?.tls(self.port)
     }
 
-    /// Finish the handshake of a connection. Returns `None` if this fails or takes too long, or if the connection must make
-    /// room for another one.
+    /// Completes a connection's handshake. Returns `None` if it fails or times out, or if the connection is evicted.
     async fn open(
         self: Arc<Self>,
         tls: Tls,
         stream: TcpStream,
         peer: SocketAddr,
-        place: Place,
+        slot: Slot,
     ) -> Option<Connection> {
-        let opening = tokio::time::timeout(OPENING_MAX, tls.open(stream));
-        let opened = place.closed().run_until_cancelled(opening).await?;
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.open(stream));
+        let opened = slot.evicted().run_until_cancelled(handshake).await?;
         match opened {
-            Ok(Ok(stream)) => Some(self.connection(stream, peer, place)),
+            Ok(Ok(stream)) => Some(self.connection(stream, peer, slot)),
             Ok(Err(error)) => {
                 tracing::debug!(%peer, %error, "a client did not complete the handshake");
                 None
@@ -208,7 +204,7 @@ impl Rules {
         }
     }
 
-    fn connection(&self, stream: (Socket, Proof), peer: SocketAddr, place: Place) -> Connection {
+    fn connection(&self, stream: (Socket, Proof), peer: SocketAddr, slot: Slot) -> Connection {
         let (stream, proof) = stream;
         let (socket, security) = match &stream {
             Either::Left(socket) => (socket, "plain"),
@@ -217,15 +213,15 @@ impl Rules {
         counter!(CONNECTIONS, "listener" => self.port.name(), "security" => security).increment(1);
         let caller = self.trust.caller(proof, socket, peer);
         if matches!(self.port, Port::Http | Port::Web) {
-            // Close the connection if the client does not read its response.
+            // Close the connection if the client stops reading its response.
             let _ =
                 rustix::net::sockopt::set_tcp_user_timeout(socket, STALL_MAX.as_millis() as u32);
         }
-        // A further HTTP connection always closes the oldest one, so that idle ones never block a health check.
-        let keeps_place = self.port != Port::Http && !matches!(caller, Caller::Stranger(_));
+        // Connections to the operations port can always be evicted, so that idle ones never block a health check.
+        let is_protected = self.port != Port::Http && caller.untrusted().is_none();
         let is_http2 =
             matches!(&stream, Either::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(b"h2"));
-        let mut connection = Connection::new(stream, caller, place, keeps_place);
+        let mut connection = Connection::new(stream, caller, slot, is_protected);
         connection.is_http2 = is_http2;
         connection
     }

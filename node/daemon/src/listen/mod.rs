@@ -1,15 +1,19 @@
-//! Binds the addresses of a node, accepts connections, limits their number, and finds out who is at the other end.
-//! gRPC and HTTP get the same kind of connection.
+//! Binds a node's addresses and accepts connections, for gRPC and HTTP alike.
+//!
+//! `listener` accepts them, `tls` and `certificates` encrypt them, `caller` identifies who is connecting, and `limit`
+//! caps their number. `http` and `http2` serve HTTP over them, and `tool_frames` is a lightweight transport for
+//! workers.
 
 mod caller;
-mod certificate_end;
+
 mod certificates;
 mod connection;
+mod expiry;
 mod http;
 mod http2;
 mod limit;
 mod listener;
-mod stop;
+
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -18,20 +22,22 @@ mod unread;
 
 use std::time::Duration;
 
-pub(crate) use caller::{Caller, Remote, Stranger};
+pub(crate) use caller::{Caller, Remote, Untrusted};
 pub(crate) use certificates::Certificates;
 pub(crate) use http::serve_http;
 pub(crate) use listener::{Listener, Listeners};
-pub(crate) use stop::{REQUESTS_GRACE, with_grace_period};
 
-/// An HTTP connection without requests is closed after this time. Load balancers usually keep theirs for 60 s, and a request
-/// fails if the node closes first.
+/// How long running requests get to finish when the node stops.
+pub(crate) const REQUESTS_GRACE: Duration = snakepit_pool::STOP_GRACE_DEFAULT;
+
+/// How long an idle HTTP connection stays open. Load balancers usually keep theirs for 60 seconds, and a request fails
+/// if the node closes first.
 const IDLE_MAX: Duration = Duration::from_secs(75);
-/// An HTTP response is abandoned if its client takes none of it for this time, unless it is the stream of a tool.
+/// An HTTP response is abandoned if the client reads nothing for this long, unless it is a tool's stream.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
 snakepit_machine::text_enum! {
-    /// What a listener is for. The text is the name in the section `[listen]` and in metrics.
+    /// What a listener is for. The text is its name in the `[listen]` section and in metrics.
     enum Port as name {
         Client = "client",
         Peer = "peer",

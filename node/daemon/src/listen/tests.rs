@@ -1,4 +1,4 @@
-//! Tests of the accept path, with real connections on this machine.
+//! Tests the accept path with real local connections.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected as _;
 
-use super::caller::{Caller, Stranger};
+use super::caller::{Caller, Untrusted};
 use super::{Certificates, Listeners, serve_http};
 
-/// Time for a connection to be accepted. It is shorter than the time that silent callers have.
+/// How long accepting a connection may take. It is shorter than the handshake timeout.
 const SOON: Duration = Duration::from_secs(4);
 
-/// How a client uses TLS, and the name that it expects.
+/// A client's TLS configuration, and the server name that it expects.
 type ClientTls = (Arc<ClientConfig>, ServerName<'static>);
 
 /// The settings of a node with a new node key.
@@ -60,7 +60,7 @@ fn as_node(keys: &NodeKeys) -> Option<ClientTls> {
     keys.peer_client_configs().pop()
 }
 
-/// Connect and send a byte, with TLS or in plain text.
+/// Connects and sends one byte, over TLS or in plaintext.
 async fn connect(
     address: SocketAddr,
     tls: Option<ClientTls>,
@@ -82,15 +82,15 @@ async fn connect(
 async fn one_port_takes_tls_and_plain_text() {
     let dir = tempfile::tempdir().unwrap();
     let (mut settings, keys) = settings(&dir);
-    let unnamed = Caller::Stranger(Stranger::Unnamed);
-    for (insecure, stranger) in [(false, unnamed), (true, Caller::Anybody)] {
+    let anonymous = Caller::Untrusted(Untrusted::Anonymous);
+    for (insecure, untrusted) in [(false, anonymous), (true, Caller::Anyone)] {
         settings.node.insecure = insecure;
         let mut listener = listen(&settings).await.client;
         let address = listener.address().unwrap();
         for (tls, caller) in [
             (as_node(&keys), Caller::Node),
-            (as_client(&keys), stranger),
-            (None, stranger),
+            (as_client(&keys), untrusted),
+            (None, untrusted),
         ] {
             let opened = tokio::join!(listener.accept(), connect(address, tls));
             let (mut connection, mut client) = opened;
@@ -116,7 +116,7 @@ async fn silent_callers_delay_nobody() {
     for number in 0..40 {
         let mut stream = TcpStream::connect(address).await.unwrap();
         if number % 2 == 0 {
-            // The beginning of a handshake.
+            // The start of a handshake.
             stream.write_all(b"\x16\x03\x01").await.unwrap();
         }
         silent.push(stream);
@@ -131,7 +131,7 @@ async fn silent_callers_delay_nobody() {
     }
 }
 
-/// Give the node a certificate of its own.
+/// Gives the node a custom certificate.
 fn use_certificate(settings: &mut Settings, dir: &TempDir, own: &CertifiedKey<KeyPair>) {
     let files = [
         ("CERTIFICATE", own.cert.der().to_vec()),
@@ -147,7 +147,7 @@ fn use_certificate(settings: &mut Settings, dir: &TempDir, own: &CertifiedKey<Ke
 }
 
 #[tokio::test]
-async fn an_ended_certificate_does_not_stop_the_node() {
+async fn an_expired_certificate_does_not_stop_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let (mut settings, keys) = settings(&dir);
     let mut params = CertificateParams::default();
@@ -184,14 +184,14 @@ async fn clients_choose_the_certificate_by_its_name() {
     let mut listener = listen(&settings).await.client;
     let address = listener.address().unwrap();
     for (tls, caller) in [
-        (by_name.clone(), Caller::Stranger(Stranger::Unnamed)),
+        (by_name.clone(), Caller::Untrusted(Untrusted::Anonymous)),
         (as_node(&keys), Caller::Node),
     ] {
         let (connection, _client) = tokio::join!(listener.accept(), connect(address, tls));
         assert_eq!(connection.connect_info().caller, caller);
     }
 
-    // Without a node key, this machine is trusted, and other nodes use plain text.
+    // Without a node key, localhost is trusted and other nodes use plaintext.
     settings.node.key = "".into();
     let mut listeners = listen(&settings).await;
     for (listener, tls) in [
@@ -200,19 +200,19 @@ async fn clients_choose_the_certificate_by_its_name() {
     ] {
         let address = listener.address().unwrap();
         let (connection, _client) = tokio::join!(listener.accept(), connect(address, tls));
-        assert_eq!(connection.connect_info().caller, Caller::Anybody);
+        assert_eq!(connection.connect_info().caller, Caller::Anyone);
     }
 }
 
 #[tokio::test]
-async fn http2_has_the_host_the_limit_and_the_stop_of_http1() {
+async fn http2_handles_hosts_limits_and_shutdown_like_http1() {
     let dir = tempfile::tempdir().unwrap();
     let (mut settings, keys) = settings(&dir);
     settings.listen.web = "127.0.0.1:0".into();
     settings.limits.web_connections_max = 3;
     let listener = listen(&settings).await.web.unwrap();
     let address = listener.address().unwrap();
-    // Each response has the host of its request, and ends with the body of its request.
+    // Each response echoes its request's host and body.
     let echo = async |headers: HeaderMap, body: Body| ([("host", headers["host"].clone())], body);
     let (router, stop) = (Router::new().fallback(echo), CancellationToken::new());
     let hour = Duration::from_secs(3_600);
@@ -223,7 +223,7 @@ async fn http2_has_the_host_the_limit_and_the_stop_of_http1() {
         let stream = TlsConnector::from(config).connect(name, stream).await;
         h2::client::handshake(stream.unwrap()).await.unwrap()
     };
-    // This client never reads, so it does not confirm the end of its connection.
+    // This client never reads, so it never acknowledges the shutdown.
     let _silent = connect().await;
     let (mut client, connection) = connect().await;
     tokio::spawn(connection);
@@ -233,7 +233,7 @@ async fn http2_has_the_host_the_limit_and_the_stop_of_http1() {
         response.await.map(|response| (response, body))
     };
     let first = send().await.unwrap();
-    // No gate keeps the places of further requests here, so the oldest one makes room when the limit is reached.
+    // No gate claims the slots of further requests here, so the oldest is evicted at the limit.
     let (mut oldest, _body) = send().await.unwrap();
     let running = [first, send().await.unwrap()];
     assert!(oldest.body_mut().data().await.unwrap().is_err());

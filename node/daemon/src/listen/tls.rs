@@ -1,4 +1,4 @@
-//! Encrypted connections. The first byte decides, so one port takes TLS and plain text.
+//! Optional TLS. A connection's first byte tells TLS from plaintext, so one port accepts both.
 
 use std::io;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use tokio_util::either::Either;
 
 use super::caller::Proof;
 
-/// The first byte of a TLS connection. HTTP begins with a letter.
+/// The first byte of a TLS connection. HTTP starts with a letter.
 const HANDSHAKE: u8 = 0x16;
 
-/// A connection in plain text, or an encrypted one.
+/// A plaintext or TLS stream.
 pub(super) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// How to accept encrypted connections, with the certificates of this moment.
+/// A snapshot of a listener's TLS configuration.
 #[derive(Clone, Debug)]
 pub(super) struct Tls {
     pub(super) config: Arc<ServerConfig>,
-    /// `None` if the node has only a certificate of its own.
+    /// `None` if the node only has a custom certificate.
     pub(super) keys: Option<Arc<NodeKeys>>,
 }
 
 impl Tls {
-    /// Wait for the first byte of a connection, and for the end of the handshake if this byte begins one.
+    /// Waits for a connection's first byte, and completes the handshake if that byte starts one.
     pub(super) async fn open(self, stream: TcpStream) -> io::Result<(Socket, Proof)> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {

@@ -1,12 +1,12 @@
-//! Requests of tools as plain frames. A tool waits for each response, so HTTP/2 can batch nothing, and costs the worker
-//! and the node more than a small request itself. Each frame becomes a request to the same gate and services as on the
-//! workers' gRPC socket.
+//! A lightweight transport for requests from tools. A tool waits for each response, so HTTP/2 has nothing to batch, and
+//! costs the worker and the node more than a small request itself. Each frame goes to the same gate and services as on
+//! the workers' gRPC socket.
 //!
-//! A frame has the sizes of its head and its body, four bytes each in big-endian order, and then both. The head has one
-//! line `name:value` for each header, after a line with the path in a request. The body is that of gRPC. The response to
-//! a successful request has no head, and any other has no body.
+//! A frame starts with the sizes of its head and body, as two big-endian 32-bit integers, followed by both. The head
+//! has one `name:value` line per header, preceded in a request by a line with the path. The body is a gRPC body. A
+//! successful response has no head, and an error has no body.
 //!
-//! A connection carries one request at a time. To close it cancels the request.
+//! A connection carries one request at a time. Closing it cancels that request.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -29,24 +29,25 @@ use tonic::body::Body;
 use tower::{Service, ServiceExt as _};
 
 use crate::failure::{ErrorKind, marked_status};
+use crate::tasks;
 
-/// The file name of the socket. It must not be longer than the name of the gRPC socket.
+/// The socket's file name, which must not be longer than the gRPC socket's.
 const NAME: &str = "tools.sock";
-/// Maximum sizes of the head and the body of a request, in bytes. Larger requests use gRPC, which limits their total size.
+/// The size limits for a request's head and body. Larger requests use gRPC, which limits their total size.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const BODY_BYTES_MAX: usize = 32 << 10;
 const SIZES_BYTES: usize = 8;
-/// Free space in the buffer before each read, in bytes.
+/// How much buffer space to reserve for each read.
 const READ_BYTES: usize = 4 << 10;
-/// Pause after a connection could not be accepted.
+/// The pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The path of the socket. Workers look for it in the folder of the gRPC socket.
+/// The socket's path. Workers look for it next to the gRPC socket.
 pub(crate) fn socket_path(grpc_socket: &Path) -> PathBuf {
     grpc_socket.with_file_name(NAME)
 }
 
-/// Serve connections until `stop`, and then wait for the running requests.
+/// Serves connections until `stop`, and then waits for running requests.
 pub(crate) async fn serve<S>(mut listener: OwnProcesses, service: S, stop: CancellationToken)
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
@@ -57,7 +58,8 @@ where
     while let Some(Some(accepted)) = stop.run_until_cancelled(listener.next()).await {
         match accepted {
             Ok(stream) => {
-                connections.spawn(serve_connection(stream, service.clone(), stop.clone()));
+                let connection = serve_connection(stream, service.clone(), stop.clone());
+                tasks::spawn(connections.track_future(connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "a tool's connection could not be accepted");
@@ -82,7 +84,7 @@ where
             request = read_request(&mut stream, &mut buffer) => request,
             () = &mut stopped => None,
         };
-        // Like HTTP/2, this closes a connection that breaks the protocol.
+        // As with HTTP/2, a protocol violation closes the connection.
         let Some(request) = request else { return };
         let response = async {
             let Ok(service) = service.ready().await;
@@ -100,7 +102,7 @@ where
     }
 }
 
-/// The next request. `None` if the connection has ended, or if the frame is not valid.
+/// Reads the next request. Returns `None` if the connection has closed or the frame is invalid.
 async fn read_request(stream: &mut UnixStream, buffer: &mut BytesMut) -> Option<Request<Body>> {
     fill(stream, buffer, SIZES_BYTES).await?;
     let (head_bytes, body_bytes) = (buffer.get_u32() as usize, buffer.get_u32() as usize);
@@ -135,7 +137,7 @@ fn decode(head: &Bytes, body: Bytes) -> Option<Request<Body>> {
     Some(request)
 }
 
-/// The only message of a response, or the headers of its error.
+/// Extracts a response's only message, or the headers of its error.
 async fn message_of(response: Response<Body>) -> Result<Bytes, HeaderMap> {
     let headers_of = |status: tonic::Status| status.into_http::<()>().into_parts().0.headers;
     let (parts, mut body) = response.into_parts();

@@ -1,5 +1,5 @@
-//! Discards the rest of a request that was answered early. Otherwise, the connection or the HTTP/2 stream would be reset,
-//! and a client that is still sending would get a network error instead of the response.
+//! Drains the rest of a request body after an early response. Otherwise, the connection or HTTP/2 stream would be
+//! reset, and a client that is still sending would see a network error instead of the response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -15,28 +15,31 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Maximum time for discarding one body, and maximum silence during it.
-const DISCARD_MAX: Duration = Duration::from_secs(30);
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Limits the number of bodies that are being discarded. One HTTP/2 connection of a stranger can have many.
+use crate::tasks;
+
+/// The total timeout and the idle timeout for draining one body.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limits how many bodies are drained at once. A single unauthenticated HTTP/2 connection can have many.
 static DISCARDS: Semaphore = Semaphore::const_new(1_024);
 
-/// The same request, with a body that is read to its end after it is dropped.
+/// Wraps a request's body so that it is drained when dropped.
 pub(super) async fn discard_later(request: Request) -> Request {
     let is_arriving = !request.headers().contains_key(header::EXPECT);
     request.map(|body| match body.is_end_stream() {
         true => body,
-        false => Body::new(Discarded { body, is_arriving }),
+        false => Body::new(DiscardOnDrop { body, is_arriving }),
     })
 }
 
-struct Discarded {
+struct DiscardOnDrop {
     body: Body,
-    /// False after the end, and while the client waits for `100 Continue`, which the first read sends.
+    /// False after the end of the body, and while the client is waiting for the `100 Continue` that the first read
+    /// sends.
     is_arriving: bool,
 }
 
-impl http_body::Body for Discarded {
+impl http_body::Body for DiscardOnDrop {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -54,18 +57,18 @@ impl http_body::Body for Discarded {
     }
 }
 
-impl Drop for Discarded {
+impl Drop for DiscardOnDrop {
     fn drop(&mut self) {
         if self.is_arriving
             && let Ok(permit) = DISCARDS.try_acquire()
-            && let Ok(runtime) = Handle::try_current()
+            && Handle::try_current().is_ok()
         {
             let mut rest = std::mem::take(&mut self.body).into_data_stream();
             let discard = async move {
                 let _permit = permit;
-                while let Ok(Some(Ok(_))) = timeout(SILENCE_MAX, rest.next()).await {}
+                while let Ok(Some(Ok(_))) = timeout(IDLE_TIMEOUT, rest.next()).await {}
             };
-            runtime.spawn(async move { timeout(DISCARD_MAX, discard).await });
+            tasks::spawn(async move { _ = timeout(DISCARD_TIMEOUT, discard).await });
         }
     }
 }

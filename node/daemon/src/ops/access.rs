@@ -1,4 +1,4 @@
-//! Refuses requests of callers who may not read a page. Health checks are open to all.
+//! Access control for the operations port. Health checks are open to everyone.
 
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
@@ -7,13 +7,13 @@ use axum::response::{IntoResponse as _, Response};
 use tonic::{Code, Status};
 
 use crate::failure::plain_page;
-use crate::gate::MetricsGate;
-use crate::listen::{Caller, Remote, Stranger};
+use crate::gate::{MetricsGate, is_local_host};
+use crate::listen::{Caller, Remote, Untrusted};
 
-/// The endpoints for everybody.
+/// The endpoints that need no authentication.
 const HEALTH_CHECKS: [&str; 2] = ["/livez", "/readyz"];
 
-/// Refuse the request if its caller may not read the page.
+/// Rejects the request unless its caller may read metrics.
 pub(super) async fn check(
     State(gate): State<MetricsGate>,
     mut request: Request,
@@ -23,14 +23,16 @@ pub(super) async fn check(
         return next.run(request).await;
     }
     let remote = request.extensions().get::<Remote>();
-    let caller = remote.map_or(Caller::Stranger(Stranger::Unnamed), |remote| remote.caller);
+    let caller = remote.map_or(Caller::Untrusted(Untrusted::Anonymous), |remote| {
+        remote.caller
+    });
     match gate.check(caller, request.headers_mut()).await {
         Ok(()) => next.run(request).await,
         Err(status) => refusal(&status),
     }
 }
 
-/// The response for a caller who may not read a page.
+/// The response for a caller who is denied access.
 fn refusal(status: &Status) -> Response {
     let code = match status.code() {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -38,8 +40,19 @@ fn refusal(status: &Status) -> Response {
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     let page = plain_page(status);
-    // HTTP requires this header together with status 401.
+    // HTTP requires this header with status 401.
     (code, [(header::WWW_AUTHENTICATE, "Bearer")], page).into_response()
+}
+
+/// Rejects requests whose `Host` header isn't local, which protects a loopback listener from DNS rebinding.
+pub(super) async fn check_host(request: Request, next: Next) -> Response {
+    let host = request.headers().get(header::HOST);
+    let is_allowed = host.is_none_or(|host| host.to_str().is_ok_and(is_local_host));
+    if is_allowed {
+        return next.run(request).await;
+    }
+    let page = "this address accepts only requests for 127.0.0.1 and localhost\nhint: use one of them in the URL, or set listen.http to an address that is not loopback\n";
+    (StatusCode::MISDIRECTED_REQUEST, page).into_response()
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! The HTTP server: health checks for orchestrators, metrics for Prometheus. It responds even if the node is not ready,
-//! because it needs the replicated state only for the tokens of users.
+//! The operations port: health checks for orchestrators (`health`), and metrics for Prometheus. It responds even when
+//! the node isn't ready, because it only needs the replicated state to verify tokens.
 
 mod access;
 pub(crate) mod health;
-mod host;
+
 mod routes;
 
 #[cfg(test)]
@@ -21,14 +21,10 @@ use crate::listen::{Listener, serve_http};
 use crate::ops::health::ReadyChecks;
 use crate::telemetry::Metrics;
 
-/// Time that running requests have to finish after `stop`.
+/// How long running requests get to finish after `stop`.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// Serve HTTP until `stop`.
-///
-/// # Errors
-///
-/// The listener has no local address.
+/// Serves the operations port until `stop`. Fails only if the listener has no local address.
 pub(crate) async fn serve(
     listener: Listener,
     checks: Arc<dyn ReadyChecks>,
@@ -39,7 +35,7 @@ pub(crate) async fn serve(
     let access = middleware::from_fn_with_state(gate, access::check);
     let mut router = routes::router(checks, metrics).layer(access);
     if listener.address()?.ip().is_loopback() {
-        router = router.layer(middleware::from_fn(host::check));
+        router = router.layer(middleware::from_fn(access::check_host));
     }
     serve_http(listener, router, stop, STOP_GRACE).await
 }

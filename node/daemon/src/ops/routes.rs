@@ -1,4 +1,4 @@
-//! The HTTP endpoints.
+//! The endpoints of the operations port.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use axum::routing::get;
 use crate::ops::health::{Check, ReadyChecks, Verdict, report};
 use crate::telemetry::{HTTP_REQUESTS, Metrics};
 
-/// The list of endpoints that `/` prints.
+/// The endpoint list that `/` shows.
 const ENDPOINTS: &str = "\
 /livez           200 while the process runs
 /readyz          200 if the node can serve, otherwise 503; ?verbose lists the checks,
@@ -34,15 +34,12 @@ pub(super) fn router(checks: Arc<dyn ReadyChecks>, metrics: Metrics) -> Router {
 
 async fn index() -> Response {
     let version = env!("CARGO_PKG_VERSION");
-    counted(
-        "/",
-        StatusCode::OK,
-        format!("snakepit {version}\n\n{ENDPOINTS}"),
-    )
+    let page = format!("snakepit {version}\n\n{ENDPOINTS}");
+    respond("/", StatusCode::OK, page)
 }
 
 async fn livez() -> Response {
-    counted("/livez", StatusCode::OK, "ok".to_owned())
+    respond("/livez", StatusCode::OK, "ok".to_owned())
 }
 
 async fn readyz(
@@ -59,23 +56,17 @@ async fn readyz(
             detail,
         });
     }
-    let (ready, page) = report(&results);
-    let status = if ready {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
+    let (status, page) = match report(&results) {
+        // Always list the checks when the node isn't ready, to show which one failed.
+        (false, page) => (StatusCode::SERVICE_UNAVAILABLE, page),
+        (true, page) if query.contains_key("verbose") => (StatusCode::OK, page),
+        (true, _) => (StatusCode::OK, "ok".to_owned()),
     };
-    // If the node is not ready, always list the checks, to show which one failed.
-    let page = if ready && !query.contains_key("verbose") {
-        "ok".to_owned()
-    } else {
-        page
-    };
-    counted("/readyz", status, page)
+    respond("/readyz", status, page)
 }
 
 async fn scrape(State(metrics): State<Metrics>) -> Response {
-    let response = counted("/metrics", StatusCode::OK, metrics.render());
+    let response = respond("/metrics", StatusCode::OK, metrics.render());
     ([(header::CONTENT_TYPE, METRICS_TYPE)], response).into_response()
 }
 
@@ -89,11 +80,11 @@ async fn unknown(uri: Uri) -> Response {
         _ => "gRPC is served on the client address; this address has:",
     };
     let page = format!("not found\nhint: {hint}\n\n{ENDPOINTS}");
-    counted("other", StatusCode::NOT_FOUND, page)
+    respond("other", StatusCode::NOT_FOUND, page)
 }
 
-/// A plain-text response. Counts the request by endpoint and status.
-fn counted(path: &'static str, status: StatusCode, page: String) -> Response {
+/// Builds a plain-text response, and counts the request by endpoint and status.
+fn respond(path: &'static str, status: StatusCode, page: String) -> Response {
     let code = status.as_str().to_owned();
     metrics::counter!(HTTP_REQUESTS, "path" => path, "status" => code).increment(1);
     let type_and_cache = [

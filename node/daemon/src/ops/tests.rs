@@ -1,4 +1,4 @@
-//! Tests of the endpoints, over a real listener.
+//! Tests the endpoints over a real listener.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -69,7 +69,7 @@ async fn start(connections_max: usize) -> Server {
 }
 
 impl Server {
-    /// Send a GET request on a new connection, and return the status, head and body of the response.
+    /// Sends a GET request on a new connection, and returns the response's status, head and body.
     async fn get(&self, path: &str) -> (u16, String, String) {
         self.get_from("localhost", path).await
     }

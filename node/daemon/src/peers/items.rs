@@ -10,6 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
 use super::Peers;
+use crate::tasks;
 
 /// The pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -25,7 +26,7 @@ impl Peers {
         mut request: ReadItemsRequest,
     ) -> impl Stream<Item = ReadItemsResponse> + Send + use<> {
         let (peers, (sender, mut receiver)) = (self.clone(), mpsc::channel(1));
-        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        let task = AbortOnDropHandle::new(tasks::spawn(async move {
             loop {
                 match peers.forward_items(node, &mut request, &sender).await {
                     Ok(()) => {}

@@ -37,6 +37,7 @@ pub(crate) use self::requests::KEYS_PER_REQUEST_MAX;
 use self::requests::with_timeout;
 use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::locks::Locked as _;
+use crate::tasks;
 
 /// Pause between requests for a node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -157,7 +158,7 @@ impl Peers {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(follow_members));
+        tasks::spawn_until(stop, follow_members);
         peers
     }
 
@@ -195,7 +196,7 @@ impl Peers {
                 .max_encoding_message_size(message_bytes_max),
             load: Mutex::default(),
         });
-        tokio::spawn(poll_capacity(Arc::downgrade(&peer), self.polled.clone()));
+        tasks::spawn(poll_capacity(Arc::downgrade(&peer), self.polled.clone()));
         peer
     }
 

@@ -8,6 +8,7 @@ use snakepit_storage::{StateStore, StoredEvent};
 
 use super::Replica;
 use crate::failure::{Failure, invalid_data};
+use crate::tasks;
 
 /// The limits of one read when searching backwards. The wanted event is usually recent.
 const SEARCH_EVENTS: usize = 64;
@@ -75,7 +76,7 @@ pub(crate) trait Subscriber: Send + Sync + 'static {
 pub(crate) fn tail(replica: Arc<Replica>, subscriber: Arc<impl Subscriber>) {
     let (mut applied, mut position) =
         (replica.group.applied_index(), replica.state.head().position);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let _demand = applied.follow();
         loop {
             let (end, mut result) = (replica.state.head().position, Ok(()));

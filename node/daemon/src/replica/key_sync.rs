@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::peers::KEYS_PER_REQUEST_MAX;
 use crate::replica::events::decode_event;
+use crate::tasks;
 
 /// How often to look for unused keys even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -45,7 +46,7 @@ impl Subjects {
                 || reread.1.elapsed() > FULL_CHECK_INTERVAL
             {
                 let keys = self.replica.keys.clone();
-                let repaired = tokio::task::spawn_blocking(move || keys.repair()).await;
+                let repaired = tasks::spawn_blocking(move || keys.repair()).await;
                 if let Err(error) = repaired.map_err(io::Error::other).flatten() {
                     tracing::error!(%error, "the key files cannot be repaired");
                     continue;

@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::messages::convert::ViewContext;
 use crate::request::RequestContext;
+use crate::tasks;
 
 /// Maximum time that an operator's request waits for the leader.
 const OPERATOR_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -119,7 +120,7 @@ impl Replica {
         read: impl FnOnce(&StateStore) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let state = self.state.clone();
-        let result = tokio::task::spawn_blocking(move || read(&state)).await;
+        let result = tasks::spawn_blocking(move || read(&state)).await;
         result.map_err(io::Error::other)?
     }
 
@@ -222,7 +223,7 @@ impl Replica {
             node: self.id(),
             ..Origin::default()
         };
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let body = Body::TouchSession(TouchSession {
                 session_id: session_id.clone(),
             });

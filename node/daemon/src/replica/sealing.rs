@@ -20,6 +20,7 @@ use crate::failure::{Failure, invalid_data};
 use crate::messages::decryptor::{Decryptor, damaged, program_aad, variable_aad};
 use crate::replica::Replica;
 use crate::request::RequestContext;
+use crate::tasks;
 
 /// The encrypted bytes of a call begin with this.
 const SEALED_BYTES_PREFIX: &[u8] = b"snakepit-sealed/1\0";
@@ -343,7 +344,7 @@ impl Replica {
             let found: Vec<_> = found.filter(|key| ids.contains(key.id())).collect();
             ids.retain(|id| found.iter().all(|key| key.id() != id));
             let keys = self.keys.clone();
-            let stored = tokio::task::spawn_blocking(move || keys.put_all(found)).await;
+            let stored = tasks::spawn_blocking(move || keys.put_all(found)).await;
             stored.map_err(io::Error::other)??;
         }
         Ok(ids.len())

@@ -14,6 +14,7 @@ use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::replica::Replica;
 use crate::request::RequestContext;
+use crate::tasks;
 
 /// Creates, distributes and erases the keys of subjects.
 #[derive(Debug)]
@@ -66,7 +67,7 @@ impl Subjects {
             body.decide(&replica.state.rows(), trial)?;
             replica.check_writable()?;
             let keys = replica.keys.clone();
-            let stored = tokio::task::spawn_blocking(move || keys.put(key)).await;
+            let stored = tasks::spawn_blocking(move || keys.put(key)).await;
             stored.map_err(std::io::Error::other)??;
             let voters = self.distribute_key(&bytes).await?;
             let (index, _) = replica.propose_without_id(context, body).await?;

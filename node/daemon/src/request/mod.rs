@@ -34,8 +34,8 @@ pub(crate) use self::user::{
 use crate::failure::Failure;
 use crate::quota::QuotaPermit;
 use crate::telemetry::correlation::CorrelationId;
-use crate::telemetry::lost_updates;
 use crate::telemetry::trace::TraceContext;
+use crate::telemetry::warnings;
 
 /// Everything about a request except its message.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ impl RequestContext {
     /// Like [`Self::note_writes`], and report the variables whose changes by others may be lost.
     pub(crate) fn report_writes(&self, version_of: impl Fn(&str) -> Option<u64>) {
         for name in self.note_writes(version_of) {
-            lost_updates::report(&self.origin.tool, &name);
+            warnings::lost_update(&self.origin.tool, &name);
         }
     }
 

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
+use crate::tasks;
 
 /// The time between updates of the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +74,7 @@ impl BackupReports {
         }
         if new != before {
             let (path, bytes) = (self.path.clone(), serde_json::to_vec(&new)?);
-            tokio::task::spawn_blocking(move || replace(&path, &bytes, Readers::Owner)).await??;
+            tasks::spawn_blocking(move || replace(&path, &bytes, Readers::Owner)).await??;
             *self.reported.locked() = new;
         }
         Ok(())

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 use crate::replica::disk_space::free_space;
+use crate::tasks;
 
 /// The time between measurements of the history, which need no request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -127,7 +128,7 @@ impl Dropper {
         let state = self.replica.state.clone();
         // The other nodes may have dropped a segment before this one could copy it.
         let has_lost = self.replica.completeness.missing().lost_segments > 0;
-        let work = tokio::task::spawn_blocking(move || {
+        let work = tasks::spawn_blocking(move || {
             let target = match bytes_max {
                 0 => 0,
                 _ if has_lost => state.drop_target(bytes_max)?.max(state.last_missing()?),

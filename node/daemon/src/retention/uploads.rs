@@ -26,6 +26,7 @@ use crate::replica::Replica;
 use crate::replica::events::event_at;
 use crate::retention::backup::BackupReports;
 use crate::retention::bases::Bases;
+use crate::tasks;
 
 /// How often to check this node's role, and to update the metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -188,7 +189,7 @@ impl Uploads {
         };
         let fresh = UploadSession::new(self.replica.settings.archive.local_bytes_max);
         let mut moved = mem::replace(session, fresh);
-        let work = tokio::task::spawn_blocking(move || {
+        let work = tasks::spawn_blocking(move || {
             let mut round = Round::default();
             let result = moved.upload(&source, &mut round);
             moved.is_down = result.as_ref().is_err_and(is_outage);

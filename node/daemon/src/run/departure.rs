@@ -1,4 +1,5 @@
-//! Why a node stops by itself for good, or gives up its id. Its data directory records this.
+//! The cases in which a node leaves its cluster for good or changes its id. Each is recorded in the data directory, so
+//! it survives a restart.
 
 use std::time::Duration;
 
@@ -10,17 +11,17 @@ use snakepit_storage::identity::{IdentityError, REMOVED};
 use super::StopReason;
 use crate::services::Node;
 
-/// Time between two questions whether this node may still take part.
-const INQUIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to ask the other nodes whether this one is still a member.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Retire the data directory, so that no node starts with it again. Another node has proved that it lacks acknowledged
-/// writes.
+/// Retires the data directory, so that no node can start from it again, after another node has proved that it is
+/// missing acknowledged writes.
 pub(crate) fn retire(settings: &Settings, reason: &str) -> anyhow::Error {
-    refusal(settings, Identity::retire(&settings.node.data_dir, reason))
+    retired_error(settings, Identity::retire(&settings.node.data_dir, reason))
 }
 
-/// The error that each later start with a retired directory gives too. It says what to do.
-fn refusal(settings: &Settings, retired: Result<(), IdentityError>) -> anyhow::Error {
+/// The error that every later start from a retired directory also gives. It tells the operator what to do.
+fn retired_error(settings: &Settings, retired: Result<(), IdentityError>) -> anyhow::Error {
     let dir = &settings.node.data_dir;
     match retired.and_then(|()| Identity::open_or_create(dir, settings.node.id, None)) {
         Ok(_) => anyhow::anyhow!("{} must not be used any more", dir.display()),
@@ -28,8 +29,8 @@ fn refusal(settings: &Settings, retired: Result<(), IdentityError>) -> anyhow::E
     }
 }
 
-/// Wait until a restored cluster has replaced that of this node, or the others have removed it in its absence. Then retire
-/// the data directory. An operator has overruled restored clusters up to `ignored_rank`.
+/// Waits until a restored cluster has superseded this node's, or the node was removed while offline, and then retires
+/// the data directory. Restored clusters up to `ignored_rank` don't count, because an operator has overruled them.
 pub(crate) async fn until_dismissed(
     node: &Node,
     ignored_rank: u64,
@@ -40,10 +41,8 @@ pub(crate) async fn until_dismissed(
     loop {
         match found {
             Some(Dismissal::Replaced { rank, address }) => {
-                return Err(refusal(
-                    settings,
-                    Identity::retire_replaced(dir, rank, &address),
-                ));
+                let retired = Identity::retire_replaced(dir, rank, &address);
+                return Err(retired_error(settings, retired));
             }
             Some(Dismissal::Removed) => {
                 Identity::retire(dir, REMOVED)?;
@@ -52,14 +51,14 @@ pub(crate) async fn until_dismissed(
                     which still has the keys of sealed sessions");
                 return Ok(StopReason::Requested);
             }
-            None => tokio::time::sleep(INQUIRY_INTERVAL).await,
+            None => tokio::time::sleep(CHECK_INTERVAL).await,
         }
         found = node.replica.group.dismissal(ignored_rank).await;
     }
 }
 
-/// Wait until this node was removed from its cluster and the others have all that it has. Then retire its data directory.
-/// This is no error, so that no supervisor starts the node again.
+/// Waits until this node has been removed from its cluster and has handed over all its data, and then retires the data
+/// directory. This isn't an error, so that a supervisor doesn't restart the node.
 pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
     node.replica.group.removed().await;
     tracing::info!(
@@ -72,7 +71,7 @@ pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
     Ok(StopReason::Requested)
 }
 
-/// Record the id that a cluster has given to this empty node.
+/// Records the id that a cluster has assigned to this empty node.
 pub(crate) fn take_id(node: &Node, id: u64, configured_id: u64) -> anyhow::Result<StopReason> {
     Identity::take_id(&node.replica.settings.node.data_dir, id, configured_id)?;
     tracing::info!(

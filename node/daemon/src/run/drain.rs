@@ -1,4 +1,4 @@
-//! Lets the running calls and jobs of a stopping node finish.
+//! Graceful shutdown: lets a stopping node's running calls and jobs finish.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use super::StopReason;
 use crate::listen::REQUESTS_GRACE;
 use crate::services::Node;
 
-/// Start no more calls and jobs, and give the running ones up to `grace`. Afterwards no worker is left.
+/// Stops accepting calls and jobs, and gives the running ones up to `grace`. No workers are left afterwards.
 ///
-/// `stop` ends the servers for clients and the background tasks. It is cancelled as late as the grace period of requests
-/// allows, so that the node remains a full member during a long drain. `failure` cuts such a drain short.
+/// Cancelling `stop` ends the client servers and the background tasks. That happens as late as the grace period for
+/// requests allows, so the node stays a full member during a long drain. `failure` cuts such a drain short.
 pub(super) async fn drain(
     node: &Node,
     jobs: Option<&Runner>,
@@ -27,14 +27,14 @@ pub(super) async fn drain(
             "running calls and jobs have {grace:?} to finish; a second signal ends the node immediately"
         );
         let mut is_done = false;
-        let work_of_all = async {
+        let cluster_drained = async {
             work.as_mut().await;
             is_done = true;
-            // If a whole cluster is stopped, the jobs of its busy nodes need the idle ones for a quorum.
+            // When a whole cluster shuts down, jobs on busy nodes need the idle nodes for a quorum.
             node.peers.wait_until_none_drains().await;
         };
         let failure = tokio::select! {
-            _ = tokio::time::timeout(grace - REQUESTS_GRACE, work_of_all) => None,
+            _ = tokio::time::timeout(grace - REQUESTS_GRACE, cluster_drained) => None,
             failure = failure => Some(failure),
         };
         if is_done {
@@ -57,7 +57,7 @@ async fn finish_work(node: &Node, jobs: Option<&Runner>, grace: Duration) {
         }
     };
     let stop_pools = node.pools.drain_and_stop(Instant::now() + grace);
-    // The runner comes first, so that it does not count the workers that are killed at the end as lost.
+    // Poll the job runner first, so that it doesn't count the workers that are killed at the deadline as lost.
     tokio::join!(biased; stop_jobs, stop_pools);
     node.is_draining.store(false, Ordering::Relaxed);
 }

@@ -1,7 +1,6 @@
-//! Replaces the state of a node whose own data is wrong. The node records the reason in its data directory, stops, and
-//! restarts in the same process. Before it joins the Raft group again, it replaces its state with a snapshot of a
-//! healthy node. It keeps its Raft log, whose entries are checked separately, and its vote, because it could otherwise
-//! vote twice.
+//! Repairs a node whose state is corrupt. The node records the reason in its data directory, stops, and restarts in the
+//! same process. Before rejoining the Raft group, it replaces its state with a healthy node's snapshot. It keeps its
+//! Raft log, whose entries are verified separately, and its vote, so that it can't vote twice.
 
 use std::convert::Infallible;
 use std::os::unix::process::CommandExt as _;
@@ -14,35 +13,36 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::ops::health::Progress;
+use crate::ops::health::StartupPhase;
 use crate::replica::integrity::HealRecord;
+use crate::tasks;
 
-/// Time between two attempts to get a snapshot.
+/// The pause between attempts to fetch a snapshot.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without a snapshot after which the log says what to do. Until then, the other nodes may just be starting.
-const FIRST_REPORT: Duration = Duration::from_secs(10);
-/// Time after which the log says it again.
+/// How long to wait before logging an error. Until then, the other nodes may simply be starting.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(10);
+/// How often to repeat that error.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// What an operator can do if no other node sends a snapshot.
 const HINT: &str = "start all other nodes; if their data is lost or damaged too, restore a data directory from a copy";
 
-/// What a node may do after [`heal`].
+/// How a node continues after [`heal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealOutcome {
-    /// Join the Raft group: the state is correct, or was replaced.
+    /// Join the Raft group: the state was intact or has been replaced.
     Healthy,
-    /// Only answer reads: the state is damaged for this reason, and no other node has a copy.
+    /// Serve only reads: the state is damaged for this reason, and no other node has a copy.
     NoOtherCopy(String),
-    /// Stop: the node was asked to stop before another node sent a snapshot.
+    /// Stop: shutdown was requested before a snapshot arrived.
     Stopped,
 }
 
-/// Replace the state if the data directory requests it. Retries until another node sends a snapshot, or until `stop`.
+/// Replaces the state if the data directory asks for it. Retries until another node sends a snapshot, or until `stop`.
 pub async fn heal(
     settings: &Settings,
     local: &LocalNode,
     stores: &Stores,
-    progress: &watch::Sender<Progress>,
+    phase: &watch::Sender<StartupPhase>,
     stop: &CancellationToken,
 ) -> anyhow::Result<HealOutcome> {
     let data_dir = &settings.node.data_dir;
@@ -62,8 +62,8 @@ pub async fn heal(
     );
     metrics::gauge!("snakepit_out_of_service").set(1.0);
     let detail = format!("{reason}; the state is being replaced with a copy from another node");
-    progress.send_replace(Progress::Healing(detail));
-    let mut next_report = Instant::now() + FIRST_REPORT;
+    phase.send_replace(StartupPhase::Healing(detail));
+    let mut next_report = Instant::now() + FIRST_REPORT_DELAY;
     loop {
         let mut problems = Vec::new();
         for (from, address) in &others {
@@ -91,7 +91,7 @@ pub async fn heal(
                 "the state of this node is wrong, and no other node sends an intact copy; the node serves no requests and keeps trying; hint: {HINT}"
             );
         }
-        progress.send_replace(Progress::Healing(format!(
+        phase.send_replace(StartupPhase::Healing(format!(
             "{reason}; no other node sends an intact copy: {problems}; hint: {HINT}"
         )));
         let pause = stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL));
@@ -101,8 +101,7 @@ pub async fn heal(
     }
 }
 
-/// Replace the state with a snapshot of another node. The snapshot must cover the entries that were purged from this
-/// node's log.
+/// Replaces the state with another node's snapshot, which must cover the entries that were purged from this node's log.
 async fn replace_state(
     local: &LocalNode,
     stores: &Stores,
@@ -117,16 +116,12 @@ async fn replace_state(
         .pull_snapshot(&stores.state, at_least_index, committed)
         .await?;
     let state = stores.state.clone();
-    let snapshot = tokio::task::spawn_blocking(move || state.replace(&staging_dir)).await??;
+    let snapshot = tasks::spawn_blocking(move || state.replace(&staging_dir)).await??;
     tracing::info!(snapshot = snapshot.id, "installed a snapshot");
     Ok(())
 }
 
-/// Restart the node in this process, with the same arguments. Returns only if this fails.
-///
-/// # Errors
-///
-/// The system cannot start the program.
+/// Restarts the node in this process, with the same arguments. Returns only on failure.
 pub fn restart_process() -> anyhow::Result<Infallible> {
     let mut arguments = std::env::args_os();
     let mut command = std::process::Command::new("/proc/self/exe");

@@ -1,4 +1,4 @@
-//! Frees the buffers of both stores when writes have stopped. Otherwise a node would keep the memory of its busiest time.
+//! Frees both stores' write buffers once writes stop. Otherwise, a node would hold on to its peak memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,17 +7,17 @@ use snakepit_storage::LogStore;
 
 use crate::replica::{DiskSpace, Replica};
 
-/// A node is idle after this time without a log entry.
+/// A node is idle after this long without a log entry.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
-/// Never returns.
+/// Runs forever.
 pub(super) async fn release_memory(replica: Arc<Replica>, log: Arc<LogStore>) {
     let applied = || replica.state.head().applied;
     let mut released = None;
     loop {
         let before = applied();
         tokio::time::sleep(IDLE_TIME).await;
-        // The buffers go to new files, which need space.
+        // Flushing the buffers creates new files, which needs disk space.
         if applied() != before || released == before || replica.space().0 >= DiskSpace::Reserve {
             continue;
         }

@@ -1,12 +1,16 @@
-//! Runs a node: binds its addresses, opens its stores, joins the Raft group and serves requests. Stops in the opposite
-//! order.
+//! Starts and stops a node. It binds its addresses, opens its stores, joins the Raft group and serves requests, and
+//! shuts down in the reverse order.
+//!
+//! `servers` has the gRPC servers, `bootstrap` and `departure` cover entering and leaving a cluster, `heal` replaces
+//! corrupt state, and `drain` lets running work finish.
 
+mod bootstrap;
 mod departure;
 mod drain;
-mod founding;
+
 mod heal;
 mod idle;
-mod joining;
+
 mod servers;
 
 use std::fmt::Write as _;
@@ -16,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use snakepit_config::{Flags, Settings, environment};
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_keys::KeyStore;
@@ -36,19 +41,19 @@ use self::heal::HealOutcome;
 use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
 use crate::gate::{MetricsGate, Users};
 use crate::listen::{Certificates, Listeners, REQUESTS_GRACE};
-use crate::ops::health::{ProcessChecks, Progress, Readiness};
+use crate::ops::health::{ProcessChecks, Readiness, StartupPhase};
 use crate::peers::Peers;
 use crate::replica::{DiskSpace, Replica, disk_full_error, integrity, monitor};
 use crate::services::Node;
 use crate::system::{hardware, open_files, signals};
-use crate::{ops, runner, telemetry, web};
+use crate::{ops, runner, tasks, telemetry, web};
 
-/// Maximum time for each part of the node to stop, after the workers have stopped.
+/// How long each part of the node gets to stop, once the workers have stopped.
 const STOP_STEP_MAX: Duration = Duration::from_secs(2);
-/// Maximum size of a message between nodes without its log entries.
+/// An upper bound on the size of a peer message without its log entries.
 const PEER_MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// Run a node until SIGTERM or SIGINT. A second signal ends the process immediately.
+/// Runs a node until SIGTERM or SIGINT. A second signal exits immediately.
 pub async fn node(flags: Flags) -> anyhow::Result<()> {
     let mut settings = Settings::load(&flags, environment())?;
     if flags.print_config {
@@ -69,7 +74,7 @@ pub async fn node(flags: Flags) -> anyhow::Result<()> {
     }
 }
 
-/// Print the settings as a settings file, and the labels of this machine as comments.
+/// Prints the settings as a settings file, with this machine's labels as comments.
 async fn print_settings(settings: &Settings) -> anyhow::Result<()> {
     let mut text = settings.render()?;
     text += "\n# labels of this node, with those of its machine\n";
@@ -80,24 +85,24 @@ async fn print_settings(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Why a node has stopped.
+/// Why a node stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// The caller has asked the node to stop, or it was removed from its cluster.
+    /// It was asked to stop, or was removed from its cluster.
     Requested,
-    /// The node's state is wrong. It is replaced on the next start.
+    /// Its state is corrupt, and will be replaced on the next start.
     NeedsHealing,
-    /// A cluster has given the empty node another id, which it has from the next start.
+    /// A cluster assigned the empty node a different id, which applies from the next start.
     NewId,
 }
 
-/// The id with which a node runs. That of its data directory counts, because a cluster may have chosen it.
+/// The id that a node runs with. The one in the data directory wins, because a cluster may have assigned it.
 fn node_id(settings: &Settings) -> u64 {
     let identity = Identity::read(&settings.node.data_dir).ok().flatten();
     identity.map_or(settings.node.id.max(1), |identity| identity.node_id)
 }
 
-/// Load the key that signs checkpoints. Returns `None` if the settings name no key.
+/// Loads the key that signs checkpoints, if one is configured.
 fn signing_key(settings: &Settings) -> anyhow::Result<Option<SigningKey>> {
     let path = &settings.audit.signing_key;
     if path.as_os_str().is_empty() {
@@ -112,32 +117,29 @@ fn signing_key(settings: &Settings) -> anyhow::Result<Option<SigningKey>> {
     Ok(Some(key))
 }
 
-/// Run a node with these settings until `stop_request`.
+/// Runs a node until `stop_request` is cancelled.
 pub async fn run(
     mut settings: Settings,
     stop_request: CancellationToken,
 ) -> anyhow::Result<StopReason> {
-    // During a long drain, this comes well after the request.
+    // During a long drain, this is cancelled well after `stop_request`.
     let stop = CancellationToken::new();
     let metrics = telemetry::Metrics::install()?;
-    // Bind the addresses first, so that the node has changed nothing if a port is in use.
+    // Bind first, so that nothing has been changed if a port is in use.
     let certificates = Certificates::load(&settings)?;
     let listeners = Listeners::bind(&settings, certificates.as_ref()).await?;
     if let Some(web) = &listeners.web {
-        // The system may have selected the port.
+        // The system may have picked the port.
         settings.listen.web = web.address()?.to_string();
     }
-    tokio::spawn(
-        stop.clone()
-            .run_until_cancelled_owned(metrics.clone().upkeep()),
-    );
+    tasks::spawn_until(&stop, metrics.clone().upkeep());
     let settings_copy = settings.clone();
     let configured_id = settings.node.id;
     settings.node.id = node_id(&settings);
     settings.has_no_id = configured_id == 0 && settings.node.id == 1;
     let traces = telemetry::init_traces(&settings)?;
     let signing_key = signing_key(&settings)?;
-    let opened = tokio::task::spawn_blocking(move || open(&settings_copy));
+    let opened = tasks::spawn_blocking(move || open(&settings_copy));
     settings.node.labels = hardware::labels(&settings.node).await;
     let (lock, identity, stores) = opened.await??;
     let security = certificates
@@ -149,12 +151,12 @@ pub async fn run(
         .with_address(address)
         .with_automatic_join(!settings.node.join.trim().is_empty())
         .with_security(security.unwrap_or_default());
-    // The servers for HTTP, other nodes and workers stop last, because running requests need them.
+    // The operations, peer and worker servers stop last, because running requests need them.
     let late_stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    let progress = Arc::new(watch::Sender::new(Progress::Starting));
+    let phase = Arc::new(watch::Sender::new(StartupPhase::Starting));
     let checks = ProcessChecks {
-        progress: progress.clone(),
+        phase: phase.clone(),
         certificates,
     };
     let metrics_gate = MetricsGate::default();
@@ -165,7 +167,7 @@ pub async fn run(
         metrics_gate.clone(),
         late_stop.clone(),
     );
-    servers.spawn(async move { Ok(http.await?) });
+    servers.spawn(http.err_into().boxed());
     match moved_copy(&local, &stores.log, &stores.state).await? {
         None => {}
         Some(MovedCopy::Old(reason)) => return Err(retire(&settings, &reason)),
@@ -176,7 +178,7 @@ pub async fn run(
             settings.node.data_dir.display()
         ),
     }
-    let heal_outcome = heal::heal(&settings, &local, &stores, &progress, &stop_request).await?;
+    let heal_outcome = heal::heal(&settings, &local, &stores, &phase, &stop_request).await?;
     if heal_outcome == HealOutcome::Stopped {
         return Ok(StopReason::Requested);
     }
@@ -199,68 +201,32 @@ pub async fn run(
     let data_dir = std::path::absolute(&node.replica.settings.node.data_dir)?;
     tracing::info!(cluster = node.replica.settings.node.cluster_id, data = %data_dir.display(), "the node is up");
 
-    let peers_stop = late_stop.clone();
-    servers.spawn(serve_peers(
-        node.clone(),
-        copies,
-        listeners.peer,
-        peers_stop,
-    ));
-    servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()));
-    // No client may get an answer from a node that was replaced or removed while it was down.
+    let peer_server = serve_peers(node.clone(), copies, listeners.peer, late_stop.clone());
+    servers.spawn(peer_server.boxed());
+    servers.spawn(serve_workers(node.clone(), workers, late_stop.clone()).boxed());
+    // A node that was replaced or removed while it was down must not answer any client.
     let dismissal = replica.group.dismissal(ignored_rank).await;
     let users = Users::start(replica.clone(), stop.clone());
     metrics_gate.accept_tokens(users.clone());
     if let Some(listener) = listeners.web.filter(|_| dismissal.is_none()) {
-        servers.spawn(web::serve(
-            node.clone(),
-            listeners.client.address()?,
-            users.clone(),
-            listener,
-            stop.clone(),
-        ));
+        let address = listeners.client.address()?;
+        let server = web::serve(node.clone(), address, users.clone(), listener, stop.clone());
+        servers.spawn(server.boxed());
     }
     if dismissal.is_none() {
-        progress.send_replace(Progress::Up(Readiness(node.clone())));
-        servers.spawn(serve_clients(
-            node.clone(),
-            users,
-            listeners.client,
-            stop.clone(),
-        ));
+        phase.send_replace(StartupPhase::Up(Readiness(node.clone())));
+        servers.spawn(serve_clients(node.clone(), users, listeners.client, stop.clone()).boxed());
     }
-    tokio::spawn(founding::create_listed_cluster(node.clone(), stop.clone()));
-    tokio::spawn(joining::join_listed_cluster(node.clone(), stop.clone()));
-    tokio::spawn(monitor::run(replica.clone(), stop.clone()));
-    let release_memory = idle::release_memory(replica.clone(), stores.log.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(release_memory));
-    tokio::spawn(
-        stop.clone()
-            .run_until_cancelled_owned(node.capacity.clone().run()),
-    );
-    node.cluster_pools.start(&stop);
-    node.dispatcher.start(&stop);
-    tokio::spawn(integrity::run(replica.clone(), stop.clone()));
-    tokio::spawn(node.archive.clone().run_archiver(stop.clone()));
-    let uploads = tokio::spawn(node.uploads.clone().run());
-    tokio::spawn(
-        stop.clone()
-            .run_until_cancelled_owned(node.backups.clone().run()),
-    );
-    tokio::spawn(node.dropper.clone().run(stop.clone()));
-    tokio::spawn(node.subjects.clone().run_key_sync(stop.clone()));
-    tokio::spawn(
-        stop.clone()
-            .run_until_cancelled_owned(node.clone().sample_activity()),
-    );
+    start_background_tasks(&node, stores.log.clone(), &stop);
+    let uploads = tasks::spawn(node.uploads.clone().run());
     let start_jobs = || runner::start(node.transactions.clone(), node.job_items.clone(), &stop);
     let jobs = dismissal.is_none().then(start_jobs);
     let guard = node.replica.group.guard();
-    let recorder_stop = CancellationToken::new();
+    let journal_stop = CancellationToken::new();
     let journal = node.dispatcher.journal.clone();
-    let recorder = tokio::spawn(journal.run_record_writer(recorder_stop.clone()));
+    let journal_writer = tasks::spawn(journal.run_record_writer(journal_stop.clone()));
 
-    // Everything that ends the node without a request.
+    // Everything that can end the node other than a stop request.
     let mut failure = Box::pin(async {
         tokio::select! {
             biased;
@@ -281,7 +247,7 @@ pub async fn run(
     let (result, grace) = tokio::select! {
         biased;
         () = stop_request.cancelled() => (Ok(StopReason::Requested), node.pools.stop_grace()),
-        // With this grace period, `drain` does not poll `failure` again.
+        // With this grace period, `drain` doesn't poll `failure` again.
         result = &mut failure => (result, REQUESTS_GRACE),
     };
     stop_request.cancel();
@@ -289,11 +255,11 @@ pub async fn run(
     let releases = &node.cluster_pools.releases;
     releases.is_stopping.store(true, Ordering::Relaxed);
     drain::drain(&node, jobs.as_ref(), grace, &stop, failure).await;
-    // Their clients continue on other nodes. An open watch would delay the end of the servers.
+    // Open watches would delay the servers' shutdown. Their clients resume on other nodes.
     node.end_watches();
-    recorder_stop.cancel();
-    // Without a quorum, the last records of calls cannot be written.
-    finish("call journal writer", recorder).await;
+    journal_stop.cancel();
+    // Without a quorum, the last call records can't be written.
+    finish("call journal writer", journal_writer).await;
     snakepit_pool::events::close();
     node.uploads.finish(uploads).await;
     finish("Raft group", node.replica.group.stop()).await;
@@ -303,12 +269,30 @@ pub async fn run(
         finish("trace exporter", traces.stop()).await;
     }
     tracing::info!("the node has stopped");
-    // Unlock the data directory only now.
+    // Keep the data directory locked until now.
     drop(lock);
     result
 }
 
-/// Wait for a part of the node to stop. If it takes too long, continue without it, because the process ends soon.
+/// Starts the tasks that run until `stop`, and that shutdown doesn't wait for.
+fn start_background_tasks(node: &Arc<Node>, log: Arc<LogStore>, stop: &CancellationToken) {
+    let replica = &node.replica;
+    tasks::spawn_until(stop, bootstrap::create_listed_cluster(node.clone()));
+    tasks::spawn_until(stop, bootstrap::join_listed_cluster(node.clone()));
+    tasks::spawn(monitor::run(replica.clone(), stop.clone()));
+    tasks::spawn_until(stop, idle::release_memory(replica.clone(), log));
+    tasks::spawn_until(stop, node.capacity.clone().run());
+    node.cluster_pools.start(stop);
+    node.dispatcher.start(stop);
+    tasks::spawn(integrity::run(replica.clone(), stop.clone()));
+    tasks::spawn(node.archive.clone().run_archiver(stop.clone()));
+    tasks::spawn_until(stop, node.backups.clone().run());
+    tasks::spawn(node.dropper.clone().run(stop.clone()));
+    tasks::spawn(node.subjects.clone().run_key_sync(stop.clone()));
+    tasks::spawn_until(stop, node.clone().sample_activity());
+}
+
+/// Waits for a part of the node to stop, but moves on after a timeout, since the process is about to exit.
 async fn finish<T>(part: &str, work: impl Future<Output = T>) {
     if tokio::time::timeout(STOP_STEP_MAX, work).await.is_err() {
         tracing::warn!(
@@ -318,12 +302,12 @@ async fn finish<T>(part: &str, work: impl Future<Output = T>) {
     }
 }
 
-/// Lock the data directory, and open both stores.
+/// Locks the data directory and opens both stores.
 fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
     let reserve_bytes = settings.limits.disk_reserve_bytes;
-    // An archive on another disk would free nothing here, and other nodes may be writing to it.
+    // If the segments are on another disk, deleting them frees nothing here, and other nodes may be writing there.
     let device = |path: &Path| std::fs::metadata(path).map(|it| it.dev()).ok();
     let is_elsewhere =
         device(&settings.audit.archive_dir).is_some_and(|it| Some(it) != device(dir));

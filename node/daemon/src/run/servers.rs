@@ -1,4 +1,4 @@
-//! The gRPC servers of a node: for clients, for other nodes, and for its workers.
+//! A node's three gRPC servers: for clients, for other nodes, and for its workers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,30 +24,32 @@ use tonic::transport::Server;
 use tower::{Layer as _, Service as _};
 
 use crate::gate::{Gate, HistoryGate, Relay, Users};
-use crate::listen::{Listener, tool_frames, with_grace_period};
+use crate::listen::{Listener, REQUESTS_GRACE, tool_frames};
 use crate::ops::health::{Readiness, report_health};
 use crate::services::{Grpc, Node};
+use crate::tasks;
 
-/// Time between two pings of an idle client, and time that the client has to respond.
+/// The keep-alive interval for idle clients, and how long they get to respond.
 const CLIENT_PING: Duration = Duration::from_secs(20);
-/// Maximum number of running requests on one connection.
+/// The limit on concurrent requests per connection.
 const STREAMS_MAX: u32 = 1_024;
-/// Number of malformed requests after which a connection is closed. They are counted during the whole life of the
-/// connection, and clients that cancel many streams cause some.
+/// How many malformed requests close a connection. They are counted over its whole lifetime, and clients that cancel
+/// many streams cause a few.
 const ERRORS_MAX: usize = 16_384;
 
-/// A gRPC server with the limits of each connection.
+/// A gRPC server with the per-connection limits.
 fn server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .http2_max_local_error_reset_streams(Some(ERRORS_MAX))
-        // By default, a client that cancels 20 requests at once loses its connection and all its other requests.
+        // By default, a client that cancels 20 requests at once loses its connection, along with all its other
+        // requests.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
 }
 
-/// A service of this node for messages of the size that the settings allow.
+/// Builds a service with the configured message size limit.
 macro_rules! sized_service {
     ($server:ident, $node:expr) => {{
         let limit = $node.replica.settings.limits.message_bytes_max;
@@ -57,7 +59,7 @@ macro_rules! sized_service {
     }};
 }
 
-/// Serve until `stop`, then give running requests time to finish.
+/// Serves until `stop`, and then gives running requests time to finish.
 async fn serve(
     name: &'static str,
     routes: Routes,
@@ -79,7 +81,7 @@ async fn serve(
         .with_context(|| format!("cannot serve {name}"))
 }
 
-/// Serve clients until `stop`.
+/// Serves clients until `stop`.
 pub(crate) async fn serve_clients(
     node: Arc<Node>,
     users: Arc<Users>,
@@ -88,35 +90,28 @@ pub(crate) async fn serve_clients(
 ) -> anyhow::Result<()> {
     let (health, health_service) = tonic_health::server::health_reporter();
     let checks = Arc::new(Readiness(node.clone()));
-    tokio::spawn(report_health(health, checks, stop.clone()));
+    tasks::spawn(report_health(health, checks, stop.clone()));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(snakepit_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
+    let (replica, grpc) = (&node.replica, Grpc(node.clone()));
+    let offers = node.pools.offers(replica.settings.limits.message_bytes_max);
     let mut routes = Routes::builder();
     routes
         .add_service(sized_service!(BridgeServiceServer, node))
-        .add_service(Relay::new(
-            &node.replica,
-            ClusterServer::new(Grpc(node.clone())),
-        ))
-        .add_service(Relay::new(
-            &node.replica,
-            AuditServer::new(Grpc(node.clone())),
-        ))
+        .add_service(Relay::new(replica, ClusterServer::new(grpc.clone())))
+        .add_service(Relay::new(replica, AuditServer::new(grpc)))
         .add_service(sized_service!(SessionsServer, node))
         .add_service(sized_service!(JobsServer, node))
-        .add_service(
-            node.pools
-                .offers(node.replica.settings.limits.message_bytes_max),
-        )
+        .add_service(offers)
         .add_service(health_service)
         .add_service(reflection);
-    let gate = Gate::for_clients(&node.replica.settings).with_users(users);
+    let gate = Gate::for_clients(&replica.settings).with_users(users);
     serve("clients", routes.routes(), (gate, &node), listener, stop).await
 }
 
-/// Serve other nodes until `stop`.
+/// Serves other nodes until `stop`.
 pub(crate) async fn serve_peers(
     node: Arc<Node>,
     copies: InterceptedService<CopiesServer<CopiesService>, Guard>,
@@ -139,14 +134,14 @@ pub(crate) async fn serve_peers(
     serve("other nodes", routes, (gate, &node), listener, stop).await
 }
 
-/// The sockets for the workers of this node.
+/// The Unix sockets that this node's workers connect to.
 pub(crate) struct WorkerSockets {
     grpc: OwnProcesses,
     frames: OwnProcesses,
 }
 
 impl WorkerSockets {
-    /// Listen on the socket for gRPC, and on the one for frames beside it.
+    /// Listens on the gRPC socket, and on the frame socket next to it.
     pub(crate) fn listen(socket: &Path) -> anyhow::Result<Self> {
         let listen = |path: &Path| {
             listen_unix(path).with_context(|| format!("cannot listen on {}", path.display()))
@@ -158,7 +153,7 @@ impl WorkerSockets {
     }
 }
 
-/// Serve the workers of this node until `stop`.
+/// Serves this node's workers until `stop`.
 pub(crate) async fn serve_workers(
     node: Arc<Node>,
     sockets: WorkerSockets,
@@ -168,7 +163,7 @@ pub(crate) async fn serve_workers(
     let mut bridge = sized_service!(BridgeServiceServer, node);
     let mut sessions = sized_service!(SessionsServer, node);
     let mut jobs = sized_service!(JobsServer, node);
-    // The framework integrations in jobs list their sessions.
+    // Framework integrations list their sessions from within jobs.
     let mut cluster = ClusterServer::new(Grpc(node.clone()));
     let grpc = server()
         .layer(gate.clone())
@@ -178,7 +173,7 @@ pub(crate) async fn serve_workers(
         .add_service(cluster.clone())
         .add_service(node.pools.worker_service())
         .serve_with_incoming_shutdown(sockets.grpc, stop.clone().cancelled_owned());
-    // All services are always ready, and answer unknown paths with `Unimplemented`.
+    // These services are always ready, and answer unknown paths with `Unimplemented`.
     let services = tower::service_fn(move |request: hyper::Request<tonic::body::Body>| {
         let path = request.uri().path().trim_start_matches('/');
         match path.starts_with(sessions_server::SERVICE_NAME) {
@@ -193,4 +188,19 @@ pub(crate) async fn serve_workers(
     with_grace_period(both, stop)
         .await
         .context("cannot serve workers")
+}
+
+/// Runs a gRPC server until it ends, or until the grace period after `stop` runs out.
+async fn with_grace_period(
+    server: impl Future<Output = Result<(), tonic::transport::Error>>,
+    stop: CancellationToken,
+) -> Result<(), tonic::transport::Error> {
+    let grace_period = async {
+        stop.cancelled().await;
+        tokio::time::sleep(REQUESTS_GRACE).await;
+    };
+    tokio::select! {
+        result = server => result,
+        () = grace_period => Ok(()),
+    }
 }

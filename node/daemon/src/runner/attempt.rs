@@ -23,8 +23,8 @@ use super::retry::{QUICK_RETURNS_MAX, lost_attempt};
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
-use crate::telemetry::shared_options;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
+use crate::telemetry::warnings;
 use crate::tools::supports_prefetch;
 use crate::transactions::PREFETCH_CONFLICTS_MAX;
 
@@ -167,7 +167,7 @@ impl JobExecutor {
         let (declared, uses_prefetch, yields) = tool.unwrap_or_default();
         let take = |name| optional.remove_entry(name);
         for (name, value) in declared.iter().filter_map(take) {
-            shared_options::report(&row.tool, &name);
+            warnings::shared_option(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }
         // Ignore an invalid correlation id, which would otherwise block the job forever.

@@ -20,6 +20,7 @@ use super::JobExecutor;
 use crate::failure::Failure;
 use crate::jobs::{Parameters, arguments, cron};
 use crate::locks::Locked as _;
+use crate::tasks;
 use crate::tools::placement::candidates;
 use crate::tools::rate_limit;
 
@@ -145,7 +146,7 @@ impl JobExecutor {
         if !row.user.is_empty() {
             let (jobs, row) = (self.transactions.jobs.clone(), row.clone());
             let refusal = move || jobs.reason_to_deny_start(&row.user, &row.session_id);
-            let refusal = tokio::task::spawn_blocking(refusal).await;
+            let refusal = tasks::spawn_blocking(refusal).await;
             if let Some(reason) = refusal.map_err(std::io::Error::other)?? {
                 return Ok(Start::Cancel(reason));
             }
@@ -200,7 +201,7 @@ impl KnownTools {
         let stored = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let names = Arc::new(Mutex::new(stored.unwrap_or_default()));
         let (known, pools) = (Self(Arc::clone(&names)), pools.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        tasks::spawn_until(stop, async move {
             let mut changes = pools.changes();
             loop {
                 let before: Names = names.locked().clone();
@@ -212,7 +213,7 @@ impl KnownTools {
                 if now != before {
                     names.locked().clone_from(&now);
                     let path = path.clone();
-                    let written = tokio::task::spawn_blocking(move || write_json(&path, &now));
+                    let written = tasks::spawn_blocking(move || write_json(&path, &now));
                     if let Ok(Err(error)) = written.await {
                         tracing::warn!(%error, "cannot save the list of tools");
                     }
@@ -221,7 +222,7 @@ impl KnownTools {
                     return;
                 }
             }
-        }));
+        });
         known
     }
 

@@ -37,6 +37,7 @@ pub(crate) use self::items::{ItemBuffers, yielded};
 use self::outcome::AttemptOutcome;
 use crate::dispatch::Dispatcher;
 use crate::replica::Replica;
+use crate::tasks;
 use crate::tools::Catalog;
 use crate::transactions::Transactions;
 
@@ -72,10 +73,10 @@ pub(crate) fn start(
         items: items.clone(),
     });
     let metrics = executor.clone().run_metrics();
-    tokio::spawn(stop.clone().run_until_cancelled_owned(metrics));
+    tasks::spawn_until(stop, metrics);
     let sweeper = provisional_serial::run_sweeper(catalog);
-    tokio::spawn(stop.clone().run_until_cancelled_owned(sweeper));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(items.run_expiry()));
+    tasks::spawn_until(stop, sweeper);
+    tasks::spawn_until(stop, items.run_expiry());
     let node_timeout = Duration::from_millis(replica.settings.jobs.node_timeout_ms);
     replica.group.run_jobs(executor, node_timeout)
 }

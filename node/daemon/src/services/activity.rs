@@ -1,22 +1,30 @@
-//! The activity of this node in the last hour, for the charts of the console. It is kept in memory only.
+//! Request statistics: the Prometheus metrics, and an in-memory history of the last hour for the console's charts.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use metrics::{Counter, Histogram, counter, histogram};
 use snakepit_proto::bridge::bridge_service_server;
 use snakepit_proto::cluster::Sample;
 use snakepit_proto::session::sessions_server;
+use tonic::Code;
 
 use super::Node;
 use super::serve::Method;
 use crate::locks::Locked as _;
 
-/// Time between two samples.
+/// The sampling interval.
 const INTERVAL_MS: u64 = 10_000;
-const KEPT_MS: u64 = 3_600_000;
+const RETENTION_MS: u64 = 3_600_000;
+const CHARTED_SERVICES: [&str; 2] = [
+    bridge_service_server::SERVICE_NAME,
+    sessions_server::SERVICE_NAME,
+];
 
-/// What has happened since the last sample, and all samples.
+/// The counters since the last sample, and the samples so far.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     requests: AtomicU64,
@@ -26,14 +34,11 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    /// Count a request that has ended. Requests of nodes and operators, such as those of the console, do not count.
-    pub(super) fn count(&self, method: Method, duration: Duration) {
-        if ![
-            bridge_service_server::SERVICE_NAME,
-            sessions_server::SERVICE_NAME,
-        ]
-        .contains(&method.service)
-        {
+    /// Records a finished request. The charts ignore requests from other nodes and operators, such as the console's
+    /// own.
+    pub(super) fn record(&self, method: Method, duration: Duration, code: Code) {
+        record_metrics(method.name, duration, code);
+        if !CHARTED_SERVICES.contains(&method.service) {
             return;
         }
         if method.name.starts_with("Execute") {
@@ -51,11 +56,11 @@ impl Activity {
 }
 
 impl Node {
-    /// Take samples for ever. All nodes do this at the same times of the cluster, so that their samples can be added.
+    /// Takes samples forever. All nodes sample at the same cluster times, so their samples can be summed.
     pub(crate) async fn sample_activity(self: Arc<Self>) {
         let (activity, group) = (&self.activity, &self.replica.group);
         loop {
-            // A timer that ends a little early must not take a second sample.
+            // The margin keeps a timer that fires slightly early from taking the same sample twice.
             let now_ms = group.now_ms();
             if now_ms == 0 {
                 tokio::time::sleep(Duration::from_millis(INTERVAL_MS / 100)).await;
@@ -73,10 +78,44 @@ impl Node {
                 workers_ready: pools.iter().map(|pool| pool.ready).sum(),
             };
             let mut samples = activity.samples();
-            // The time of the cluster stands still without a majority, and jumps forward after an outage.
-            let kept = time_ms.saturating_sub(KEPT_MS)..time_ms;
+            // Cluster time stands still without a quorum, and jumps forward after an outage.
+            let kept = time_ms.saturating_sub(RETENTION_MS)..time_ms;
             samples.retain(|earlier| kept.contains(&earlier.time_ms));
             samples.push(sample);
         }
     }
+}
+
+/// Metric handles by method and status code.
+type Metrics = HashMap<(&'static str, i32), (Counter, Histogram)>;
+
+thread_local! {
+    /// Cached, because looking a metric up by name takes longer than updating it.
+    static REQUESTS: RefCell<Metrics> = RefCell::default();
+}
+
+/// Records a request in the Prometheus metrics.
+fn record_metrics(call: &'static str, duration: Duration, code: Code) {
+    REQUESTS.with_borrow_mut(|cache| {
+        let (requests, seconds) = cache.entry((call, code as i32)).or_insert_with(|| {
+            (
+                counter!("snakepit_requests_total", "call" => call, "code" => code_name(code)),
+                histogram!("snakepit_request_seconds", "call" => call),
+            )
+        });
+        requests.increment(1);
+        seconds.record(duration);
+    });
+}
+
+/// A status code in snake case, such as `invalid_argument`.
+fn code_name(code: Code) -> String {
+    let mut name = String::new();
+    for letter in format!("{code:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
 }

@@ -1,4 +1,4 @@
-//! Tool calls that another node has accepted and this node runs.
+//! The peer service for tool calls that another node accepted and forwarded to this one.
 
 use std::sync::atomic::Ordering;
 
@@ -46,9 +46,8 @@ async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityRespo
 
 async fn call_state(scope: Scope, request: CallStateRequest) -> Reply<CallStateResponse> {
     let (node, call_id) = (&scope.node, &request.call_id);
-    let progress = request
-        .with_progress
-        .then(|| node.pools.job_progress(call_id));
+    let read_progress = || node.pools.job_progress(call_id);
+    let progress = request.with_progress.then(read_progress);
     let progress = progress.flatten().map(|progress| progress.encode_to_vec());
     let response = CallStateResponse {
         known: node.dispatcher.has_call(call_id),

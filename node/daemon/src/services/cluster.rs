@@ -1,4 +1,4 @@
-//! Requests of operators: status, sessions, tools, workers and pools.
+//! The `Cluster` service for operators: node status, and lists of sessions, tools, workers and pools.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,9 +23,9 @@ use crate::replica::DiskSpace;
 use crate::request::Permission;
 use crate::services::{Node, Reply, Scope};
 
-/// Maximum time to wait until a snapshot is complete.
+/// How long to wait for a snapshot to complete.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time to wait until the log says that workers were told to end.
+/// How long to wait for the event that records a request to stop workers.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 service! {
@@ -67,35 +67,28 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     if ![0, node.replica.id()].contains(&request.of_node) {
         return relay::member_status(&scope, request.of_node).await;
     }
-    let history = node
-        .replica
-        .read_blocking(|state| Ok(state.history()?.cloned()));
+    let replica = &node.replica;
+    let history = replica.read_blocking(|state| Ok(state.history()?.cloned()));
     let history = history.await.ok().flatten().map(|history| History {
-        ids: history
-            .beginnings
-            .into_iter()
-            .map(|first| first.id)
-            .collect(),
+        ids: history.beginnings.into_iter().map(|it| it.id).collect(),
         line: history.line,
         rank: history.rank,
         is_copy: history.is_copy,
     });
-    let pauses = node
-        .replica
-        .read_blocking(|state| Ok(state.rows().pauses()?));
+    let pauses = replica.read_blocking(|state| Ok(state.rows().pauses()?));
     let pauses = pauses.await.unwrap_or_default();
-    let backup = node.replica.last_backup().await;
+    let backup = replica.last_backup().await;
     let reported = node.backups.reported();
     let archive = node.uploads.status().await;
     let limits = node.capacity.limits().await;
-    let (space, disk_free_bytes) = node.replica.space();
-    let (status, head) = (node.replica.group.status(), node.replica.state.head());
+    let (space, disk_free_bytes) = replica.space();
+    let (status, head) = (replica.group.status(), replica.state.head());
     let leader = status.leader.and_then(|leader| status.address_of(leader));
     let leader_address = leader.map(|address| address.client.clone());
-    let own_web = node.replica.settings.web_address();
+    let local_web_address = replica.settings.web_address();
     let members = status.members.iter().map(|member| Member {
-        web_address: match member.id == node.replica.id() {
-            true => own_web.clone(),
+        web_address: match member.id == replica.id() {
+            true => local_web_address.clone(),
             false => node.peers.web_address(member.id).unwrap_or_default(),
         },
         voter: member.voter,
@@ -108,8 +101,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     });
     let workers = node.pools.readiness();
     let response = StatusResponse {
-        node_id: node.replica.id(),
-        cluster_id: node.replica.settings.node.cluster_id.clone(),
+        node_id: replica.id(),
+        cluster_id: replica.settings.node.cluster_id.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: status.role.name().to_owned(),
         term: status.term,
@@ -127,8 +120,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         members: members.collect(),
         workers: count(workers.iter().map(|pool| pool.size)),
         workers_ready: count(workers.iter().map(|pool| pool.ready)),
-        labels: node.replica.settings.node.labels.clone(),
-        own: Some(own_member(node)),
+        labels: replica.settings.node.labels.clone(),
+        own: Some(local_member(node)),
         clock_offset_ms: status.clock_offset_ms,
         disk_free_bytes,
         disk_used_bytes: node.capacity.disk_usage(),
@@ -138,15 +131,15 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         backup_ms: backup.time_ms,
         backup_position: backup.position,
         archive,
-        dropped_position: node.replica.state.dropped(),
+        dropped_position: replica.state.dropped(),
         dropping_problem: node.dropper.problem(),
         lost_events: node.dropper.lost_events(),
         keys_copied_ms: reported.keys_copied_ms,
         second_backup_ms: reported.second_backup_ms,
         history,
-        missing: Some(node.replica.completeness.missing()),
-        highest_node_id: node.replica.group.highest_id(),
-        refuses_writes: node.replica.group.is_short_of_space(),
+        missing: Some(replica.completeness.missing()),
+        highest_node_id: replica.group.highest_id(),
+        refuses_writes: replica.group.is_short_of_space(),
         relayed: false,
         jobs_paused: pauses.all,
         jobs_paused_nodes: pauses.nodes.into_iter().collect(),
@@ -155,19 +148,17 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     Ok((0, response))
 }
 
-/// The entry of this node for a cluster.
-pub(crate) fn own_member(node: &Node) -> Member {
+/// This node's membership record.
+pub(crate) fn local_member(node: &Node) -> Member {
     let (settings, group) = (&node.replica.settings, &node.replica.group);
     let is_empty = group.status().members.is_empty();
+    let address = settings.address(group.local().incarnation());
     Member {
         web_address: settings.web_address(),
         machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
         takes_any_id: is_empty,
         has_no_id: is_empty && settings.has_no_id,
-        ..members::message(
-            node.replica.id(),
-            settings.address(group.local().incarnation()),
-        )
+        ..members::message(node.replica.id(), address)
     }
 }
 
@@ -233,7 +224,7 @@ pub(crate) async fn list_sessions(
     Ok((barrier.index, read.await?))
 }
 
-/// Whether a session matches a request, apart from its pattern.
+/// Whether a session matches the request's filters, other than its pattern.
 fn is_selected(
     store: &StateStore,
     session: &SessionRow,
@@ -247,8 +238,8 @@ fn is_selected(
         && is_idle(store, session, request.idle_ms_min, now_ms)?)
 }
 
-/// Whether a session was not used for this long. Its row records a use only once in a tenth of its TTL, which can be years,
-/// so its last event counts too.
+/// Whether a session has been unused for `idle_ms`. Its row records a use at most once per 10% of the TTL, which can be
+/// years, so its last event is checked too.
 fn is_idle(
     store: &StateStore,
     session: &SessionRow,
@@ -280,7 +271,7 @@ pub(crate) async fn list_tools(
 
 async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersResponse> {
     let mut workers = scope.node.pools.workers();
-    // Only the node's own workers have the generation of their settings.
+    // Externally started workers have no settings generation.
     let left_out = listings::shorten(&mut workers, RESPONSE_BYTES_MAX, |worker| {
         worker.generation == 0
     });
@@ -293,7 +284,7 @@ pub(crate) async fn list_calls(
 ) -> Reply<ListCallsResponse> {
     let mut calls = scope.node.pools.running_calls(&request.tool);
     if let Some(user) = &scope.context.user {
-        // Calls without a session would show a limited user what others do.
+        // A user who is restricted to some sessions must not see other users' sessionless calls.
         calls.retain(|call| match call.session_id.as_str() {
             "" => user.sessions.is_empty() || call.principal.split('/').next() == Some(&user.name),
             session_id => user.may_use(session_id),
@@ -318,7 +309,7 @@ async fn control_workers(
             action: request.action,
             workers: worker_ids.clone(),
         }));
-        // Operators must be able to end workers also without a majority, on a full disk, and during an upgrade.
+        // Operators must be able to stop workers even without a quorum, on a full disk, or during an upgrade.
         if !matches!(tokio::time::timeout(LOG_TIMEOUT, logged).await, Ok(Ok(_))) {
             let principal = &scope.context.origin.principal.name;
             tracing::warn!(
@@ -357,7 +348,7 @@ async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsRespons
     Ok((0, ListPoolsResponse { pools, left_out }))
 }
 
-/// The settings of a pool without its environment variables, which may be secret.
+/// A pool's settings without its environment variables, which may be secret.
 fn without_env(definition_json: &str) -> String {
     match json::read(definition_json) {
         Ok(Json::Object(mut settings)) => {
@@ -369,14 +360,11 @@ fn without_env(definition_json: &str) -> String {
 }
 
 async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolResponse> {
-    scope
-        .node
-        .cluster_pools
-        .put_pool(&scope.context, request)
-        .await
+    let pools = &scope.node.cluster_pools;
+    pools.put_pool(&scope.context, request).await
 }
 
-/// Nodes that have a pool with the same name in their settings run that one again.
+/// Nodes whose own settings define a pool with this name go back to running that one.
 async fn remove_pool(scope: Scope, request: RemovePoolRequest) -> Reply<RemovePoolResponse> {
     let body = Body::RemovePool(RemovePool { name: request.name });
     let (index, existed) = scope.propose_done(body).await?;
@@ -384,7 +372,8 @@ async fn remove_pool(scope: Scope, request: RemovePoolRequest) -> Reply<RemovePo
 }
 
 impl Node {
-    /// The tools of all pools of the cluster, sorted by name. Each new session gets them, so they have no schemas.
+    /// The tools of every pool in the cluster, sorted by name. Schemas are omitted, because every new session receives
+    /// this list.
     pub(super) fn cluster_tools(&self) -> Vec<ToolSpec> {
         let without_schema = |spec: &ToolSpec| ToolSpec {
             name: spec.name.clone(),
@@ -404,7 +393,7 @@ impl Node {
         tools.into_iter().map(|tool| tool.spec).collect()
     }
 
-    /// The tools that are registered in a session, by name.
+    /// The tools registered in a session, by name.
     pub(super) async fn registered_tools(
         &self,
         session_id: &str,

@@ -1,6 +1,8 @@
 //! The handlers of the `Jobs` service. The logic is in `crate::jobs`; `crate::tools` checks submits against their tools
 //! and explains why jobs are waiting.
 
+use std::slice;
+
 use snakepit_client::JobId;
 use snakepit_machine::{
     Body, Commit, CommitJobs, JobRows as _, JobState, PauseJobs, StopOutcome, SubmitJob,
@@ -61,8 +63,8 @@ pub(crate) async fn commit_jobs(
     let submits = match catalog.mark_submits(submits.clone(), has_session).await {
         Ok(marked) => marked,
         Err(refusal) => {
-            // The tool may have changed since an earlier try of this request. If so, propose anyway to get the stored
-            // answer.
+            // The tool may have changed since an earlier attempt of this request. In that case, propose anyway to get
+            // the stored answer.
             let stored = replica.stored_answer(context, &session_id).await?;
             stored.ok_or(refusal)?;
             let serial = match has_session {
@@ -127,7 +129,7 @@ pub(crate) async fn stop_job(scope: Scope, request: StopJobRequest) -> Reply<Sto
 
 async fn pause_jobs(scope: Scope, request: PauseJobsRequest) -> Reply<PauseJobsResponse> {
     let (replica, PauseJobsRequest { node, paused }) = (&scope.node.replica, request);
-    // If a mistyped id were accepted, an operator would go on to stop a node that is still starting jobs.
+    // If a mistyped id were accepted, the operator would go on to stop a node that is still starting jobs.
     if paused && node != 0 {
         replica.barrier(&scope.context).await?;
         let members = replica.group.status().members;
@@ -158,17 +160,13 @@ async fn pause_jobs(scope: Scope, request: PauseJobsRequest) -> Reply<PauseJobsR
     Ok((index, response))
 }
 
-/// One job, with its result or its progress.
+/// Returns one job, with its result or progress.
 pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Reply<Job> {
     let (node, context) = (&scope.node, &mut scope.context);
-    request.session_id = node
-        .jobs
-        .resolve_session(context, &request.session_id)
-        .await?;
-    let (index, mut job) = node.jobs.get_job(context, &request).await?;
-    node.catalog
-        .explain_jobs(std::slice::from_mut(&mut job))
-        .await?;
+    let jobs = &node.jobs;
+    request.session_id = jobs.resolve_session(context, &request.session_id).await?;
+    let (index, mut job) = jobs.get_job(context, &request).await?;
+    node.catalog.explain_jobs(slice::from_mut(&mut job)).await?;
     if let Some(result) = job.result.take() {
         job.result = Some(node.dispatcher.convert_arrays(result, context.arrays).await);
     }
@@ -177,7 +175,7 @@ pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Rep
         && let Some(progress) = node.dispatcher.job_progress(job.node, &job.call_id).await
     {
         match progress.value {
-            // Progress is small, so this is quick.
+            // Progress values are small, so they are converted inline.
             Some(raw) if context.arrays == Arrays::Json && values::is_raw(&raw) => {
                 let json = values::without_raw(&raw, &progress.binary_value);
                 job.progress = json.ok().map(|(any, _)| any);
@@ -197,15 +195,13 @@ pub(crate) async fn list_jobs(scope: Scope, request: ListJobsRequest) -> Reply<L
     Ok((index, page))
 }
 
-/// The items of a job, and its outcome.
+/// Streams a job's items, followed by its outcome.
 pub(crate) async fn stream_job(
     Scope { node, context }: Scope,
     mut request: StreamJobRequest,
 ) -> Reply<ResponseStream<JobUpdate>> {
-    request.session_id = node
-        .jobs
-        .resolve_session(&context, &request.session_id)
-        .await?;
+    let jobs = &node.jobs;
+    request.session_id = jobs.resolve_session(&context, &request.session_id).await?;
     Ok((0, node.router.stream_job(context, request).await?))
 }
 

@@ -1,4 +1,4 @@
-//! Exchange of subjects' keys between nodes.
+//! The peer service through which nodes exchange the encryption keys of data subjects.
 
 use snakepit_keys::{Key, KeyId};
 use snakepit_proto::peer::*;
@@ -6,6 +6,7 @@ use snakepit_proto::peer::*;
 use super::serve::service;
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
+use crate::tasks;
 
 service! {
     impl keys_server::Keys {}
@@ -19,7 +20,7 @@ async fn put_key(scope: Scope, request: PutKeyRequest) -> Reply<PutKeyResponse> 
     let key = Key::from_bytes(&request.key)
         .ok_or_else(|| Failure::Invalid("the key must have 32 bytes".into()))?;
     let keys = scope.node.replica.keys.clone();
-    let stored = tokio::task::spawn_blocking(move || keys.put(key)).await;
+    let stored = tasks::spawn_blocking(move || keys.put(key)).await;
     let stored = stored.map_err(std::io::Error::other).flatten();
     stored.map_err(|error| Failure::Refused(format!("the key cannot be stored: {error}")))?;
     Ok((0, PutKeyResponse {}))
@@ -43,7 +44,7 @@ async fn get_keys(scope: Scope, request: GetKeysRequest) -> Reply<GetKeysRespons
 
 async fn drop_key(scope: Scope, request: DropKeyRequest) -> Reply<DropKeyResponse> {
     let id = parse_id(&request.key_id)?;
-    // A request alone cannot destroy a key: its subject must be erased in the log.
+    // A request alone can't destroy a key: the log must show that its subject was erased.
     scope.node.subjects.destroy_erased_keys().await?;
     let gone = scope.node.replica.keys.get(&id).is_none();
     Ok((0, DropKeyResponse { gone }))

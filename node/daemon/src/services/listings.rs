@@ -1,5 +1,5 @@
-//! Keeps the lists of tools, pools and workers within the size of a message. Other processes can make them long, so what
-//! these offer comes last.
+//! Keeps lists of tools, pools and workers within the message size limit. Externally started workers can make these
+//! lists arbitrarily long, so whatever they offer is dropped first or listed last.
 
 use prost::Message;
 use snakepit_proto::bridge::ToolSpec;
@@ -8,19 +8,19 @@ use snakepit_proto::cluster::list_tools_response::Tool;
 
 use crate::tools::ListedTool;
 
-/// The largest response that clients accept. `limits.message_bytes_max` does not apply to the requests of operators.
+/// The largest response that clients accept. `limits.message_bytes_max` doesn't apply to operator requests.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// The metadata of a tool whose description did not fit into a response.
+/// The metadata key that marks a tool whose description didn't fit into the response.
 const SHORTENED: &str = "shortened";
-/// Reserved for the fields of a response besides its list and its page token.
-const FRAME_BYTES: usize = 32;
+/// Space reserved for a response's fields other than its list and page token.
+const OVERHEAD_BYTES: usize = 32;
 
-/// The size of an item in a response.
+/// The encoded size of an item in a response.
 fn item_bytes(item: &impl Message) -> usize {
     prost::encoding::message::encoded_len(1, item)
 }
 
-/// Removes items until the rest fits, and returns their number. The largest items of offers go first.
+/// Removes items until the rest fit, starting with the largest offers. Returns how many were removed.
 pub(crate) fn shorten<T: Message>(
     items: &mut Vec<T>,
     bytes_max: usize,
@@ -30,7 +30,7 @@ pub(crate) fn shorten<T: Message>(
     let mut order: Vec<_> = (0..items.len()).collect();
     order.sort_by_cached_key(|&index| (is_offer(&items[index]), item_bytes(&items[index])));
     let mut is_kept = vec![true; items.len()];
-    while bytes + FRAME_BYTES > bytes_max
+    while bytes + OVERHEAD_BYTES > bytes_max
         && let Some(index) = order.pop()
     {
         bytes -= item_bytes(&items[index]);
@@ -42,7 +42,7 @@ pub(crate) fn shorten<T: Message>(
     left_out as u64
 }
 
-/// The page of tools after a token, sorted by name. The first pages have the tools of pools, the last ones those of offers.
+/// The page of tools after a page token, sorted by name. Tools from pools come on earlier pages than offered tools.
 pub(crate) fn page_of_tools(
     tools: Vec<ListedTool>,
     after: &str,
@@ -57,14 +57,14 @@ pub(crate) fn page_of_tools(
     tools.retain(|(key, _)| key.as_str() > after);
     tools.sort_by(|one, other| one.0.cmp(&other.0));
     let mut tools = tools.into_iter().peekable();
-    let (mut page, mut bytes) = (ListToolsResponse::default(), FRAME_BYTES);
+    let (mut page, mut bytes) = (ListToolsResponse::default(), OVERHEAD_BYTES);
     while let Some((key, mut tool)) = tools.next() {
         let token = tools.peek().map_or_else(String::new, |_| key);
         if bytes + item_bytes(&tool) + token.len() > bytes_max {
             if !page.tools.is_empty() {
                 break;
             }
-            tool.spec = tool.spec.map(only_name);
+            tool.spec = tool.spec.map(without_description);
         }
         bytes += item_bytes(&tool);
         page.tools.push(tool);
@@ -75,7 +75,7 @@ pub(crate) fn page_of_tools(
     page
 }
 
-fn only_name(spec: ToolSpec) -> ToolSpec {
+fn without_description(spec: ToolSpec) -> ToolSpec {
     ToolSpec {
         name: spec.name,
         description: "(This tool's description is too large to include in the response.)".into(),
@@ -92,7 +92,7 @@ mod tests {
 
     use super::*;
 
-    /// The names on each page, for tools with these names and sizes. Names that begin with `o` are of offers.
+    /// The names on each page, given tools with these names and sizes. Names that start with `o` are offered tools.
     fn pages(tools: &[(&str, usize)], bytes_max: usize) -> Vec<String> {
         let tool = |&(name, bytes): &(&str, usize)| ListedTool {
             spec: ToolSpec {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_tools_begin_with_those_of_pools() {
+    fn pool_tools_are_listed_before_offered_tools() {
         let tools = [("a", 400), ("o1", 400), ("o2", 2_000), ("z", 400)];
         assert_eq!(pages(&tools, 4_000), ["a o1 o2 z"]);
         assert_eq!(pages(&tools, 1_000), ["a z", "o1", "(o2)"]);

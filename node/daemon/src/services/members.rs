@@ -1,14 +1,11 @@
-//! Requests of operators that create a cluster or change its nodes.
+//! Operator requests that create a cluster or change its membership.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use snakepit_config::is_address;
-use snakepit_proto::cluster::{
-    ChangeNodesRequest, ChangeNodesResponse, InitializeRequest, InitializeResponse, JoinRequest,
-    JoinResponse, Member, ReplaceNodeRequest, ReplaceNodeResponse,
-};
+use snakepit_proto::cluster::*;
 use snakepit_raft::{MembershipError, Newcomer, ProposeError};
 use snakepit_storage::NodeAddress;
 
@@ -16,7 +13,7 @@ use super::relay;
 use crate::failure::Failure;
 use crate::services::{Node, Reply, Scope};
 
-/// Maximum time until a new cluster has a leader, and time between two checks.
+/// How long a new cluster may take to elect a leader, and how often to check.
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -30,8 +27,8 @@ pub(crate) async fn initialize(
     Ok((0, InitializeResponse {}))
 }
 
-/// Create a cluster, and wait until it has a leader. If it already exists with these members, only learn their addresses
-/// and wait.
+/// Creates a cluster and waits for its first leader. If it already exists with these members, this only updates their
+/// addresses and waits.
 async fn create_cluster(node: &Node, members: BTreeMap<u64, NodeAddress>) -> Result<(), Failure> {
     let group = &node.replica.group;
     match group.initialize(members.clone()).await {
@@ -59,10 +56,7 @@ pub(crate) async fn change_nodes(
     if let Some(leader) = relay::leader(&scope, request.forwarded)? {
         return Ok((0, leader.forward_change(request).await?));
     }
-    let put = request
-        .put
-        .into_iter()
-        .map(|member| newcomer(&scope, member));
+    let put = request.put.into_iter().map(|node| newcomer(&scope, node));
     let put = put.collect::<Result<Vec<_>, Failure>>()?;
     let remove = request.remove.into_iter().collect();
     let (group, context) = (&scope.node.replica.group, &scope.context);
@@ -71,7 +65,7 @@ pub(crate) async fn change_nodes(
     Ok((0, ChangeNodesResponse { node_ids }))
 }
 
-/// Check a node that shall be added or changed.
+/// Validates a node that is to be added or updated.
 fn newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
     let version = scope.node.replica.state.head().machine_version;
     if member.machine_version < version {
@@ -91,11 +85,11 @@ fn newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
     })
 }
 
-/// Give a new node what it needs to join.
+/// Gives a new node the ids and keys that it needs to join.
 pub(crate) async fn join(scope: Scope, _: JoinRequest) -> Reply<JoinResponse> {
     let replica = &scope.node.replica;
     let settings = &replica.settings;
-    let node_key = content(&settings.node.key).await?;
+    let node_key = read_key_file(&settings.node.key).await?;
     if node_key.is_empty() {
         return Err(Failure::Refused(
             "this cluster has no node key, so other machines cannot join it safely; hint: create one with `snakepit cluster keygen`, copy it to all nodes, and set node.key there".into(),
@@ -105,13 +99,13 @@ pub(crate) async fn join(scope: Scope, _: JoinRequest) -> Reply<JoinResponse> {
         cluster_id: settings.node.cluster_id.clone(),
         node_id: replica.group.new_id(),
         node_key,
-        signing_key: content(&settings.audit.signing_key).await?,
+        signing_key: read_key_file(&settings.audit.signing_key).await?,
     };
     Ok((0, response))
 }
 
-/// The content of a file; empty if there is no path.
-async fn content(path: &Path) -> Result<String, Failure> {
+/// Reads a key file. Returns an empty string if no path is set.
+async fn read_key_file(path: &Path) -> Result<String, Failure> {
     match path.as_os_str().is_empty() {
         true => Ok(String::new()),
         false => Ok(tokio::fs::read_to_string(path).await?),
@@ -127,7 +121,7 @@ pub(crate) async fn replace_node(
     }
     let missing = || Failure::Invalid("the field `by` is missing; hint: name the new node".into());
     let mut by = request.by.ok_or_else(missing)?;
-    // Callers of the first releases do not say which version the node supports.
+    // Clients from early releases don't send the node's state machine version.
     if by.machine_version == 0 {
         by.machine_version = u32::MAX;
     }
@@ -139,7 +133,7 @@ pub(crate) async fn replace_node(
     Ok((0, ReplaceNodeResponse { node_id }))
 }
 
-/// A node in a response.
+/// Converts a member to its message.
 pub(super) fn message(id: u64, address: NodeAddress) -> Member {
     Member {
         node_id: id,
@@ -151,7 +145,7 @@ pub(super) fn message(id: u64, address: NodeAddress) -> Member {
     }
 }
 
-/// Check a node from a request, and return its id and addresses.
+/// Validates a member from a request, and returns its id and addresses.
 fn parse(member: Member) -> Result<(u64, NodeAddress), Failure> {
     let id = member.node_id;
     let address = NodeAddress {
@@ -174,7 +168,7 @@ impl From<MembershipError> for Failure {
     fn from(error: MembershipError) -> Self {
         match &error {
             MembershipError::NotLeader { .. } => Self::Unavailable(error.to_string()),
-            // The change goes on, so the caller may ask again.
+            // The change is still in progress, so the caller may retry.
             MembershipError::Interrupted(_) | MembershipError::NotCaughtUp(_) => {
                 Self::Propose(ProposeError::Unknown(error.to_string()))
             }

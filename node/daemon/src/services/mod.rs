@@ -1,7 +1,7 @@
-//! The gRPC services of a node. Each service has its own file or folder.
+//! The node's request handlers, with one file or folder per gRPC service.
 //!
-//! The functions that handle requests take a `Scope` and a message. So every protocol can use them, through
-//! `Node::serve`.
+//! A handler takes a [`Scope`] and a message and knows nothing about the transport, so gRPC, the HTTP API and MCP all
+//! call it through [`Node::serve`]. [`Node::new`] connects the layers below.
 
 mod activity;
 pub(crate) mod audit;
@@ -14,10 +14,10 @@ mod listings;
 mod members;
 mod relay;
 mod releases;
-mod request_metrics;
+
 mod row_streams;
 
-pub(crate) mod serve;
+mod serve;
 pub(crate) mod sessions;
 mod users;
 pub(crate) mod watch;
@@ -27,10 +27,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use hyper::HeaderMap;
+use snakepit_machine::{ChangeAction, Commit, ListChange, ListItems, VariableChange};
 use snakepit_pool::{CallContext, Pools};
 use snakepit_proto::headers;
 
-pub(crate) use self::serve::{Reply, Scope};
+pub(crate) use self::serve::{Method, Reply, Scope};
 use crate::calls::Router;
 use crate::dispatch::Dispatcher;
 use crate::failure::Failure;
@@ -50,7 +51,7 @@ use crate::transactions::Transactions;
 #[derive(Clone, Debug)]
 pub struct Grpc(pub Arc<Node>);
 
-/// What the services of a node share.
+/// The parts of a running node that its handlers share.
 pub struct Node {
     /// The replicated data.
     pub replica: Arc<Replica>,
@@ -68,18 +69,18 @@ pub struct Node {
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) job_items: Arc<ItemBuffers>,
-    /// Runs the tool calls of clients.
+    /// Accepts tool calls from clients.
     router: Arc<Router>,
     /// When the node started.
     pub started: Instant,
-    /// Whether the node is stopping, and waits for its calls and jobs.
+    /// Whether the node is shutting down and waiting for its calls and jobs.
     pub(crate) is_draining: AtomicBool,
-    /// Limits the number of streams that read many rows.
-    row_readers: Arc<Quota>,
-    /// Sends changes of variables to clients.
+    /// Limits the number of concurrent bulk reads.
+    bulk_reads: Arc<Quota>,
+    /// Fans changes out to watches.
     watches: Arc<watch::Hub>,
     activity: activity::Activity,
-    /// The last cancelled call that was reported, so that a tool that goes on trying does not fill the log.
+    /// The last cancelled call that was logged, so that a tool that keeps retrying doesn't flood the log.
     last_cancelled_call: Mutex<String>,
 }
 
@@ -90,7 +91,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Combines the parts of a node.
+    /// Builds the layers above the replica and connects them.
     pub fn new(replica: Arc<Replica>, pools: Pools, peers: Peers) -> Arc<Self> {
         let watches = watch::Hub::new(&replica.settings.limits);
         let jobs = Jobs::new(replica.clone());
@@ -118,20 +119,20 @@ impl Node {
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),
-            row_readers: Quota::new(row_streams::STREAMS_MAX),
+            bulk_reads: Quota::new(row_streams::STREAMS_MAX),
             watches,
             activity: activity::Activity::default(),
             last_cancelled_call: Mutex::default(),
         })
     }
 
-    /// Ends all watches of this node's clients, and their waits for jobs.
+    /// Ends all watches on this node, and all waits for jobs.
     pub(crate) fn end_watches(&self) {
         self.watches.stop();
         self.jobs.end_job_waits();
     }
 
-    /// The context of a request in any protocol. `user` sent it, if the node has verified one.
+    /// Builds a request's context from its headers. `user` is the authenticated sender, if any.
     pub(crate) fn context(
         &self,
         headers: &HeaderMap,
@@ -146,7 +147,7 @@ impl Node {
         })
     }
 
-    /// The tool call that sent a request, if any. Fails if it has ended.
+    /// The tool call that sent a request, if any. Fails if that call has ended.
     fn tool_call(&self, headers: &HeaderMap) -> Result<Option<CallContext>, Failure> {
         let token = headers.get(headers::CALL_TOKEN);
         let call = token.map(|token| {
@@ -157,7 +158,8 @@ impl Node {
         call.transpose()
     }
 
-    /// The error for a request of a call that has ended. Nobody gets the result of a cancelled call, so the node reports it.
+    /// The error for a request from a call that has ended. Nobody sees the result of a cancelled call, so that case is
+    /// also logged.
     fn refuse_ended_call(&self, token: &str) -> Failure {
         let Some(call) = self.pools.cancelled_call_of_token(token) else {
             return Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into());
@@ -175,7 +177,7 @@ impl Node {
         Failure::Refused("the call that made this request has ended, because it was cancelled or its deadline has passed; hint: such a call cannot use its session, so let its caller clean up".into())
     }
 
-    /// Like [`Self::context`], for requests that the node serves in any state, also with invalid headers.
+    /// Like [`Self::context`], for requests that are served in any state. Invalid headers are ignored.
     fn context_in_any_state(
         &self,
         headers: &HeaderMap,
@@ -184,5 +186,27 @@ impl Node {
         let options = RequestOptions::from_headers(headers).unwrap_or_default();
         self.replica
             .context_in_any_state(RequestOptions { user, ..options })
+    }
+}
+
+/// A commit that removes the last `remove_last` items of a list, and then appends the JSON texts in `json`.
+fn list_commit(session_id: &str, name: &str, remove_last: u64, json: Vec<String>) -> Commit {
+    let sealed = Vec::new();
+    let change = VariableChange {
+        name: name.to_owned(),
+        action: ChangeAction::List(ListChange {
+            remove_last,
+            items: Ok(ListItems { json, sealed }),
+            expected_length: None,
+            return_removed: false,
+            opened: None,
+        }),
+        rules_position: 0,
+        written_at: String::new(),
+    };
+    Commit {
+        session_id: session_id.to_owned(),
+        changes: vec![change],
+        ..Commit::default()
     }
 }

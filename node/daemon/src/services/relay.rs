@@ -1,21 +1,20 @@
-//! Requests of operators that this node passes on to another one, with the node key. An empty node knows no users, and a
-//! proxy may hide the leader.
+//! Forwards operator requests to another node, authenticated with the node key. Clients can't always reach that node
+//! themselves: an empty node knows no users, and a proxy may hide the leader.
 
 use std::time::Duration;
 
 use snakepit_client::{Client, ClientError, ClientOptions};
-use snakepit_proto::cluster::{
-    DescribeNodeRequest, ReadWorkerLogsResponse, StatusResponse, WorkerLogCursor,
-};
+use snakepit_proto::cluster::*;
 use snakepit_raft::ProposeError;
+use tokio::time::Instant;
 
 use crate::failure::Failure;
 use crate::services::{Reply, Scope};
 
-/// Time limit for another node to return its status, or the output of its workers.
+/// The timeout for fetching another node's status or worker output.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// A client of the node with this address, in the name of the caller.
+/// A client for the node at `address` that acts on the caller's behalf.
 fn client(scope: &Scope, address: &str, timeout: Duration) -> Result<Client, Failure> {
     let options = ClientOptions {
         access: scope.node.replica.settings.node.access()?,
@@ -26,20 +25,16 @@ fn client(scope: &Scope, address: &str, timeout: Duration) -> Result<Client, Fai
     Ok(Client::new([address.parse()?], options)?)
 }
 
-/// A client of the leader, if it is another node and the request was not passed on before.
+/// A client for the leader, unless this node leads or the request has already been forwarded once.
 pub(super) fn leader(scope: &Scope, is_forwarded: bool) -> Result<Option<Client>, Failure> {
     let status = scope.node.replica.group.status();
     let other = status
         .leader
         .filter(|id| *id != status.node_id && !is_forwarded);
     let address = other.and_then(|leader| status.address_of(leader));
-    let left = scope
-        .context
-        .deadline
-        .saturating_duration_since(tokio::time::Instant::now());
-    address
-        .map(|address| client(scope, &address.client, left))
-        .transpose()
+    let timeout = (scope.context.deadline).saturating_duration_since(Instant::now());
+    let leader = address.map(|address| client(scope, &address.client, timeout));
+    leader.transpose()
 }
 
 async fn status_at(scope: &Scope, address: &str) -> Reply<StatusResponse> {
@@ -55,7 +50,7 @@ async fn status_at(scope: &Scope, address: &str) -> Reply<StatusResponse> {
     Ok((0, StatusResponse { relayed, ..status }))
 }
 
-/// The address of a member for clients.
+/// A member's client address.
 fn member_address(scope: &Scope, id: u64) -> Result<String, Failure> {
     let status = scope.node.replica.group.status();
     let unknown = || {
@@ -66,12 +61,12 @@ fn member_address(scope: &Scope, id: u64) -> Result<String, Failure> {
     Ok(status.address_of(id).ok_or_else(unknown)?.client.clone())
 }
 
-/// The status of whichever node has the address of a member.
+/// The status of whichever node answers at a member's address.
 pub(super) async fn member_status(scope: &Scope, id: u64) -> Reply<StatusResponse> {
     status_at(scope, &member_address(scope, id)?).await
 }
 
-/// The recent output of the workers of a member.
+/// Recent output from a member's workers.
 pub(super) async fn worker_logs(
     scope: &Scope,
     id: u64,

@@ -1,4 +1,4 @@
-//! Requests of deployers, and of other nodes on their behalf.
+//! Requests that deploy releases, and the peer service through which nodes plan and track rollouts.
 
 use snakepit_machine::{
     self as machine, Body, EndRollout, PutReleasePart, RolloutOutcome, RowsExt as _, StageRelease,
@@ -16,20 +16,20 @@ use crate::tools::{check_definition, interpreter};
 service! {
     impl releases_server::Releases {}
     always "Plan" plan(PlanReleaseRequest) -> PlanReleaseResponse = plan_for_peer;
-    always "Progress" progress(GetReleasesRequest) -> RolloutProgress = own_progress;
+    always "Progress" progress(GetReleasesRequest) -> RolloutProgress = local_progress;
 }
 
-async fn own_progress(scope: Scope, request: GetReleasesRequest) -> Reply<RolloutProgress> {
+async fn local_progress(scope: Scope, request: GetReleasesRequest) -> Reply<RolloutProgress> {
     let local = &scope.node.cluster_pools.releases;
     Ok((0, local.progress(&request.pool, &request.rollout)))
 }
 
 async fn plan_for_peer(scope: Scope, request: PlanReleaseRequest) -> Reply<PlanReleaseResponse> {
-    Ok((0, plan_here(&scope, &request).await?))
+    Ok((0, plan_locally(&scope, &request).await?))
 }
 
-/// The environment of this node. Fails if it cannot run the pool.
-async fn plan_here(
+/// Describes this node's Python environment. Fails if the node can't run the pool.
+async fn plan_locally(
     scope: &Scope,
     request: &PlanReleaseRequest,
 ) -> Result<PlanReleaseResponse, Failure> {
@@ -44,10 +44,8 @@ async fn plan_here(
     }
     let runtime = Runtime::detect(&interpreter(settings, &pool)).await;
     let runtime = runtime.map_err(|error| {
-        let hint = error
-            .hint
-            .as_deref()
-            .unwrap_or("check the Python of the nodes");
+        let hint = error.hint.as_deref();
+        let hint = hint.unwrap_or("check the Python of the nodes");
         Failure::Refused(format!(
             "node {}: {}; hint: {hint}",
             settings.node.id, error.message
@@ -61,28 +59,25 @@ async fn plan_here(
 }
 
 pub(super) async fn plan(scope: Scope, request: PlanReleaseRequest) -> Reply<PlanReleaseResponse> {
-    let mut plan = match plan_here(&scope, &request).await {
+    let mut plan = match plan_locally(&scope, &request).await {
         Err(failure @ Failure::Refused(_)) => {
             let peers = &scope.node.peers;
             peers.plan_release(&request).await.ok_or(failure)?
         }
         plan => plan?,
     };
-    let replica = &scope.node.replica;
-    let barrier = replica.barrier(&scope.context).await?;
-    let lock = replica.read_blocking(move |state| {
+    let read = scope.read_store(move |state, _| {
         let rows = state.rows();
         let row = rows.releases()?;
-        let current = row
-            .pools
-            .get(&request.pool)
-            .and_then(|it| it.current.as_ref());
+        let releases = row.pools.get(&request.pool);
+        let current = releases.and_then(|it| it.current.as_ref());
         let bundle = current.map(|release| rows.bundle(release)).transpose();
         let bundle = bundle?.flatten();
         Ok(bundle.and_then(|bundle| Some(snakepit_release::inspect(&bundle).ok()?.lock)))
     });
-    plan.current_lock = lock.await?.unwrap_or_default();
-    Ok((barrier.index, plan))
+    let (index, lock) = read.await?;
+    plan.current_lock = lock.unwrap_or_default();
+    Ok((index, plan))
 }
 
 pub(super) async fn stage(
@@ -132,14 +127,10 @@ pub(super) async fn cancel(
 }
 
 pub(super) async fn get(scope: Scope, request: GetReleasesRequest) -> Reply<GetReleasesResponse> {
-    let replica = &scope.node.replica;
-    let barrier = replica.barrier(&scope.context).await?;
-    let row = replica.read_blocking(|state| Ok(state.rows().releases()?));
-    let row = row.await?;
-    let selected = row
-        .pools
-        .iter()
-        .filter(|(pool, _)| request.pool.is_empty() || request.pool == **pool);
+    let read = scope.read_store(|state, _| Ok(state.rows().releases()?));
+    let (index, row) = read.await?;
+    let is_selected = |pool: &str| request.pool.is_empty() || request.pool == pool;
+    let selected = row.pools.iter().filter(|(pool, _)| is_selected(pool));
     let pools = selected.map(|(pool, releases)| PoolReleases {
         pool: pool.clone(),
         current: releases.current.as_ref().map(message),
@@ -157,7 +148,7 @@ pub(super) async fn get(scope: Scope, request: GetReleasesRequest) -> Reply<GetR
             .cluster_progress(&request.pool, &request.rollout)
             .await;
     }
-    Ok((barrier.index, response))
+    Ok((index, response))
 }
 
 fn message(release: &machine::Release) -> Release {

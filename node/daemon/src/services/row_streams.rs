@@ -1,4 +1,5 @@
-//! Streams of many rows. Each one occupies a thread and a view of all rows, so their number and their time are limited.
+//! Limits for bulk reads. Each one occupies a thread and pins a snapshot of all rows, so only a few may run at once,
+//! and a client that stops reading is cut off.
 
 use std::time::Duration;
 
@@ -10,18 +11,15 @@ use crate::failure::Failure;
 use crate::quota::QuotaPermit;
 use crate::services::Scope;
 
-/// Maximum number of streams at the same time.
+/// The limit on concurrent bulk reads.
 pub(super) const STREAMS_MAX: usize = 8;
-/// Time after which a stream ends if the client does not read.
+/// How long a stream waits for a client that isn't reading.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Allow another stream. It counts until the permit is dropped.
-pub(super) fn allow(scope: &Scope) -> Result<QuotaPermit, Failure> {
-    let permit = scope
-        .node
-        .row_readers
-        .try_acquire(scope.context.user_name());
-    permit.ok_or_else(|| {
+/// Admits a bulk read, which counts against the limit until the permit is dropped.
+pub(super) fn acquire_permit(scope: &Scope) -> Result<QuotaPermit, Failure> {
+    let user = scope.context.user_name();
+    scope.node.bulk_reads.try_acquire(user).ok_or_else(|| {
         let message = format!(
             "{STREAMS_MAX} clients are already running bulk reads on this node; hint: retry later, or use another node"
         );
@@ -29,12 +27,12 @@ pub(super) fn allow(scope: &Scope) -> Result<QuotaPermit, Failure> {
     })
 }
 
-/// Send a message from a thread that may block. Returns false if the client closed the stream, or does not read in time.
+/// Sends a message from a blocking thread. Returns false if the client has closed the stream or stopped reading.
 pub(super) fn send<T>(messages: &mpsc::Sender<Result<T, Status>>, message: T) -> bool {
     send_result(messages, Ok(message))
 }
 
-/// Like [`send`], also for an error.
+/// Like [`send`], but can also send an error.
 pub(super) fn send_result<T>(
     messages: &mpsc::Sender<Result<T, Status>>,
     result: Result<T, Status>,

@@ -1,17 +1,17 @@
-//! What all services share: a service is a table of methods, and one function per method handles its requests.
+//! The path that every request takes: admission, tracing, metrics and response headers. A service is a table of methods
+//! (see `service!`), with one handler function for each.
 
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::HeaderMap;
-use snakepit_machine::{Answer, Body, Rows, SessionRow};
+use snakepit_machine::{Answer, Body, COMMITS_SINCE, Rows, SessionRow};
 use snakepit_proto::headers;
 use snakepit_storage::StateStore;
-use tonic::{Code, Request, Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::request_metrics;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
 use crate::request::{RequestContext, VerifiedUser};
@@ -20,11 +20,10 @@ use crate::telemetry::RequestSpan;
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::keys;
 
-/// Implements a gRPC service. Each row has the method's name in metrics and spans, the method, the messages of its
-/// request and its response, and the function that handles the request.
+/// Implements a gRPC service. Each row gives the method's name in metrics and spans, its signature, and its handler.
 ///
-/// `always` marks methods that the node also serves while it is overloaded, out of service, or without a cluster. Their
-/// requests do not count as being served.
+/// `always` marks methods that are served even while the node is overloaded, out of service, or not in a cluster. They
+/// don't count towards the limit on requests in flight.
 macro_rules! service {
     (
         impl $module:ident::$service:ident { $($streams:tt)* }
@@ -39,7 +38,7 @@ macro_rules! service {
                     &self,
                     request: tonic::Request<$request>,
                 ) -> Result<tonic::Response<$response>, tonic::Status> {
-                    let method = $crate::services::serve::Method {
+                    let method = $crate::services::Method {
                         service: $module::SERVICE_NAME,
                         name: $name,
                         always: service!(@mark $($mark)?),
@@ -55,19 +54,27 @@ macro_rules! service {
 
 pub(super) use service;
 
-/// A method, and how it is served.
+/// Describes an RPC.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
     /// The name of its gRPC service.
     pub(crate) service: &'static str,
     /// Its name in metrics and spans.
     pub(crate) name: &'static str,
-    /// Whether the node serves it in any state.
+    /// Whether it is served in any state of the node.
     pub(crate) always: bool,
 }
 
 impl Method {
-    /// Starts the span of a request. Nodes ask each other several times a second, so these requests have none.
+    /// A method that is only served while the node is healthy.
+    pub(crate) const fn new(service: &'static str, name: &'static str) -> Self {
+        Self {
+            service,
+            name,
+            always: false,
+        }
+    }
+    /// Starts a request's span. Peer requests get none, because nodes poll each other several times a second.
     fn start_span(&self, headers: &HeaderMap) -> RequestSpan {
         if self.service.starts_with("snakepit.peer.") {
             return RequestSpan::default();
@@ -76,14 +83,13 @@ impl Method {
     }
 }
 
-/// A response, and the log index at which it is valid; 0 if it does not depend on the log.
+/// A response, and the log index at which it is valid. The index is 0 if the response doesn't depend on the log.
 pub(crate) type Reply<T> = Result<(u64, T), Failure>;
 
-/// What the function that handles a request needs besides the message.
+/// What a handler needs besides the request message.
 pub(crate) struct Scope {
-    /// The node that serves the request.
     pub(crate) node: Arc<Node>,
-    /// The context of the request. The request counts as being served until this is dropped.
+    /// The request counts as in flight until this is dropped.
     pub(crate) context: RequestContext,
 }
 
@@ -93,12 +99,12 @@ impl Scope {
         self.node.replica.propose(&self.context, body)
     }
 
-    /// Like [`Self::propose`], for a command with a TTL. If that is rejected, the error names the allowed range.
+    /// Like [`Self::propose`], for a command with a TTL. If the TTL is rejected, the error names the allowed range.
     pub(crate) async fn propose_with_ttl(&self, ttl_ms: u64, body: Body) -> Reply<Answer> {
         self.propose(body).await.map_err(|failure| {
             let replica = &self.node.replica;
-            let own = || replica.settings.limits.machine_limits();
-            failure.with_ttl_limits(ttl_ms, &replica.group.leader_limits().unwrap_or_else(own))
+            let local = || replica.settings.limits.machine_limits();
+            failure.with_ttl_limits(ttl_ms, &replica.group.leader_limits().unwrap_or_else(local))
         })
     }
 
@@ -122,15 +128,89 @@ impl Scope {
         session_id: &str,
         read: impl FnOnce(&StateStore, &SessionRow, &ViewContext) -> Result<T, Failure> + Send + 'static,
     ) -> impl Future<Output = Reply<T>> {
-        self.node
-            .replica
-            .read_session(&self.context, session_id, read)
+        let replica = &self.node.replica;
+        replica.read_session(&self.context, session_id, read)
+    }
+
+    /// Fails unless a session exists and the caller may read it.
+    pub(crate) fn require_session(&self, session_id: &str) -> impl Future<Output = Reply<()>> {
+        self.read_rows(session_id, |_, _, _| Ok(()))
+    }
+
+    /// Waits for the request's read barrier, and then reads from the store on a blocking thread.
+    pub(crate) async fn read_store<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&StateStore, &ViewContext) -> Result<T, Failure> + Send + 'static,
+    ) -> Reply<T> {
+        let replica = &self.node.replica;
+        let barrier = replica.barrier(&self.context).await?;
+        let view = self.context.view(barrier.time_ms);
+        let result = replica.read_blocking(move |state| read(state, &view));
+        Ok((barrier.index, result.await?))
+    }
+
+    /// Waits until this node has applied a log index.
+    pub(super) fn wait_until_applied(
+        &self,
+        index: u64,
+    ) -> impl Future<Output = Result<(), Failure>> {
+        self.node.replica.wait_until_applied(&self.context, index)
+    }
+
+    /// Whether all nodes support variables of type `any`.
+    pub(super) async fn supports_any_type(&self, session_id: &str) -> bool {
+        let (replica, context) = (&self.node.replica, &self.context);
+        replica.supports(context, session_id, COMMITS_SINCE).await
+    }
+}
+
+/// The bookkeeping for a request in flight. It is kept out of [`Node::serve`], which is compiled once per handler.
+struct InFlight {
+    method: Method,
+    start: Instant,
+    span: RequestSpan,
+    correlation_id: CorrelationId,
+}
+
+impl InFlight {
+    /// Records the request's metrics, ends its span, and adds the correlation id to its response headers.
+    fn finish(self, node: &Node, code: Code, metadata: &mut MetadataMap) {
+        let correlation_id = self.correlation_id.get();
+        if !correlation_id.is_empty() {
+            headers::insert_text(metadata, headers::CORRELATION_ID, &correlation_id);
+            self.span.set(keys::CORRELATION_ID, || correlation_id);
+        }
+        node.activity
+            .record(self.method, self.start.elapsed(), code);
+        self.span.end(code);
+    }
+
+    /// Finishes a successful request, and returns its response headers.
+    fn succeed(self, node: &Node, index: u64) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        if index > 0 {
+            metadata.insert(headers::INDEX, index.into());
+        }
+        self.finish(node, Code::Ok, &mut metadata);
+        metadata
+    }
+
+    async fn fail(self, node: &Node, failure: Failure) -> Status {
+        let failure = match self.method.name {
+            "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StopJob" | "StreamJob" => {
+                node.replica.explain_expiry_for_jobs(failure).await
+            }
+            _ => node.replica.explain_expiry(failure).await,
+        };
+        let mut status = node.replica.status(failure);
+        self.finish(node, status.code(), status.metadata_mut());
+        status
     }
 }
 
 impl Node {
-    /// Serves a request, with metrics, a span, and the correlation id in the response. In other protocols than gRPC,
-    /// [`Request`] and [`Response`] are also a message with headers.
+    /// Admits a request and runs its handler. The HTTP API and MCP use [`Request`] and [`Response`] too, as a message with
+    /// headers.
     pub(crate) async fn serve<M, T, F>(
         self: &Arc<Self>,
         method: Method,
@@ -163,37 +243,22 @@ impl Node {
                 (CorrelationId::new(id), Err(failure))
             }
         };
-        let reply = match reply {
-            Err(failure)
-                if matches!(
-                    method.name,
-                    "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StopJob" | "StreamJob"
-                ) =>
-            {
-                Err(self.replica.explain_expiry_for_jobs(failure).await)
-            }
-            Err(failure) => Err(self.replica.explain_expiry(failure).await),
-            reply => reply,
+        let request = InFlight {
+            method,
+            start,
+            span,
+            correlation_id,
         };
-        let mut response = self.respond(reply);
-        let correlation_id = correlation_id.get();
-        if !correlation_id.is_empty() {
-            let metadata = match &mut response {
-                Ok(response) => response.metadata_mut(),
-                Err(status) => status.metadata_mut(),
-            };
-            headers::insert_text(metadata, headers::CORRELATION_ID, &correlation_id);
-            span.set(keys::CORRELATION_ID, || correlation_id);
+        match reply {
+            Ok((index, message)) => {
+                let metadata = request.succeed(self, index);
+                Ok(Response::from_parts(metadata, message, Extensions::new()))
+            }
+            Err(failure) => Err(request.fail(self, failure).await),
         }
-        let code = response.as_ref().map_or_else(Status::code, |_| Code::Ok);
-        let duration = start.elapsed();
-        request_metrics::count(method.name, duration, code);
-        self.activity.count(method, duration);
-        span.end(code);
-        response
     }
 
-    /// The context of a request. Fails if this node cannot serve the request now.
+    /// Builds a request's context. Fails if this node can't serve the request right now.
     async fn admit(
         &self,
         method: Method,
@@ -202,7 +267,7 @@ impl Node {
         span: &RequestSpan,
     ) -> Result<RequestContext, Failure> {
         if method.always && user.is_some() {
-            // A tool has other rights than its user, so the call must run.
+            // A tool's permissions differ from its user's, so its call must still be running.
             self.tool_call(headers)?;
         }
         let mut context = match method.always {
@@ -210,21 +275,12 @@ impl Node {
             false => self.context(headers, user)?,
         };
         context.name = method.name;
-        if let Some(trace) = span.below() {
+        if let Some(trace) = span.child_context() {
             context.trace = trace;
         }
         if !method.always {
             self.replica.check_has_joined(&context).await?;
         }
         Ok(context)
-    }
-
-    fn respond<T>(&self, reply: Reply<T>) -> Result<Response<T>, Status> {
-        let (index, message) = reply.map_err(|failure| self.replica.status(failure))?;
-        let mut response = Response::new(message);
-        if index > 0 {
-            response.metadata_mut().insert(headers::INDEX, index.into());
-        }
-        Ok(response)
     }
 }

@@ -1,15 +1,13 @@
-//! Requests of administrators about users.
+//! Admin requests that add, remove and list users.
 
 use snakepit_machine::{Answer, Body, PutUser, RemoveUser, RowsExt as _};
-use snakepit_proto::cluster::{
-    ListUsersRequest, ListUsersResponse, PutUserRequest, PutUserResponse, RemoveUserRequest,
-    RemoveUserResponse, User,
-};
+use snakepit_proto::cluster::*;
 use snakepit_proto::transport::NodeKeys;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::request::{INVITATION, VerifiedUser, role_names};
 use crate::services::{Node, Reply, Scope};
+use crate::tasks;
 
 pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutUserResponse> {
     check(&request)?;
@@ -28,24 +26,21 @@ pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutU
     Ok((index, PutUserResponse { expires_ms }))
 }
 
-/// The state machine does not know what the names of users and roles mean.
+/// Validates user and role names, which mean nothing to the state machine.
 fn check(request: &PutUserRequest) -> Result<(), Failure> {
     let name = &request.name;
     if name == INVITATION && (request.roles.is_empty() || request.roles == [INVITATION]) {
         return Ok(());
     }
-    // In the event log, a user with one of these names could be confused with others.
+    // These names are reserved: in the event log, such a user would be mistaken for someone else.
     if [INVITATION, VerifiedUser::NODE_KEY].contains(&name.as_str()) {
         return Err(Failure::Invalid(format!(
             "{name} is not allowed as a user name; hint: use a different one"
         )));
     }
     let roles = role_names();
-    if let Some(unknown) = request
-        .roles
-        .iter()
-        .find(|role| !roles.contains(&role.as_str()))
-    {
+    let is_unknown = |role: &&String| !roles.contains(&role.as_str());
+    if let Some(unknown) = request.roles.iter().find(is_unknown) {
         return Err(Failure::Invalid(format!(
             "there is no role {unknown:?}; hint: use {}",
             roles.join(", ")
@@ -66,10 +61,8 @@ pub(crate) async fn remove(scope: Scope, request: RemoveUserRequest) -> Reply<Re
 }
 
 pub(crate) async fn list(scope: Scope, _: ListUsersRequest) -> Reply<ListUsersResponse> {
-    let replica = &scope.node.replica;
-    let barrier = replica.barrier(&scope.context).await?;
-    let read = replica.read_blocking(|state| Ok(state.rows().users()?));
-    let rows = read.await?;
+    let read = scope.read_store(|state, _| Ok(state.rows().users()?));
+    let (index, rows) = read.await?;
     let users = rows.iter().map(|(name, row)| User {
         name: name.clone(),
         roles: row.roles.clone(),
@@ -80,16 +73,16 @@ pub(crate) async fn list(scope: Scope, _: ListUsersRequest) -> Reply<ListUsersRe
         users: users.collect(),
         public_key: public_key(&scope.node).await?,
     };
-    Ok((barrier.index, response))
+    Ok((index, response))
 }
 
-/// The public key for new connection strings; empty without a node key.
+/// The public key to put into new connection strings. Empty if there is no node key.
 async fn public_key(node: &Node) -> Result<String, Failure> {
     let path = node.replica.settings.node.key.clone();
     if path.as_os_str().is_empty() {
         return Ok(String::new());
     }
-    let loaded = tokio::task::spawn_blocking(move || NodeKeys::load(&path)).await;
+    let loaded = tasks::spawn_blocking(move || NodeKeys::load(&path)).await;
     let keys = loaded.unwrap_or_else(|error| Err(std::io::Error::other(error)));
     let keys = keys.map_err(|error| Failure::Refused(error.to_string()))?;
     let newest = keys.public_keys().first().map(ToString::to_string);
@@ -101,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_rights_are_checked() {
+    fn names_and_roles_are_validated() {
         let check = |name: &str, roles: &str, sessions: &str| {
             let texts = |text: &str| text.split_whitespace().map(str::to_owned).collect();
             let request = PutUserRequest {

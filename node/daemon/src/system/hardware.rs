@@ -1,5 +1,5 @@
-//! Labels for the processor, the memory and the accelerators of the machine. `docs/operations/pools.md` lists them. Anything
-//! that cannot be read has no label.
+//! Detects node labels for the machine's CPU, memory and accelerators, as listed in `docs/operations/pools.md`.
+//! Anything that can't be read gets no label.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,26 +9,24 @@ use std::time::Duration;
 use snakepit_config::NodeSettings;
 use tokio::process::Command;
 
-/// Time limit for a program of the system.
+/// The timeout for an external program.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Lists the devices of NVIDIA: name and memory in MiB.
-const NVIDIA: (&str, &[&str]) = (
-    "nvidia-smi",
-    &[
-        "--query-gpu=name,memory.total",
-        "--format=csv,noheader,nounits",
-    ],
-);
-/// The driver of AMD lists processors and devices here.
+/// The command that lists NVIDIA devices, with their name and memory in MiB.
+const NVIDIA_SMI: &str = "nvidia-smi";
+const NVIDIA_SMI_ARGUMENTS: &[&str] = &[
+    "--query-gpu=name,memory.total",
+    "--format=csv,noheader,nounits",
+];
+/// Where AMD's driver lists CPUs and GPUs.
 const AMD_NODES: &str = "/sys/class/kfd/kfd/topology/nodes";
-/// Where the control groups are mounted.
+/// The cgroup mount point.
 const CGROUPS: &str = "/sys/fs/cgroup";
-/// Maximum length of a label's value, in bytes.
+/// The maximum length of a label's value.
 const VALUE_BYTES_MAX: usize = 256;
 
 type Labels = BTreeMap<String, String>;
 
-/// The labels of this node: those of its machine, unless `node.detect_hardware` is off, and those in the settings.
+/// This node's labels: the detected ones, unless `node.detect_hardware` is off, overridden by the configured ones.
 pub(crate) async fn labels(settings: &NodeSettings) -> Labels {
     let mut labels = Labels::new();
     if settings.detect_hardware {
@@ -44,9 +42,8 @@ async fn detect() -> Labels {
         labels.insert("memory.gib".into(), nearest_gib(bytes).to_string());
     }
     labels.insert("os".into(), std::env::consts::OS.into());
-    let (program, arguments) = NVIDIA;
-    let devices = output(program, arguments).await.unwrap_or_default();
-    let cuda = cuda(&devices);
+    let devices = output(NVIDIA_SMI, NVIDIA_SMI_ARGUMENTS).await;
+    let cuda = cuda(&devices.unwrap_or_default());
     let rocm = rocm_devices(amd_properties().iter().map(String::as_str));
     let accelerator = match (cuda.is_empty(), rocm) {
         (false, _) => "cuda",
@@ -85,12 +82,12 @@ fn features() -> Vec<&'static str> {
 
 #[cfg(not(target_arch = "x86_64"))]
 fn features() -> Vec<&'static str> {
-    // Every 64-bit ARM processor has it.
+    // Every 64-bit ARM CPU has NEON.
     let is_arm = cfg!(target_arch = "aarch64");
     is_arm.then_some("neon").into_iter().collect()
 }
 
-/// Memory that this process may use.
+/// The memory available to this process.
 fn memory_bytes() -> Option<u64> {
     let machine = total_memory_bytes(&std::fs::read_to_string("/proc/meminfo").ok()?)?;
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -98,8 +95,8 @@ fn memory_bytes() -> Option<u64> {
     Some(machine.min(limit.unwrap_or(u64::MAX)))
 }
 
-/// The lowest memory limit of the groups in `/proc/self/cgroup` and their ancestors, with cgroup v1 or v2. A container may
-/// see its own group as the root.
+/// The lowest memory limit among the groups in `/proc/self/cgroup` and their ancestors, for cgroup v1 or v2. A
+/// container may see its own group as the root.
 fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -110,19 +107,16 @@ fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
         };
         let limits = Path::new(group).ancestors().filter_map(|group| {
             let path = mount.join(controllers).join(group).join(file);
-            // Without a limit, the file contains the word `max`, or a huge number.
-            std::fs::read_to_string(path)
-                .ok()?
-                .trim()
-                .parse::<u64>()
-                .ok()
+            // Without a limit, the file contains `max` or a huge number.
+            let limit = std::fs::read_to_string(path).ok()?;
+            limit.trim().parse::<u64>().ok()
         });
         limits.min()
     });
     limits.min()
 }
 
-/// `MemTotal` of `/proc/meminfo`, in bytes.
+/// `MemTotal` from `/proc/meminfo`, in bytes.
 fn total_memory_bytes(text: &str) -> Option<u64> {
     let mut lines = text.lines();
     let value = lines.find_map(|line| line.strip_prefix("MemTotal:"))?;
@@ -130,12 +124,12 @@ fn total_memory_bytes(text: &str) -> Option<u64> {
     kib.checked_mul(1 << 10)
 }
 
-/// The nearest number of GiB, because the kernel of a machine with 16 GiB reports a little less.
+/// Rounds to the nearest GiB, because the kernel reports slightly less than the installed memory.
 fn nearest_gib(bytes: u64) -> u64 {
     (bytes + (1 << 29)) >> 30
 }
 
-/// The number of devices in the output of `nvidia-smi`, the name of the first, and the memory of the smallest.
+/// Labels from the output of `nvidia-smi`: the device count, the first device's name, and the smallest device's memory.
 fn cuda(output: &str) -> Labels {
     let rows = output.lines().filter_map(|line| line.rsplit_once(','));
     let devices: Vec<(&str, Option<u64>)> = rows
@@ -148,14 +142,14 @@ fn cuda(output: &str) -> Labels {
         labels.insert("cuda.devices".into(), devices.len().to_string());
         labels.insert("cuda.name".into(), name[..end].to_owned());
     }
-    // Devices that share the memory of the machine have none of their own.
+    // Devices with unified memory report none of their own.
     if let Some(mib) = devices.iter().filter_map(|(_, mib)| *mib).min() {
         labels.insert("cuda.memory_mib".into(), mib.to_string());
     }
     labels
 }
 
-/// The number of AMD's devices. The driver lists processors too, but those have no SIMD units.
+/// Counts AMD GPUs. The driver lists CPUs too, but those have no SIMD units.
 fn rocm_devices<'a>(properties: impl Iterator<Item = &'a str>) -> usize {
     let simd_units = |text: &str| -> Option<u64> {
         let mut lines = text.lines();
@@ -174,7 +168,7 @@ fn amd_properties() -> Vec<String> {
         .collect()
 }
 
-/// The output of a program, or `None` if it does not exist, fails, or exceeds the time limit.
+/// Runs a program and returns its output, or `None` if it is missing, fails or times out.
 async fn output(program: &str, arguments: &[&str]) -> Option<String> {
     let run = Command::new(program)
         .args(arguments)
@@ -210,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_of_nvidia_are_described() {
+    fn nvidia_devices_are_described() {
         let two = "NVIDIA A100-SXM4-40GB, 40960\nNVIDIA A100-SXM4-80GB, 81920\n";
         let labels = map(&[
             ("cuda.devices", "2"),
@@ -226,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_are_no_devices_of_amd() {
+    fn cpus_are_not_counted_as_amd_gpus() {
         let processor = "cpu_cores_count 64\nsimd_count 0\nmem_banks_count 1\n";
         let device = "cpu_cores_count 0\nsimd_count 416\nsimd_arrays_count 32\n";
         let properties = [processor, device, device, ""];

@@ -1,20 +1,20 @@
-//! The limit of open files. If a node has no file left, RocksDB cannot write, and the process ends. So connections get
-//! only the files that the node does not need itself.
+//! Budgets file descriptors. If a node runs out, RocksDB can't write and the process exits, so connections only get the
+//! descriptors that the node doesn't need itself.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use snakepit_config::Settings;
 
-/// Files that a node needs itself: tables and logs of RocksDB, archived events, workers, and connections to other nodes.
-/// If the limit is low, the node keeps half of the files. That covers the reserves of the listeners too, which take an eighth at
-/// most, because RocksDB takes only a quarter.
-const OWN_FILES: usize = 2_048;
-/// The HTTP listener gets this part of the files for connections.
+/// Descriptors reserved for the node: RocksDB's tables and logs, segments, workers, and outgoing peer connections.
+/// Under a low limit, the node reserves half. RocksDB takes only a quarter, so this also covers the listeners'
+/// reserves, which take at most an eighth.
+const RESERVED_FILES: usize = 2_048;
+/// The operations port gets at most 1/8 of the descriptors for connections.
 const HTTP_DIVISOR: usize = 8;
-/// The same for the listener of MCP clients and browsers.
+/// The web port gets at most 1/3.
 const WEB_DIVISOR: usize = 3;
 
-/// Raise the soft limit of this process to its hard limit, and return it. Most shells start programs with a soft limit
-/// of 1024, and a much higher hard limit.
+/// Raises this process's soft limit to its hard limit, and returns the result. Most shells start programs with a soft
+/// limit of 1024 and a much higher hard limit.
 pub(crate) fn raise_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -28,17 +28,17 @@ pub(crate) fn raise_limit() -> usize {
     files.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX))
 }
 
-/// Accept only as many connections as fit into the limit of open files.
+/// Lowers the connection limits to fit within the open-file limit.
 pub(crate) fn limit_connections(settings: &mut Settings, files_max: usize) {
     let limits = &mut settings.limits;
-    let available = files_max - OWN_FILES.min(files_max / 2);
+    let available = files_max - RESERVED_FILES.min(files_max / 2);
     let http = limits.http_connections_max.min(available / HTTP_DIVISOR);
     limits.web_connections_max = limits.web_connections_max.min(available / WEB_DIVISOR);
     let web = settings
         .listen
         .web()
         .map_or(0, |_| limits.web_connections_max);
-    // Clients and other nodes have separate listeners with the same maximum.
+    // Clients and peers have separate listeners with the same limit.
     let each = limits.connections_max.min((available - http - web) / 2);
     if each < limits.connections_max || http < limits.http_connections_max {
         tracing::warn!(
@@ -67,7 +67,10 @@ mod tests {
                 + limits.http_connections_max
                 + limits.web_connections_max;
             let own = files_max - connections;
-            assert!(own >= OWN_FILES.min(files_max / 2), "{files_max}: {own}");
+            assert!(
+                own >= RESERVED_FILES.min(files_max / 2),
+                "{files_max}: {own}"
+            );
             assert!(limits.connections_max > 0 && limits.http_connections_max > 0);
             if files_max > 12_000 {
                 assert_eq!(limits, Settings::default().limits);

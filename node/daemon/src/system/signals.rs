@@ -1,4 +1,4 @@
-//! The signals that a node handles.
+//! Signal handling.
 
 use std::io;
 
@@ -6,16 +6,18 @@ use snakepit_report::terminal::Stream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Cancel `stop` on SIGTERM and SIGINT, and if the node's terminal is closed. A second signal ends the process
-/// immediately. A SIGHUP for another reason changes nothing: log rotation and `reload` send it, but a node has no log
-/// file, and reads its settings only when it starts.
+use crate::tasks;
+
+/// Cancels `stop` on SIGTERM or SIGINT, or when the node's terminal closes. A second signal exits immediately. Any
+/// other SIGHUP is ignored: log rotation and `reload` send it, but a node has no log file and only reads its settings
+/// at startup.
 pub(crate) fn handle(stop: CancellationToken) -> io::Result<()> {
-    // Install the handlers before the task runs, so that they exist before the node touches its data.
+    // Install the handlers before spawning the task, so that they are in place before the node touches its data.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let has_terminal = Stream::Error.is_terminal();
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         loop {
             tokio::select! {
                 _ = terminate.recv() => {}

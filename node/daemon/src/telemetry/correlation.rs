@@ -1,6 +1,6 @@
-//! The correlation id connects everything that belongs to the same piece of work, on all nodes and workers. Callers
-//! send it in the header `x-snakepit-correlation-id` or, for tool calls, as `correlation_id` in the metadata of the
-//! call. Responses and errors return it. A tool call without an id gets a new one.
+//! Correlation ids tie together everything that belongs to one piece of work, across nodes and workers. Callers send
+//! one in the `x-snakepit-correlation-id` header or, for tool calls, as `correlation_id` in the call's metadata.
+//! Responses and errors echo it. A tool call without one gets a new id.
 
 use std::sync::{Arc, Mutex};
 
@@ -11,13 +11,11 @@ use snakepit_proto::headers;
 use crate::failure::{Failure, check_length};
 use crate::locks::Locked as _;
 
-/// Maximum length of a correlation id, in bytes.
 const CORRELATION_ID_BYTES_MAX: usize = 256;
-/// Key of the correlation id in the metadata of a tool call.
+/// The key of the correlation id in a tool call's metadata.
 pub(crate) const METADATA_KEY: &str = "correlation_id";
 
-/// The correlation id of a request; empty if there is none. A tool call can bring its own id, so all clones of this
-/// change together.
+/// A request's correlation id, or an empty string. Clones share it, because a tool call can replace it with its own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CorrelationId(Arc<Mutex<String>>);
 
@@ -35,29 +33,29 @@ impl CorrelationId {
     }
 }
 
-/// The correlation id in the headers of a request; empty if there is none.
+/// The correlation id in a request's headers, or an empty string.
 pub(crate) fn of_headers(headers: &HeaderMap) -> Result<String, Failure> {
     let id = headers::text(headers, headers::CORRELATION_ID)?.unwrap_or_default();
     check_length(headers::CORRELATION_ID, &id, CORRELATION_ID_BYTES_MAX)?;
     Ok(id.into_owned())
 }
 
-/// The correlation id of a tool call: from its metadata, otherwise that of the request, otherwise a new one. The request
-/// and the metadata of the call get it, too.
+/// Resolves a tool call's correlation id: from its metadata, else from its request, else a new one. Stores the result
+/// in both the request and the metadata.
 pub(crate) fn of_call(
     call: &mut ExecuteToolRequest,
-    of_request: &CorrelationId,
+    shared: &CorrelationId,
 ) -> Result<String, Failure> {
     let metadata = &mut call.metadata;
     if let Some(id) = metadata.get(METADATA_KEY).filter(|id| !id.is_empty()) {
         check_length("metadata correlation_id", id, CORRELATION_ID_BYTES_MAX)?;
-        of_request.set(id);
+        shared.set(id);
         return Ok(id.clone());
     }
-    let mut id = of_request.get();
+    let mut id = shared.get();
     if id.is_empty() {
         id = uuid::Uuid::now_v7().to_string();
-        of_request.set(&id);
+        shared.set(&id);
     }
     metadata.insert(METADATA_KEY.to_owned(), id.clone());
     Ok(id)
@@ -82,9 +80,9 @@ mod tests {
             let key = METADATA_KEY.to_owned();
             request.metadata.insert(key, id.to_owned());
         }
-        let of_request = CorrelationId::new(of_headers(metadata.as_ref())?);
-        let id = of_call(&mut request, &of_request)?;
-        assert_eq!(of_request.get(), id);
+        let shared = CorrelationId::new(of_headers(metadata.as_ref())?);
+        let id = of_call(&mut request, &shared)?;
+        assert_eq!(shared.get(), id);
         Ok((id, request))
     }
 

@@ -1,10 +1,10 @@
-//! The help texts of metrics. They come from the manual, so that each metric is described only once.
+//! Help texts for metrics. They come from the manual, so each metric is described only once.
 
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 
 const MANUAL: &str = include_str!("../../../../docs/reference/metrics.md");
 
-/// Register a help text for each row in the tables of the manual.
+/// Registers a help text for each row of the manual's tables.
 pub(super) fn describe() {
     for row in MANUAL.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
@@ -20,7 +20,7 @@ pub(super) fn describe() {
     }
 }
 
-/// Markdown without the marks of code, and without the targets of links.
+/// Strips code marks and link targets from Markdown.
 fn plain(markdown: &str) -> String {
     let mut parts = markdown.split("](");
     let first = parts.next().unwrap_or_default();

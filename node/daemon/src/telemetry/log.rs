@@ -1,4 +1,4 @@
-//! Log records on standard error, each with the node's id.
+//! Logging to standard error. Every record includes the node's id.
 
 use std::{fmt, io};
 
@@ -15,15 +15,12 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter}
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// Libraries that log network frames and headers, including tokens, below `info`. They stay at `info` unless the filter
-/// names them.
+/// Libraries that log network frames and headers, including tokens, at levels below `info`. They stay at `info` unless
+/// the filter names them.
 const NETWORK_LIBRARIES: &str = "h2=info,hyper=info,hyper_util=info,tower=info,tonic=info";
 
-/// Write the log records of this process to standard error, with colours only on a terminal. Call this once.
-///
-/// # Errors
-///
-/// The filter is invalid, or the log is already set up.
+/// Sets up logging for this process, with colours only on a terminal. Fails if the filter is invalid, or if called
+/// twice.
 pub fn init_log(settings: &LogSettings, node_id: u64) -> anyhow::Result<()> {
     let colours = Stream::Error.is_terminal();
     subscriber(settings, node_id, || StandardError, colours)?
@@ -31,7 +28,7 @@ pub fn init_log(settings: &LogSettings, node_id: u64) -> anyhow::Result<()> {
         .context("the log is already set up in this process")
 }
 
-/// The subscriber that [`init_log`] installs. Tests use a different writer.
+/// The subscriber that [`init_log`] installs. Tests pass a different writer.
 pub(super) fn subscriber<W>(
     settings: &LogSettings,
     node_id: u64,
@@ -44,7 +41,8 @@ where
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(&settings.level)?)
         .with_writer(writer)
-        // It would report a failed write with `eprintln!`, which panics if the terminal is gone or the disk is full.
+        // Otherwise a failed write is reported with `eprintln!`, which panics if the terminal is gone or the disk is
+        // full.
         .log_internal_errors(false)
         .with_ansi(colours);
     Ok(match settings.format {
@@ -77,7 +75,7 @@ fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     }
 }
 
-/// Gets one whole record with each write.
+/// Receives exactly one record per write.
 struct StandardError;
 
 impl io::Write for StandardError {
@@ -91,7 +89,7 @@ impl io::Write for StandardError {
     }
 }
 
-/// Writes the message and the fields of text records and their spans, so that they cannot forge another record.
+/// Escapes the message and fields of text records, so that their contents can't forge another record.
 struct OneLine;
 
 impl<'writer> FormatFields<'writer> for OneLine {
@@ -106,7 +104,7 @@ impl<'writer> FormatFields<'writer> for OneLine {
     }
 }
 
-/// Writes the time and the node's id at the beginning of each text record.
+/// Starts each text record with the time and the node's id.
 struct NodeClock {
     node_id: u64,
 }
@@ -139,7 +137,7 @@ where
         let mut record = String::new();
         self.inner
             .format_event(ctx, Writer::new(&mut record), event)?;
-        // The formatter does not support constant fields, so insert this one after the brace.
+        // The formatter doesn't support constant fields, so insert this one after the opening brace.
         match record.strip_prefix('{') {
             Some(rest) => write!(writer, "{{\"node\":{},{rest}", self.node_id),
             None => writer.write_str(&record),

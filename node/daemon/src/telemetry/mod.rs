@@ -1,16 +1,17 @@
-//! Log records on standard error, metrics and spans.
+//! Logs (`log`), metrics (`metrics`) and traces (`trace`).
 //!
-//! None of them may contain secrets. Record names, sizes and digests, but never values, arguments, tokens or the
-//! environment variables of a worker.
+//! None of them may contain secrets. Record names, sizes and digests, but never values, arguments, tokens or a worker's
+//! environment variables.
 
 pub(crate) mod correlation;
 mod help;
 mod log;
-pub(crate) mod lost_updates;
+
 mod metrics;
 mod process;
-pub(crate) mod shared_options;
+
 pub mod trace;
+pub(crate) mod warnings;
 
 #[cfg(test)]
 mod tests;

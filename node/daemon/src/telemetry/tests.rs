@@ -1,4 +1,4 @@
-//! Tests of the format of log records, and of the metrics in `docs/reference/metrics.md`.
+//! Tests the log format, and the metrics in `docs/reference/metrics.md`.
 
 use std::io;
 use std::sync::{Arc, Mutex};

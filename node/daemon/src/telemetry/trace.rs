@@ -1,6 +1,6 @@
-//! Spans of requests, sent over OTLP to the collector at `telemetry.otlp_endpoint`. If there is none, spans are no-ops.
+//! Request spans, exported over OTLP to the collector at `telemetry.otlp_endpoint`. Without one, spans are no-ops.
 //!
-//! The context of a trace is passed on as W3C text headers, between tasks, nodes and workers: see [`TraceContext`].
+//! Trace context is propagated between tasks, nodes and workers as W3C headers; see [`TraceContext`].
 
 use std::collections::HashMap;
 use std::str::FromStr as _;
@@ -24,20 +24,22 @@ use opentelemetry_sdk::trace::{
 use snakepit_config::Settings;
 use tonic::Code;
 
+use crate::tasks;
+
 pub use opentelemetry::trace::SpanKind;
 
-/// The header with the trace and its current span. Tool calls also have it in their metadata.
+/// The W3C header with the trace id and parent span. Tool calls also carry it in their metadata.
 pub const TRACEPARENT: &str = "traceparent";
-/// The header with data of tracing vendors. Tool calls also have it in their metadata.
+/// The W3C header with vendor-specific data. Tool calls also carry it in their metadata.
 pub const TRACESTATE: &str = "tracestate";
-/// Length of a `traceparent` of version 0, in bytes. Later versions may add parts.
+/// The length of a version 0 `traceparent`. Later versions may append fields.
 const TRACEPARENT_BYTES_MIN: usize = 55;
-/// Maximum length of a `tracestate` that is passed on, in bytes. W3C requires no more.
+/// The longest `tracestate` that is propagated. W3C requires no more than this.
 const TRACESTATE_BYTES_MAX: usize = 512;
-/// Longer entries of a `tracestate`, in bytes, are removed first.
+/// When a `tracestate` is truncated, entries longer than this go first.
 const TRACESTATE_ENTRY_BYTES: usize = 128;
 
-/// The context of a trace, as text headers.
+/// A trace context, as W3C header values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TraceContext {
     /// The `traceparent` header; empty if there is no trace.
@@ -47,7 +49,7 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// The context in the headers of a request. It is empty if `traceparent` is missing or invalid. An invalid
+    /// Extracts the context from a request's headers. It is empty if `traceparent` is missing or invalid. An invalid
     /// `tracestate` is ignored.
     pub fn of(headers: &HeaderMap) -> Self {
         let header = |name| {
@@ -71,8 +73,8 @@ impl TraceContext {
         }
     }
 
-    /// The context for children of the span in `context`. It is empty if there is none.
-    fn below(context: &Context) -> Self {
+    /// The context for children of the span in `context`. Empty if there is no span.
+    fn child_context(context: &Context) -> Self {
         let mut headers = HashMap::new();
         TraceContextPropagator::new().inject_context(context, &mut headers);
         Self {
@@ -90,7 +92,7 @@ impl TraceContext {
     }
 }
 
-/// Removes whole entries from a `tracestate` until it is short enough: long ones first, then from the end, as W3C says.
+/// Drops whole entries from a `tracestate` until it fits: long ones first, then from the end, as W3C specifies.
 fn shorten_state(state: String) -> String {
     let mut excess = state.len().saturating_sub(TRACESTATE_BYTES_MAX);
     if excess == 0 {
@@ -110,19 +112,19 @@ fn shorten_state(state: String) -> String {
     entries.join(",")
 }
 
-/// Attributes of spans.
+/// Span attribute keys.
 pub mod keys {
-    /// Id that connects all requests and calls of one task, on all nodes.
+    /// The id that ties together all requests and calls for one piece of work, across nodes.
     pub const CORRELATION_ID: &str = "snakepit.correlation_id";
-    /// The session of the request.
+    /// The request's session.
     pub const SESSION_ID: &str = "snakepit.session_id";
-    /// The name of the called tool.
+    /// The name of the tool.
     pub const TOOL: &str = "snakepit.tool";
     /// The id of the tool call.
     pub const CALL_ID: &str = "snakepit.call_id";
-    /// The job of which the call is an attempt.
+    /// The job that the call is an attempt of.
     pub const JOB_ID: &str = "snakepit.job_id";
-    /// The type of the exception that a tool has raised.
+    /// The type of the exception that a tool raised.
     pub const ERROR_TYPE: &str = "error.type";
     /// The node that created the span.
     pub const NODE_ID: &str = "snakepit.node_id";
@@ -134,10 +136,10 @@ pub mod keys {
     pub const CODE: &str = "rpc.grpc.status_code";
 }
 
-/// The traces of the process, if they are turned on.
+/// The process's tracer, if tracing is enabled.
 static TRACES: OnceLock<Traces> = OnceLock::new();
 
-/// Creates spans and sends them; cheap to clone.
+/// Creates and exports spans. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Traces {
     provider: SdkTracerProvider,
@@ -146,12 +148,8 @@ pub struct Traces {
     timeout: Duration,
 }
 
-/// Turn on the traces of this process, if the settings name a collector. Call this once, in the Tokio runtime. Call
-/// [`Traces::stop`] at the end, or the last spans are lost.
-///
-/// # Errors
-///
-/// The endpoint is invalid, or traces are already set up.
+/// Enables tracing if a collector is configured. Call this once, inside the Tokio runtime, and call [`Traces::stop`] on
+/// shutdown to flush the last spans. Fails if the endpoint is invalid.
 pub fn init_traces(settings: &Settings) -> anyhow::Result<Option<Traces>> {
     if settings.telemetry.otlp_endpoint.is_empty() {
         return Ok(None);
@@ -164,11 +162,7 @@ pub fn init_traces(settings: &Settings) -> anyhow::Result<Option<Traces>> {
 }
 
 impl Traces {
-    /// Create traces without turning them on for the whole process, for tests. Call this in the Tokio runtime.
-    ///
-    /// # Errors
-    ///
-    /// The endpoint is invalid.
+    /// Creates a tracer without installing it globally. Call this inside the Tokio runtime.
     pub fn build(settings: &Settings) -> anyhow::Result<Self> {
         let telemetry = &settings.telemetry;
         let timeout = Duration::from_millis(telemetry.otlp_timeout_ms);
@@ -196,12 +190,9 @@ impl Traces {
             .build();
         let ratio = telemetry.sample_percent as f64 / 100.0;
         let sampler = Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio)));
+        let processor = BatchSpanProcessor::builder(exporter).with_batch_config(batches);
         let provider = SdkTracerProvider::builder()
-            .with_span_processor(
-                BatchSpanProcessor::builder(exporter)
-                    .with_batch_config(batches)
-                    .build(),
-            )
+            .with_span_processor(processor.build())
             .with_sampler(sampler)
             .with_resource(resource)
             .build();
@@ -213,17 +204,16 @@ impl Traces {
         })
     }
 
-    /// Send the remaining spans, and create no more. Takes at most `telemetry.otlp_timeout_ms`.
+    /// Flushes the remaining spans and stops tracing. Takes at most `telemetry.otlp_timeout_ms`.
     pub async fn stop(self) {
         let (provider, timeout) = (self.provider, self.timeout);
-        let result =
-            tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(timeout)).await;
+        let result = tasks::spawn_blocking(move || provider.shutdown_with_timeout(timeout)).await;
         if let Ok(Err(error)) = result {
             tracing::warn!(%error, "cannot send the last spans; hint: check the collector at telemetry.otlp_endpoint");
         }
     }
 
-    /// Like [`RequestSpan::serve`], but for these traces.
+    /// Like [`RequestSpan::serve`], but with this tracer.
     pub fn serve(
         &self,
         service: &'static str,
@@ -236,15 +226,11 @@ impl Traces {
             KeyValue::new(keys::METHOD, call),
         ];
         let (_, short_name) = service.rsplit_once('.').unwrap_or(("", service));
-        self.span(
-            format!("{short_name}/{call}"),
-            SpanKind::Server,
-            &TraceContext::of(headers),
-            attributes,
-        )
+        let (name, parent) = (format!("{short_name}/{call}"), TraceContext::of(headers));
+        self.span(name, SpanKind::Server, &parent, attributes)
     }
 
-    /// Like [`RequestSpan::start`], but for these traces.
+    /// Like [`RequestSpan::start`], but with this tracer.
     pub fn start(&self, name: &'static str, kind: SpanKind, parent: &TraceContext) -> RequestSpan {
         self.span(name.to_owned(), kind, parent, Vec::new())
     }
@@ -269,7 +255,7 @@ impl Traces {
     }
 }
 
-/// A running span, or a no-op if traces are off. A span that is dropped before [`Self::end`] ends as cancelled.
+/// A running span, or a no-op if tracing is off. If it is dropped before [`Self::end`], it ends as cancelled.
 #[derive(Debug, Default)]
 #[must_use = "a span ends when it is dropped"]
 pub struct RequestSpan(Option<ActiveSpan>);
@@ -281,21 +267,21 @@ struct ActiveSpan {
 }
 
 impl RequestSpan {
-    /// Start the span of a request, as a child of the span in the headers, if there is one. Its name is
-    /// `<service>/<call>`, without the package of the service.
+    /// Starts a request's span, as a child of the span in its headers, if any. It is named `<service>/<call>`, without
+    /// the service's package.
     pub fn serve(service: &'static str, call: &'static str, headers: &HeaderMap) -> Self {
         let serve = |traces: &Traces| traces.serve(service, call, headers);
         TRACES.get().map_or_else(Self::default, serve)
     }
 
-    /// Start a span as a child of `parent`. If `parent` is empty, the span starts a new trace.
+    /// Starts a span as a child of `parent`, or a new trace if `parent` is empty.
     pub fn start(name: &'static str, kind: SpanKind, parent: &TraceContext) -> Self {
         TRACES
             .get()
             .map_or_else(Self::default, |traces| traces.start(name, kind, parent))
     }
 
-    /// Set an attribute, see [`keys`]. The value is computed only if the span is recorded.
+    /// Sets an attribute (see [`keys`]). The value is only computed if the span is being recorded.
     pub fn set<V: Into<Value>>(&self, key: &'static str, value: impl FnOnce() -> V) {
         if let Some(active) = &self.0 {
             let span = active.context.span();
@@ -305,13 +291,13 @@ impl RequestSpan {
         }
     }
 
-    /// The context for children of this span; `None` if traces are off.
-    pub fn below(&self) -> Option<TraceContext> {
+    /// The context for this span's children, or `None` if tracing is off.
+    pub fn child_context(&self) -> Option<TraceContext> {
         let active = self.0.as_ref()?;
-        Some(TraceContext::below(&active.context))
+        Some(TraceContext::child_context(&active.context))
     }
 
-    /// Run a future with this span as the current one, which [`set`] uses.
+    /// Runs a future with this span as the current one, which [`set`] uses.
     pub async fn run<F: Future>(&self, future: F) -> F::Output {
         match &self.0 {
             Some(active) => future.with_context(active.context.clone()).await,
@@ -319,7 +305,8 @@ impl RequestSpan {
         }
     }
 
-    /// Mark the span as failed, because its tool has raised this type of exception. Messages may quote values.
+    /// Marks the span as failed because its tool raised an exception. Only the type is recorded, since messages may
+    /// quote values.
     pub fn set_raised(&self, error_type: &str) {
         if let Some(active) = &self.0 {
             self.set(keys::ERROR_TYPE, || error_type.to_owned());
@@ -328,7 +315,7 @@ impl RequestSpan {
         }
     }
 
-    /// End the span with a gRPC status code.
+    /// Ends the span with a gRPC status code.
     pub fn end(mut self, code: Code) {
         self.finish(code);
     }
@@ -350,8 +337,8 @@ impl Drop for RequestSpan {
     }
 }
 
-/// Whether a status code marks the span as an error. For a server, only codes of server errors do, according to
-/// OpenTelemetry's conventions for gRPC.
+/// Whether a status code marks the span as failed. Under OpenTelemetry's gRPC conventions, only server errors do so for
+/// a server span.
 fn is_error(code: Code, is_server: bool) -> bool {
     let is_server_error = matches!(
         code,
@@ -365,7 +352,7 @@ fn is_error(code: Code, is_server: bool) -> bool {
     code != Code::Ok && (is_server_error || !is_server)
 }
 
-/// Set an attribute of the current span, see [`keys`]. The value is computed only if there is a current span.
+/// Sets an attribute on the current span (see [`keys`]). The value is only computed if there is one.
 pub fn set<V: Into<Value>>(key: &'static str, value: impl FnOnce() -> V) {
     if TRACES.get().is_some() {
         Context::map_current(|context| {

@@ -21,6 +21,7 @@ use crate::failure::{Failure, request_id_reused};
 use crate::jobs::Jobs;
 use crate::replica::Replica;
 use crate::request::RequestContext;
+use crate::tasks;
 
 /// Minimum time between two checks for changed pools.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -88,11 +89,11 @@ impl ClusterPools {
 
     /// Starts the tasks that apply pool changes, decide rollouts and detect starvation. They run until `stop`.
     pub(crate) fn start(self: &Arc<Self>, stop: &CancellationToken) {
-        tokio::spawn(self.clone().run_pool_updates(stop.clone()));
+        tasks::spawn(self.clone().run_pool_updates(stop.clone()));
         let rollouts = self.releases.clone().run_rollouts();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(rollouts));
+        tasks::spawn_until(stop, rollouts);
         let starvation = sample_starvation(self.replica.clone(), self.pools.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(starvation));
+        tasks::spawn_until(stop, starvation);
     }
 
     /// Whether the state has a change that the running pools do not reflect yet.

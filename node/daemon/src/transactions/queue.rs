@@ -18,6 +18,7 @@ use super::Transactions;
 use super::flow_control::{FlowControl, RunReport};
 use super::pipeline::{PipelinedCall, STALL_TIMEOUT};
 use crate::locks::Locked as _;
+use crate::tasks;
 
 /// The maximum number of queues on a node.
 const QUEUES_MAX: usize = 1_024;
@@ -194,7 +195,7 @@ impl Transactions {
                 arrived,
                 flow: FlowControl::default(),
             };
-            tokio::spawn(queue.run());
+            tasks::spawn(queue.run());
         }
         Some(Ticket(permit))
     }
@@ -275,7 +276,7 @@ impl QueueTask {
             reports.push(report);
         }
         if let Some(pipeline) = pipeline.filter(|_| !received.is_closed()) {
-            tokio::spawn(recall_pipeline(transactions.clone(), pipeline, received));
+            tasks::spawn(recall_pipeline(transactions.clone(), pipeline, received));
         }
         let last_commit = reports.iter().map(|report| report.index).max();
         let has_failed = reports.iter().any(|report| report.has_failed);

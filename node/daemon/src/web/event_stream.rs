@@ -1,5 +1,5 @@
-//! The form of server-sent events, for the HTTP API and MCP. It suits general line readers, not only those that follow
-//! the standard.
+//! The server-sent event format that the HTTP API and MCP share. It also works with generic line readers, not just with
+//! clients that follow the standard.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,24 +9,24 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, StreamExt as _};
 
 const HEADERS: [(&str, &str); 2] = [
-    // Without a charset, Python's `requests` decodes Latin-1.
+    // Without a charset, Python's `requests` decodes the body as Latin-1.
     ("content-type", "text/event-stream; charset=utf-8"),
-    // Otherwise, nginx holds events back.
+    // Otherwise, nginx buffers the events.
     ("x-accel-buffering", "no"),
 ];
 
-/// A response with these events, and with a comment after each silence of this length.
+/// Streams `events`, and sends a comment whenever the stream has been idle for `keep_alive`.
 pub(crate) fn response(
     events: impl Stream<Item = Event> + Send + 'static,
-    silence_max: Duration,
+    keep_alive: Duration,
 ) -> Response {
     let events = Sse::new(events.map(Ok::<_, Infallible>));
-    let events = events.keep_alive(KeepAlive::new().interval(silence_max));
+    let events = events.keep_alive(KeepAlive::new().interval(keep_alive));
     (HEADERS, events).into_response()
 }
 
-/// The same JSON without any character at which `str.splitlines` in Python or `Scanner` in Java ends a line. Form feeds
-/// and the other control characters are always escaped in JSON.
+/// Rewrites JSON so that it has no character that Python's `str.splitlines` or Java's `Scanner` treats as a line break.
+/// Form feeds and other control characters are always escaped in JSON.
 pub(crate) fn one_line(json: &str) -> String {
     let (mut line, mut start) = (String::with_capacity(json.len()), 0);
     for (index, found) in json.match_indices(['\r', '\n', '\u{85}', '\u{2028}', '\u{2029}']) {
@@ -35,7 +35,7 @@ pub(crate) fn one_line(json: &str) -> String {
             "\u{85}" => r"\u0085",
             "\u{2028}" => r"\u2028",
             "\u{2029}" => r"\u2029",
-            // Strings cannot contain these, so they are white space.
+            // JSON strings can't contain these unescaped, so they are whitespace.
             _ => " ",
         };
         start = index + found.len();

@@ -1,4 +1,5 @@
-//! The servers for the HTTP API, MCP and the console: that of a node, and that of `snakepit console`.
+//! The web port: the HTTP API (`api`), MCP (`mcp`) and the console. The first two call the services through `client`.
+//! This module also has the local server behind `snakepit console`.
 
 mod api;
 mod client;
@@ -27,7 +28,7 @@ use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
 use crate::locks::Locked as _;
 use crate::services::Node;
 
-/// Serve the web port of a node until `stop`. `client_address` is that of its other clients.
+/// Serves a node's web port until `stop`. `client_address` is the node's gRPC address, which the console connects to.
 pub(crate) async fn serve(
     node: Arc<Node>,
     client_address: SocketAddr,
@@ -37,10 +38,10 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let settings = &node.replica.settings;
     let gate = WebGate::new(settings, Some(users));
-    let client = OwnClient::new(settings.node.clone(), client_address)?;
+    let client = LocalClient::new(settings.node.clone(), client_address)?;
     let console = console(move || client.get(), Host::Node, gate.clone());
-    let time_limit = Duration::from_millis(settings.limits.request_timeout_ms);
-    let checkers = Arc::new(Checkers::new(time_limit));
+    let timeout = Duration::from_millis(settings.limits.request_timeout_ms);
+    let checkers = Arc::new(Checkers::new(timeout));
     let endpoint = mcp::Endpoint::new(node.clone(), gate.clone(), checkers.clone());
     let api = api::Api {
         node,
@@ -52,15 +53,15 @@ pub(crate) async fn serve(
     Ok(serve_http(listener, router, stop, REQUESTS_GRACE).await?)
 }
 
-/// A client with all rights, of the node itself.
-struct OwnClient {
+/// A fully privileged client of this node.
+struct LocalClient {
     settings: NodeSettings,
     address: SocketAddr,
-    /// The client, and the digest of the node key that it uses.
+    /// The client, and a digest of the node key that it was created with.
     current: Mutex<(Client, blake3::Hash)>,
 }
 
-impl OwnClient {
+impl LocalClient {
     fn new(settings: NodeSettings, mut address: SocketAddr) -> Result<Self, ClientError> {
         if address.ip().is_unspecified() {
             address.set_ip(match address {
@@ -77,7 +78,7 @@ impl OwnClient {
         })
     }
 
-    /// The node key can change while the node runs.
+    /// Returns the client, and recreates it if the node key has been rotated.
     fn get(&self) -> Client {
         let digest = key_digest(&self.settings);
         let mut current = self.current.locked();
@@ -91,15 +92,14 @@ impl OwnClient {
 }
 
 fn key_digest(settings: &NodeSettings) -> blake3::Hash {
-    blake3::hash(&Zeroizing::new(
-        std::fs::read(&settings.key).unwrap_or_default(),
-    ))
+    let key = Zeroizing::new(std::fs::read(&settings.key).unwrap_or_default());
+    blake3::hash(&key)
 }
 
 fn connect(settings: &NodeSettings, address: SocketAddr) -> Result<Client, ClientError> {
     let options = ClientOptions {
         access: settings.access()?,
-        // Other nodes do not know who sits at the browser.
+        // Other nodes can't tell who is using the browser.
         principal: match settings.same_user_only {
             true => local_user::name(),
             false => "console".into(),
@@ -109,7 +109,7 @@ fn connect(settings: &NodeSettings, address: SocketAddr) -> Result<Client, Clien
     Client::new([address.to_string().parse()?], options)
 }
 
-/// The console has the rights of its client, so only callers who may do everything get it.
+/// The console's routes. It acts with its client's permissions, so only fully trusted callers may use it.
 fn console(
     client: impl Fn() -> Client + Send + Sync + 'static,
     host: Host,
@@ -118,7 +118,7 @@ fn console(
     let check = async |State(gate): State<WebGate>, request: Request, next: Next| -> Response {
         let (mut head, body) = request.into_parts();
         let problem = match gate.check(&mut head).await {
-            Ok(visitor) if visitor.is_trusted() => return next.run(Request::from_parts(head, body)).await,
+            Ok(sender) if sender.is_trusted() => return next.run(Request::from_parts(head, body)).await,
             Err(status) if status.code() == tonic::Code::PermissionDenied || is_malformed_token(&status) => plain_page(&status),
             _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`\n".into(),
         };
@@ -127,15 +127,15 @@ fn console(
     snakepit_console::router(client, host).route_layer(middleware::from_fn_with_state(gate, check))
 }
 
-/// A console on the machine of its user, for the browsers of the same Unix user.
+/// A console that runs on the user's own machine, and only serves the same Unix user.
 #[derive(Debug)]
-pub struct OwnConsole {
+pub struct LocalConsole {
     listener: Listener,
     gate: WebGate,
 }
 
-impl OwnConsole {
-    /// Listen on loopback. With port 0, the system selects a free one.
+impl LocalConsole {
+    /// Listens on loopback. With port 0, the system picks a free port.
     ///
     /// # Errors
     ///
@@ -153,24 +153,24 @@ impl OwnConsole {
     ///
     /// # Errors
     ///
-    /// The system does not know it.
+    /// The system can't report it.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.listener.address()
     }
 
-    /// Show the cluster of a client, with the rights of this client, until the future is dropped.
+    /// Serves the console for `client`'s cluster, with that client's permissions, until the future is dropped.
     ///
     /// # Errors
     ///
     /// See [`Self::address`].
     pub async fn serve(self, client: Client) -> std::io::Result<()> {
         let router = console(move || client.clone(), Host::Command, self.gate);
-        serve_http(
-            self.listener,
-            router,
-            CancellationToken::new(),
-            REQUESTS_GRACE,
-        )
-        .await
+        let never = CancellationToken::new();
+        serve_http(self.listener, router, never, REQUESTS_GRACE).await
     }
+}
+
+/// An unguessable id: 128 random bits in hex.
+fn random_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
 }

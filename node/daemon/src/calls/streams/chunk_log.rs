@@ -21,6 +21,7 @@ use crate::dispatch::journal::{OpenCall, StreamTimer, cancelled, end_of_failure}
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
+use crate::tasks;
 
 /// The maximum number of chunks in one log entry.
 const ENTRY_CHUNKS_MAX: usize = 256;
@@ -49,7 +50,7 @@ impl Router {
         };
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let router = self.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let mut count = 0;
             let logged = router.log_chunks(&call, chunks, &client, replay, &mut count);
             let result = logged.await;

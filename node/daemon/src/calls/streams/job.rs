@@ -31,6 +31,7 @@ use crate::messages::outcome::LoggedOutcome;
 use crate::quota::QuotaPermit;
 use crate::request::RequestContext;
 use crate::runner::yielded;
+use crate::tasks;
 
 /// How long to wait for the remaining items of a finished attempt before they count as lost.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -107,7 +108,7 @@ impl Router {
             deadline,
             updates,
         };
-        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        let task = AbortOnDropHandle::new(tasks::spawn(async move {
             let _permit = permit;
             if let Err(failure) = reader.run(position).await {
                 let status = reader.router.replica.status(failure);

@@ -23,6 +23,7 @@ use crate::dispatch::journal::{CallJournal, end_id, start_id};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
+use crate::tasks;
 
 /// How often to poll the log for new chunks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -63,7 +64,7 @@ impl Router {
 
         let (client, response) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let router = self.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Err(failure) = router.follow_log(call, &call_id, node, from, &client).await {
                 let _ = client.send(Err(router.replica.status(failure))).await;
             }

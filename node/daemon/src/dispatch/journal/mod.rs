@@ -40,6 +40,7 @@ pub(crate) use self::stream_worker::StreamTimer;
 use crate::failure::{ErrorKind, Failure};
 use crate::locks::Locked as _;
 use crate::replica::{Replica, stores_value_digests};
+use crate::tasks;
 
 /// How long to keep trying to log the end of a call with an idempotency key, for example while there is no leader.
 /// Without a logged end, the call counts as lost.
@@ -121,7 +122,7 @@ impl CallJournal {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.tasks.spawn(work).map_err(|_| cancelled())
+        tasks::spawn_with_output(self.tasks.track_future(work)).map_err(|_| cancelled())
     }
 
     /// Call this before logging the start, because other nodes may see the start before this node gets the response.

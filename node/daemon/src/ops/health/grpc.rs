@@ -1,4 +1,4 @@
-//! The gRPC health check of all services for clients. It says the same as `/readyz`.
+//! The gRPC health service for clients, which reports the same as `/readyz`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tonic_health::server::HealthReporter;
 
 use super::{ReadyChecks, is_ready};
 
-/// Time between two runs of the checks.
+/// How often the checks run.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The names in the protocol. The empty one means the whole server.
+/// The service names to report. The empty name stands for the whole server.
 const NAMES: [&str; 6] = [
     "",
     bridge::SERVICE_NAME,
@@ -25,7 +25,7 @@ const NAMES: [&str; 6] = [
     worker::SERVICE_NAME,
 ];
 
-/// Report whether the node is ready, until it stops.
+/// Keeps the reported status up to date until the node stops.
 pub async fn report_health(
     reporter: HealthReporter,
     checks: Arc<dyn ReadyChecks>,
@@ -77,7 +77,7 @@ mod tests {
         }
     }
 
-    /// Wait until all services have a status.
+    /// Waits until every service has the expected status.
     async fn wait_for(health: &HealthService, expected: ServingStatus) {
         for name in NAMES {
             loop {

@@ -1,4 +1,4 @@
-//! The readiness checks of a node, and their report.
+//! A node's readiness checks, and the report that lists them.
 
 mod grpc;
 mod readiness;
@@ -6,78 +6,70 @@ mod readiness;
 use std::fmt::Write as _;
 
 pub(crate) use self::grpc::report_health;
-pub(crate) use self::readiness::{ProcessChecks, Progress, Readiness};
+pub(crate) use self::readiness::{ProcessChecks, Readiness, StartupPhase};
 
-/// The result of a check.
+/// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The check passed.
     Ok,
-    /// The check failed, but the node is ready.
+    /// The check failed, but the node is still ready.
     Warning,
-    /// The check failed, and the node is not ready.
+    /// The check failed, and the node isn't ready.
     Failed,
 }
 
 impl Verdict {
-    /// The result of a check that must pass for the node to be ready.
+    /// The outcome of a check that must pass for the node to be ready.
     pub fn of(ok: bool) -> Self {
         if ok { Self::Ok } else { Self::Failed }
     }
 }
 
-/// One condition for the node to serve all requests.
+/// One condition that the node needs to serve all requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// The name: lower-case words joined by `-`.
+    /// Lowercase words joined by `-`.
     pub name: &'static str,
-    /// The result.
     pub verdict: Verdict,
-    /// Why the check failed, or other useful details; may be empty.
+    /// Why the check failed, or other useful details. May be empty.
     pub detail: String,
 }
 
-/// Provides the readiness checks. Runs on every probe, so it must use data in memory and must not wait.
+/// Provides the readiness checks. They run on every probe, so they must only use in-memory data and never block.
 pub trait ReadyChecks: Send + Sync + 'static {
     /// All checks, always in the same order.
     fn checks(&self) -> Vec<Check>;
 
-    /// Why some of these pools are not ready; empty if all are. No names select all pools that the node should run.
+    /// Why some of the named pools aren't ready, or an empty string if all are. Without names, checks every pool that
+    /// the node should run.
     fn unready_pools(&self, _names: &[&str]) -> String {
         String::new()
     }
 }
 
-/// Whether a node with these results is ready.
+/// Whether these results make a node ready.
 pub fn is_ready(checks: &[Check]) -> bool {
     checks.iter().all(|check| check.verdict != Verdict::Failed)
 }
 
-/// Whether the node is ready, and a report in the format of Kubernetes' `/readyz?verbose`: each check with +, ! or -.
+/// Whether the node is ready, and a report in the format of Kubernetes' `/readyz?verbose`, which marks each check with
+/// +, ! or -.
 pub fn report(checks: &[Check]) -> (bool, String) {
     let ready = is_ready(checks);
     let mut page = String::new();
-    for Check {
-        name,
-        verdict,
-        detail,
-    } in checks
-    {
-        let (sign, word) = match verdict {
+    for check in checks {
+        let (sign, word) = match check.verdict {
             Verdict::Ok => ('+', "ok"),
             Verdict::Warning => ('!', "warning"),
             Verdict::Failed => ('-', "failed"),
         };
-        let _ = write!(page, "[{sign}]{name} {word}");
-        if !detail.is_empty() {
-            let _ = write!(page, ": {detail}");
+        let _ = write!(page, "[{sign}]{} {word}", check.name);
+        if !check.detail.is_empty() {
+            let _ = write!(page, ": {}", check.detail);
         }
         page.push('\n');
     }
-    page.push_str(if ready {
-        "readyz check passed\n"
-    } else {
-        "readyz check failed\n"
-    });
+    let outcome = if ready { "passed" } else { "failed" };
+    let _ = writeln!(page, "readyz check {outcome}");
     (ready, page)
 }

@@ -11,23 +11,22 @@ use crate::listen::Certificates;
 use crate::replica::{DiskSpace, IntegrityStatus};
 use crate::services::Node;
 
-/// Provides the checks for `/readyz`.
+/// The checks of a node that has finished starting.
 #[derive(Clone, Debug)]
 pub struct Readiness(pub Arc<Node>);
 
-/// How far the start of the node is. `/readyz` reports it from the beginning, because healing can take long.
+/// How far startup has progressed. `/readyz` responds from the very beginning, because healing can take a long time.
 #[derive(Debug, Default)]
-pub enum Progress {
-    /// The node opens its stores.
+pub enum StartupPhase {
+    /// The node is opening its stores.
     #[default]
     Starting,
-    /// The node replaces its state, with the reason and the last problem.
+    /// The node is replacing its state. Holds the reason and the latest problem.
     Healing(String),
-    /// The node is up.
     Up(Readiness),
 }
 
-impl Progress {
+impl StartupPhase {
     fn checks(&self) -> Vec<Check> {
         let failed = |name, detail: &str| Check {
             name,
@@ -42,23 +41,22 @@ impl Progress {
     }
 }
 
-/// All checks for `/readyz`, from the start of the process.
+/// All checks for `/readyz`, available as soon as the process starts.
 #[derive(Debug)]
 pub(crate) struct ProcessChecks {
-    /// How far the start of the node is.
-    pub(crate) progress: Arc<watch::Sender<Progress>>,
-    /// `None` if the node has neither a node key nor an own certificate.
+    pub(crate) phase: Arc<watch::Sender<StartupPhase>>,
+    /// `None` if the node has neither a node key nor a custom certificate.
     pub(crate) certificates: Option<Arc<Certificates>>,
 }
 
 impl ReadyChecks for ProcessChecks {
     fn checks(&self) -> Vec<Check> {
-        let mut checks = self.progress.borrow().checks();
+        let mut checks = self.phase.borrow().checks();
         let certificates = self.certificates.as_ref();
         let days_left = certificates.and_then(|certificates| certificates.days_left());
         checks.extend(days_left.map(|days_left| Check {
             name: "certificate",
-            // Clients that know the node key do not need the certificate.
+            // Only a warning, because clients that know the node key don't need the certificate.
             verdict: warn_unless(days_left.is_enough()),
             detail: days_left.to_string(),
         }));
@@ -66,14 +64,14 @@ impl ReadyChecks for ProcessChecks {
     }
 
     fn unready_pools(&self, names: &[&str]) -> String {
-        match &*self.progress.borrow() {
-            Progress::Up(readiness) => readiness.unready_pools(names),
+        match &*self.phase.borrow() {
+            StartupPhase::Up(readiness) => readiness.unready_pools(names),
             _ => "the node is starting".into(),
         }
     }
 }
 
-/// Maximum number of committed entries that a ready node may not have applied yet.
+/// How many committed entries a ready node may have left to apply.
 const LAG_MAX: u64 = 1_000;
 
 impl ReadyChecks for Readiness {
@@ -111,9 +109,9 @@ impl ReadyChecks for Readiness {
             check("leader", Verdict::of(has_leader && is_reached), leader),
             check("applied", Verdict::of(is_current), lag),
             check("log", log, log_detail),
-            // The node copies a key when a request needs it, and other nodes serve old events.
+            // Missing keys are fetched on demand, and other nodes can serve old events.
             check("complete", warn_unless(missing.is_empty()), missing),
-            // The cluster does not depend on the clock of one node.
+            // The cluster doesn't depend on any one node's clock.
             check("clock", warn_unless(clock_is_correct), clock_detail),
             // The node still serves reads and deletions.
             check("disk", warn_unless(space == DiskSpace::Ample), disk_detail),
@@ -140,7 +138,7 @@ impl ReadyChecks for Readiness {
 }
 
 impl Readiness {
-    /// The pools that have no worker; empty if there are none.
+    /// Describes the pools that have no worker. Empty if there are none.
     fn pool_problems(&self) -> String {
         let pools = self.0.pools.readiness().into_iter();
         let without_worker = pools.filter(|pool| pool.ready == 0 && pool.size > 0);
@@ -175,7 +173,7 @@ fn leader(status: &GroupStatus, is_confirmed: bool) -> String {
     }
 }
 
-/// Why this node cannot connect to the leader, or else to another member.
+/// Why this node can't connect to the leader or, failing that, to another member.
 fn connection_failure(status: &GroupStatus) -> Option<String> {
     let mut members: Vec<_> = status.members.iter().collect();
     members.sort_by_key(|member| Some(member.id) != status.leader);
@@ -188,7 +186,7 @@ fn connection_failure(status: &GroupStatus) -> Option<String> {
 fn log(status: IntegrityStatus) -> (Verdict, String) {
     match status {
         IntegrityStatus::Healthy => (Verdict::Ok, "matches the other nodes".into()),
-        // Clients must still reach the node, to save the remaining data.
+        // Clients must still be able to reach the node, to rescue the remaining data.
         IntegrityStatus::ReadOnly(reason) => (Verdict::Warning, reason),
         IntegrityStatus::Suspect(reason) | IntegrityStatus::Corrupt(reason) => {
             (Verdict::Failed, reason)

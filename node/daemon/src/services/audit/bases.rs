@@ -1,4 +1,4 @@
-//! The bases in the archive, for clients that cannot read it themselves.
+//! Serves the bases in the archive to clients that have no access to it themselves.
 
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
@@ -14,24 +14,25 @@ use tonic::Status;
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, row_streams};
+use crate::tasks;
 
-/// Size of a part, and the number of parts that wait for the client.
+/// The size of one message, and how many are buffered for the client.
 const PART_BYTES: usize = 256 << 10;
-const PARTS_MAX: usize = 4;
+const PART_BUFFER: usize = 4;
 
 pub(super) async fn list(scope: Scope, _: ListBasesRequest) -> Reply<ListBasesResponse> {
     let url = scope.node.replica.settings.archive.url.clone();
     if url.is_empty() {
         return Ok((0, ListBasesResponse::default()));
     }
-    let permit = row_streams::allow(&scope)?;
-    let listing = tokio::task::spawn_blocking(move || {
-        // A bucket may hang for longer than the client waits.
+    let permit = row_streams::acquire_permit(&scope)?;
+    let listing = tasks::spawn_blocking(move || {
+        // The bucket may hang for longer than the client waits, so the thread holds the permit.
         let _permit = permit;
         snakepit_bucket::open(Path::new(&url))?.list()
     });
     let files = listing.await.map_err(io::Error::from).flatten();
-    // Other nodes have the same archive, so the client must not retry.
+    // All nodes share the archive, so retrying on another one wouldn't help.
     let files = files.map_err(|error| Failure::Refused(error.to_string()))?;
     let names = Base::all(&files)
         .into_iter()
@@ -44,11 +45,11 @@ pub(super) async fn read(
     scope: Scope,
     request: ReadBaseRequest,
 ) -> Reply<ResponseStream<BasePart>> {
-    let (replica, permit) = (&scope.node.replica, row_streams::allow(&scope)?);
+    let (replica, permit) = (&scope.node.replica, row_streams::acquire_permit(&scope)?);
     let base = Base::parse(&request.name).filter(|_| !replica.settings.archive.url.is_empty());
     let wanted = base.clone();
     let is_own = replica.read_blocking(move |state| Ok(wanted.map(|base| state.has_base(&base))));
-    // The archive may also have later states of a cluster that this one was restored from.
+    // The archive may also hold later states of the cluster that this one was restored from.
     let is_own = is_own
         .await?
         .transpose()
@@ -60,11 +61,11 @@ pub(super) async fn read(
         )
         .into());
     }
-    let (parts, outgoing) = mpsc::channel(PARTS_MAX);
-    tokio::task::spawn_blocking(move || {
+    let (parts, outgoing) = mpsc::channel(PART_BUFFER);
+    tasks::spawn_blocking(move || {
         let _permits = (scope.context, permit);
         let replica = &scope.node.replica;
-        let mut out = BufWriter::with_capacity(PART_BYTES, Parts(&parts));
+        let mut out = BufWriter::with_capacity(PART_BYTES, PartWriter(&parts));
         let result = match base {
             None => replica.state.write_first_base(&mut out),
             Some(base) => snakepit_bucket::open(Path::new(&replica.settings.archive.url))
@@ -83,9 +84,10 @@ pub(super) async fn read(
     Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }
 
-struct Parts<'a>(&'a mpsc::Sender<Result<BasePart, Status>>);
+/// Sends whatever is written to it to the client.
+struct PartWriter<'a>(&'a mpsc::Sender<Result<BasePart, Status>>);
 
-impl Write for Parts<'_> {
+impl Write for PartWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = bytes.len().min(PART_BYTES);
         let bytes = bytes[..count].to_vec().into();

@@ -1,16 +1,16 @@
-//! Sends stored events from a position on, and new ones if the request follows the log.
+//! Streams stored events from a given position, and optionally follows the log.
 
 use snakepit_evidence::newest;
 use snakepit_evidence::selection::Selection;
 use snakepit_proto::cluster::{self, ReadEventsRequest};
-use snakepit_storage::StoredEvent;
+use snakepit_storage::{StateStore, StoredEvent};
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::failure::Failure;
 use crate::services::Node;
 
-/// Send the events of a request to the stream.
+/// Sends the events that `request` selects.
 pub(super) async fn send(
     node: &Node,
     request: ReadEventsRequest,
@@ -54,10 +54,8 @@ async fn send_newest(
     stream: &mpsc::Sender<Result<cluster::StoredEvent, Status>>,
 ) -> Result<(), Failure> {
     newest::check(&request).map_err(Failure::Invalid)?;
-    let found = node
-        .replica
-        .read_blocking(|state| Ok(newest::search(state, request)?))
-        .await?;
+    let search = |state: &StateStore| Ok(newest::search(state, request)?);
+    let found = node.replica.read_blocking(search).await?;
     let next = found.next.map(|position| cluster::StoredEvent {
         position,
         ..Default::default()

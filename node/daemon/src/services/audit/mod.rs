@@ -1,7 +1,8 @@
-//! Requests of auditors: stored events, their Merkle tree, and rows.
+//! The `Audit` service: stored events, their Merkle tree, and raw rows.
 //!
-//! Events and the tree contain all writes that were acknowledged before the request, if a leader confirms this in time. Rows
-//! are read from this node without such a check. To read rows that contain a write, first request a digest with its log index.
+//! Events and the tree include every write that was acknowledged before the request, provided that a leader confirms
+//! this in time. Rows are read locally, without that check. To be sure that they include a write, first request a
+//! digest at its log index.
 
 use std::io;
 
@@ -13,12 +14,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::serve::service;
 use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, row_streams};
+use crate::tasks;
 
 mod bases;
 mod events;
 mod tree;
 
-/// Maximum number of messages that wait for the client.
+/// How many messages are buffered for the client.
 const MESSAGE_BUFFER: usize = 256;
 
 service! {
@@ -49,7 +51,7 @@ pub(crate) async fn read_events(
     request: ReadEventsRequest,
 ) -> Reply<ResponseStream<StoredEvent>> {
     let (messages, outgoing) = mpsc::channel(MESSAGE_BUFFER);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let replica = &scope.node.replica;
         replica.wait_for_latest(&scope.context).await;
         if let Err(failure) = events::send(&scope.node, request, &messages).await {
@@ -63,19 +65,16 @@ async fn archive_events(
     scope: Scope,
     request: ArchiveEventsRequest,
 ) -> Reply<ArchiveEventsResponse> {
-    let archive = &scope.node.archive;
-    archive
-        .archive_events(&scope.context, request.through)
-        .await
+    let (archive, context) = (&scope.node.archive, &scope.context);
+    archive.archive_events(context, request.through).await
 }
 
-/// Record that the caller has copied the events up to a position.
+/// Records that the caller has backed up the events through a position.
 async fn log_backup(scope: Scope, request: LogBackupRequest) -> Reply<LogBackupResponse> {
     let (position, mut index) = (request.position, 0);
     if position > 0 || request.keys_copied_ms == 0 {
-        (index, _) = scope
-            .propose_done(Body::LogBackup(LogBackup { position }))
-            .await?;
+        let body = Body::LogBackup(LogBackup { position });
+        (index, _) = scope.propose_done(body).await?;
     }
     scope.node.backups.record(request).await?;
     Ok((index, LogBackupResponse {}))
@@ -86,17 +85,17 @@ async fn list_segments(scope: Scope, _: ListSegmentsRequest) -> Reply<ListSegmen
 }
 
 async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
-    let permit = row_streams::allow(&scope)?;
+    let permit = row_streams::acquire_permit(&scope)?;
     let (rows, outgoing) = mpsc::channel(MESSAGE_BUFFER);
-    tokio::task::spawn_blocking(move || {
-        // Until the last row is sent, the stream counts as a request and as a reader of rows.
+    tasks::spawn_blocking(move || {
+        // Until the last row is sent, the stream counts both as a request in flight and as a bulk read.
         let _permits = (scope.context, permit);
         let replica = &scope.node.replica;
         let result = replica.state.with_view(|state| {
             for row in state.row_bytes() {
                 let row = row?;
                 let message = RowBytes {
-                    // Unique among all rows. The digest uses it too.
+                    // Unique across all rows. The digest uses the same key.
                     key: [&[row.column as u8], &*row.key].concat().into(),
                     value: row.value.into(),
                 };
@@ -114,11 +113,8 @@ async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<Row
 }
 
 async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
-    let replica = &scope.node.replica;
-    let node_id = replica.id();
-    replica
-        .wait_until_applied(&scope.context, request.at_least_index)
-        .await?;
+    let (replica, node_id) = (&scope.node.replica, scope.node.replica.id());
+    scope.wait_until_applied(request.at_least_index).await?;
     let digest = replica.read_view(move |_, state| {
         let applied = state.applied()?;
         let (position, chain_head) = state.chain_head()?;

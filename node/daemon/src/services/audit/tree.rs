@@ -1,12 +1,9 @@
-//! The Merkle tree of the log: checkpoints, signed if the node has the cluster's key, and proofs.
+//! Checkpoints and proofs from the event log's Merkle tree. Checkpoints are signed if the node has the signing key.
 
 use std::io;
 
 use snakepit_evidence::checkpoint::{Checkpoint, origin};
-use snakepit_proto::cluster::{
-    GetCheckpointRequest, GetCheckpointResponse, ProveConsistencyRequest, ProveConsistencyResponse,
-    ProveInclusionRequest, ProveInclusionResponse,
-};
+use snakepit_proto::cluster::*;
 use snakepit_storage::StateStore;
 use snakepit_storage::tree::{Hash, leaf_hash};
 
@@ -70,7 +67,7 @@ pub(crate) async fn consistency(
     .await
 }
 
-/// Read from the tree of the first `size` events, or of all events if `size` is 0. The log must have enough events.
+/// Reads from the tree over the first `size` events, or over all events if `size` is 0. Fails if the log is shorter.
 async fn read<T: Send + 'static>(
     scope: &Scope,
     size: u64,
@@ -99,8 +96,5 @@ async fn read<T: Send + 'static>(
 }
 
 fn bytes(hashes: Vec<Hash>) -> Vec<bytes::Bytes> {
-    hashes
-        .into_iter()
-        .map(|hash| hash.to_vec().into())
-        .collect()
+    hashes.iter().map(|hash| hash.to_vec().into()).collect()
 }

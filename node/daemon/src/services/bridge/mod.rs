@@ -1,5 +1,5 @@
-//! The bridge protocol, with one file per subject. Each handler is named after its call and knows no gRPC, so that
-//! other protocols can call it.
+//! The bridge service, with one file per subject. Handlers are named after their RPCs but don't depend on gRPC, so the
+//! HTTP API and MCP call them too.
 
 mod optimization;
 pub(crate) mod reads;

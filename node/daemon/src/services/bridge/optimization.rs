@@ -3,10 +3,7 @@
 use snakepit_machine::{
     AddDependency, Answer, Body, DEPENDENCY_KINDS, StartOptimization, StopOptimization,
 };
-use snakepit_proto::bridge::{
-    AddDependencyRequest, AddDependencyResponse, StartOptimizationRequest,
-    StartOptimizationResponse, StopOptimizationRequest, StopOptimizationResponse,
-};
+use snakepit_proto::bridge::*;
 use snakepit_proto::times;
 
 use crate::failure::request_id_reused;
@@ -37,7 +34,7 @@ pub(crate) async fn add_dependency(
     Ok((index, response))
 }
 
-/// Default time until the lock expires, in milliseconds.
+/// The default duration of an optimizer's lock.
 const DEFAULT_LEASE_MS: u64 = 30_000;
 
 pub(crate) async fn start_optimization(
@@ -69,8 +66,8 @@ pub(crate) async fn start_optimization(
     Ok((index, response))
 }
 
-/// `success` is false if no optimization had locked the variable. The value is left out if the caller may not read it,
-/// or if it is a list that is too long.
+/// `success` is false if the variable wasn't locked. The value is omitted if the caller may not read it, or if it is a
+/// list that is too long to send.
 pub(crate) async fn stop_optimization(
     scope: Scope,
     request: StopOptimizationRequest,

@@ -1,12 +1,9 @@
 //! Reads, lists and watches variables.
 
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::TryStreamExt as _;
 use prost::Message as _;
 use snakepit_machine::{ID_BYTES_MAX, Reason, Rejection, RowsExt, VariableRow};
-use snakepit_proto::bridge::{
-    BatchGetVariablesRequest, BatchGetVariablesResponse, GetVariableRequest, GetVariableResponse,
-    ListVariablesRequest, ListVariablesResponse, VariableUpdate, WatchVariablesRequest,
-};
+use snakepit_proto::bridge::*;
 use snakepit_storage::StateView;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -63,7 +60,7 @@ pub(crate) async fn get_variables(
     read.await
 }
 
-/// Read all variables from the same view of the state.
+/// Reads all requested variables from one snapshot.
 fn read_batch(
     state: &StateView<'_>,
     request: BatchGetVariablesRequest,
@@ -74,7 +71,7 @@ fn read_batch(
         state: Some(convert::session_state(state, session_id)?),
         ..Default::default()
     };
-    // Each identifier is in the response, also if its variable is not.
+    // Every identifier appears in the response, even if its variable doesn't.
     let identifiers = request.variable_identifiers.iter();
     let identifier_bytes: usize = identifiers.map(|identifier| identifier.len() + 4).sum();
     let mut budget = ResponseBudget::new(view.message_bytes_max.saturating_sub(identifier_bytes));
@@ -86,18 +83,14 @@ fn read_batch(
             response.missing_variables.push(identifier);
             continue;
         };
-        // Long lists leave space for the others to say that they are unsent.
+        // A long list must leave enough of the budget to report the remaining variables as unsent.
         let list_bytes_max = if request.allow_unsent {
             budget.left() / 2
         } else {
             u64::MAX
         };
-        let mut variable = convert::whole_variable(
-            view.readable(session_id, &row)?,
-            state,
-            &row,
-            list_bytes_max,
-        )?;
+        let readable = view.readable(session_id, &row)?;
+        let mut variable = convert::whole_variable(readable, state, &row, list_bytes_max)?;
         if !request.allow_unsent {
             convert::check_sent(&variable, view)?;
         }
@@ -129,7 +122,7 @@ pub(crate) async fn list_variables(
     let session_id = &request.session_id;
     let read = scope.read_session(session_id, move |state, session, view| {
         state.with_view(|state| {
-            let show = |row: VariableRow| {
+            let encode = |row: VariableRow| {
                 let Ok(readable) = view.readable(&session.id, &row) else {
                     return Ok(None);
                 };
@@ -146,9 +139,9 @@ pub(crate) async fn list_variables(
             };
             let found =
                 state.find_variables(&session.id, pages::pattern(&pattern), &request.page_token)?;
-            let shown =
-                found.filter_map(|row| row.map_err(Failure::from).and_then(show).transpose());
-            let (variables, is_full) = pages::fill(shown, size, view)?;
+            let encoded =
+                found.filter_map(|row| row.map_err(Failure::from).and_then(encode).transpose());
+            let (variables, is_full) = pages::fill(encoded, size, view)?;
             let last = variables.last().filter(|_| is_full);
             Ok(ListVariablesResponse {
                 next_page_token: last.map(|last| last.name.clone()).unwrap_or_default(),
@@ -167,12 +160,8 @@ pub(crate) async fn watch_variables(
     let (call, session_id) = (scope.context.call.clone(), request.session_id.clone());
     let (index, started) = watch::watch(scope, request, false).await?;
     let updates = ReceiverStream::new(started.updates).map_ok(|it| it.update.unwrap_or_default());
-    let updates = updates.inspect(move |update| {
-        let variable = update
-            .as_ref()
-            .ok()
-            .and_then(|update| update.variable.as_ref());
-        if let (Some(call), Some(variable)) = (&call, variable) {
+    let updates = updates.inspect_ok(move |update| {
+        if let (Some(call), Some(variable)) = (&call, &update.variable) {
             call.note_read(&session_id, variable);
         }
     });

@@ -1,16 +1,11 @@
-//! Creates, reads, extends and deletes sessions, and answers pings.
+//! Creates, reads, renews and deletes sessions, and answers pings.
 
 use std::collections::BTreeMap;
 
 use snakepit_machine::{
-    Answer, Body, CreateSession, DeleteSession, Rejection, RejectionKind, SessionConfig,
-    SessionRow, SetTtl,
+    Answer, Body, CreateSession, DeleteSession, RejectionKind, SessionConfig, SessionRow, SetTtl,
 };
-use snakepit_proto::bridge::{
-    self, CleanupSessionRequest, CleanupSessionResponse, GetSessionRequest, GetSessionResponse,
-    HeartbeatRequest, HeartbeatResponse, InitializeSessionRequest, InitializeSessionResponse,
-    PingRequest, PingResponse,
-};
+use snakepit_proto::bridge::{self, *};
 use snakepit_proto::times;
 use snakepit_raft::wall_clock_ms;
 use snakepit_storage::StateView;
@@ -22,7 +17,7 @@ use crate::messages::requests::{or_default, unsigned};
 use crate::replica::is_sealed;
 use crate::services::{Reply, Scope};
 
-/// Maximum number of variables in the response for an existing session. `ListVariables` returns all.
+/// The most variables that `InitializeSession` returns for an existing session. `ListVariables` returns them all.
 const INITIAL_VARIABLES_MAX: u64 = 1_000;
 
 pub(crate) async fn initialize_session(
@@ -31,23 +26,23 @@ pub(crate) async fn initialize_session(
 ) -> Reply<InitializeSessionResponse> {
     let (node, context) = (&scope.node, &scope.context);
     let session_id = request.session_id;
-    // Otherwise, a request that is refused later could create a key.
+    // Check access first, so that a request that will be denied can't create a key.
     context.check_session(&session_id)?;
     let config = request.config.unwrap_or_default();
-    // A subject is only valid for a sealed session. Otherwise the request is refused later, and must not create a key.
+    // Only sealed sessions have a subject. Any other request with one is rejected later, and must not create a key.
     if !request.subject.is_empty() && is_sealed(&session_id) {
         node.subjects.subject_key(context, &request.subject).await?;
     }
     let default_ttl_s = node.replica.settings.session.default_ttl_s;
-    let least_ms = if request.ttl_is_minimum {
-        ttl_ms(0, default_ttl_s)?
-    } else {
-        0
+    let requested_ms = ttl_ms(config.ttl_seconds, default_ttl_s)?;
+    let min_ms = match request.ttl_is_minimum {
+        true => ttl_ms(0, default_ttl_s)?,
+        false => 0,
     };
     let body = CreateSession {
         session_id: session_id.clone(),
         metadata: request.metadata,
-        ttl_ms: ttl_ms(config.ttl_seconds, default_ttl_s)?.max(least_ms),
+        ttl_ms: requested_ms.max(min_ms),
         config: session_config(&config)?,
         subject: request.subject,
     };
@@ -63,15 +58,13 @@ pub(crate) async fn initialize_session(
         ..Default::default()
     };
     if !created {
-        // Wait even if the request accepts stale reads: the response says that the session exists.
+        // Wait even if the request allows stale reads, because the response promises that the session exists.
         node.replica.wait_until_applied(context, index).await?;
     }
     let mut tools = node.registered_tools(&session_id).await?;
-    tools.extend(
-        node.cluster_tools()
-            .into_iter()
-            .map(|tool| (tool.name.clone(), tool)),
-    );
+    for tool in node.cluster_tools() {
+        tools.insert(tool.name.clone(), tool);
+    }
     let (count, mut budget) = (tools.len(), ResponseBudget::new(context.message_bytes_max));
     tools.retain(|name, tool| budget.take_entry(name, tool));
     response.tools_left_out = (count - tools.len()) as u64;
@@ -85,7 +78,7 @@ pub(crate) async fn initialize_session(
     Ok((index, response))
 }
 
-/// The first variables that the caller may read, and the number of variables after them.
+/// The first variables that the caller may read, and the number that were left out.
 fn initial_variables(
     state: &StateView<'_>,
     session: &SessionRow,
@@ -93,10 +86,10 @@ fn initial_variables(
     view: &ViewContext,
 ) -> Result<(BTreeMap<String, bridge::Variable>, u64), Failure> {
     let mut variables = BTreeMap::new();
-    for (passed, row) in (0..).zip(state.find_variables(&session.id, "*", "")?) {
+    for (visited, row) in (0..).zip(state.find_variables(&session.id, "*", "")?) {
         let row = row?;
-        let left_out = session.variables.saturating_sub(passed).max(1);
-        if passed == INITIAL_VARIABLES_MAX {
+        let left_out = session.variables.saturating_sub(visited).max(1);
+        if visited == INITIAL_VARIABLES_MAX {
             return Ok((variables, left_out));
         }
         if let Ok(readable) = view.readable(&session.id, &row) {
@@ -110,7 +103,7 @@ fn initial_variables(
     Ok((variables, 0))
 }
 
-/// Default maximum age of cached reads, in seconds, as in Snakepit.
+/// The default maximum age of cached reads, as in Snakepit for Elixir.
 const DEFAULT_CACHE_TTL_S: u64 = 5;
 
 pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionConfig, Failure> {
@@ -136,21 +129,19 @@ pub(crate) async fn get_session(
     scope: Scope,
     request: GetSessionRequest,
 ) -> Reply<GetSessionResponse> {
-    scope
-        .read_rows(&request.session_id, |rows, session, view| {
-            Ok(convert::session(session.clone(), rows, view.now_ms)?)
-        })
-        .await
+    let read = scope.read_rows(&request.session_id, |rows, session, view| {
+        Ok(convert::session(session.clone(), rows, view.now_ms)?)
+    });
+    read.await
 }
 
-/// Extends the session's life, like every other use of it. For an unknown session, `session_valid` is false.
+/// Renews the session's TTL, as any other use does. `session_valid` is false if the session doesn't exist.
 pub(crate) async fn heartbeat(scope: Scope, request: HeartbeatRequest) -> Reply<HeartbeatResponse> {
-    let (index, previous_ms) = match beat(&scope, request).await {
+    let (index, previous_ms) = match renew(&scope, request).await {
         Ok((index, previous_ms)) => (index, Some(previous_ms)),
-        Err(Failure::Rejected(Rejection {
-            kind: RejectionKind::NotFound,
-            ..
-        })) => (scope.node.replica.group.applied_index().get(), None),
+        Err(Failure::Rejected(rejection)) if rejection.kind == RejectionKind::NotFound => {
+            (scope.node.replica.group.applied_index().get(), None)
+        }
         Err(failure) => return Err(failure),
     };
     let response = HeartbeatResponse {
@@ -161,8 +152,8 @@ pub(crate) async fn heartbeat(scope: Scope, request: HeartbeatRequest) -> Reply<
     Ok((index, response))
 }
 
-/// Returns the time to live that the session had before.
-async fn beat(scope: &Scope, request: HeartbeatRequest) -> Reply<u64> {
+/// Renews a session, and changes its TTL if the request has one. Returns the previous TTL.
+async fn renew(scope: &Scope, request: HeartbeatRequest) -> Reply<u64> {
     let (session_id, ttl_ms) = (request.session_id, ttl_ms(request.ttl_seconds, 0)?);
     let read = scope.read_rows(&session_id, |_, session, _| Ok(session.ttl_ms));
     let (index, current_ms) = read.await?;
@@ -186,7 +177,7 @@ pub(crate) async fn cleanup_session(
     else {
         return Err(request_id_reused());
     };
-    // The session itself counts too. 0 if it did not exist.
+    // The session itself counts as a resource.
     let resources = if existed { resources + 1 } else { 0 };
     let response = CleanupSessionResponse {
         success: true,

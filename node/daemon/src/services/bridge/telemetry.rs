@@ -1,4 +1,4 @@
-//! Streams telemetry events, filtered by the control messages of the reader.
+//! Streams telemetry events, filtered by the client's control messages.
 
 use futures_util::{Stream, StreamExt as _, stream};
 use snakepit_machine::glob;
@@ -10,24 +10,20 @@ use crate::failure::{Failure, check_length};
 use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope};
 
-/// Streams new events of this node and its workers, as the control messages of the client select them. A client that
-/// reads too slowly misses the oldest ones. `E` is an error of the connection, which does not end the stream.
+/// Streams new events from this node and its workers. A client that reads too slowly misses the oldest ones. `E` is a
+/// transport error on the control stream, which doesn't end the event stream.
 pub(crate) async fn stream_telemetry<E: Send + 'static>(
     scope: Scope,
     controls: impl Stream<Item = Result<TelemetryControl, E>> + Send + Unpin + 'static,
 ) -> Reply<ResponseStream<TelemetryEvent>> {
-    // `scope` is held because an open stream counts as a request that is being served.
-    let reader_state = (
-        scope,
-        controls.fuse(),
-        Filter::default(),
-        events::subscribe(),
-    );
+    // Holding `scope` makes the open stream count as a request in flight.
+    let (filter, events) = (Filter::default(), events::subscribe());
+    let reader_state = (scope, controls.fuse(), filter, events);
     let responses = stream::unfold(Some(reader_state), |reader_state| async {
         let (scope, mut controls, mut filter, mut events) = reader_state?;
         let result = loop {
             tokio::select! {
-                // A control message applies to all events after it.
+                // A control message must apply to every event that follows it.
                 biased;
                 Some(control) = controls.next() => {
                     if let Err(failure) = control.map_or(Ok(()), |control| filter.apply(control)) {
@@ -60,28 +56,24 @@ fn stopping() -> Failure {
     )
 }
 
-/// Maximum number of patterns in a control message, and of patterns with their own rate.
+/// The most patterns in a control message, and the most that can have their own sampling rate.
 const PATTERNS_MAX: usize = 256;
-/// Maximum length of a pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 256;
 
-/// Selects events. A new filter selects all.
+/// Selects events. The default filter selects all of them.
 #[derive(Clone, Debug, Default)]
 struct Filter {
     disabled: bool,
-    /// If there is none, all events are allowed.
+    /// If empty, all events are allowed.
     allow: Vec<String>,
     deny: Vec<String>,
-    /// Fraction of the events to send, by pattern. The last pattern that matches applies.
+    /// The fraction of events to send, by pattern. The last matching pattern wins.
     rates: Vec<(String, f64)>,
 }
 
 impl Filter {
-    /// Apply a control message. `filter` replaces the earlier patterns, `sampling` adds rates to the earlier ones.
-    ///
-    /// # Errors
-    ///
-    /// A pattern or a rate exceeds its limit. Then the filter does not change.
+    /// Applies a control message: `filter` replaces the patterns, while `sampling` adds to the rates. If a pattern or
+    /// rate is out of bounds, this fails and changes nothing.
     fn apply(&mut self, control: TelemetryControl) -> Result<(), Failure> {
         match control.control {
             None => {}
@@ -105,7 +97,7 @@ impl Filter {
         }
         let mut rates = Vec::new();
         if patterns.is_empty() {
-            // A rate for all events also replaces those for single events.
+            // A rate for all events also replaces the rates for specific ones.
             patterns.push("*".to_owned());
         } else {
             rates.clone_from(&self.rates);
@@ -113,12 +105,12 @@ impl Filter {
         rates.retain(|(pattern, _)| !patterns.contains(pattern));
         check(&patterns)?;
         rates.extend(patterns.into_iter().map(|pattern| (pattern, rate)));
-        check_number(rates.len())?;
+        check_count(rates.len())?;
         self.rates = rates;
         Ok(())
     }
 
-    /// Whether to send an event. Events with a rate between 0 and 1 are selected at random.
+    /// Whether to send an event. Events with a rate between 0 and 1 are sampled at random.
     fn selects(&self, event: &TelemetryEvent) -> bool {
         let rate = self.rate_of(&event.event_parts.join("."));
         rate >= 1.0 || (rate > 0.0 && rand::random::<f64>() < rate)
@@ -136,19 +128,19 @@ impl Filter {
     }
 }
 
-/// In Snakepit for Elixir, the names of events begin with `snakepit`.
+/// Ignores the prefix `snakepit.`, which event names have in Snakepit for Elixir.
 fn matches(pattern: &str, event: &str) -> bool {
     let short = |name| str::strip_prefix(name, "snakepit.").unwrap_or(name);
     glob::matches(short(pattern), short(event))
 }
 
 fn check(patterns: &[String]) -> Result<(), Failure> {
-    check_number(patterns.len())?;
+    check_count(patterns.len())?;
     let check = |pattern: &String| check_length("a pattern", pattern, PATTERN_BYTES_MAX);
     patterns.iter().try_for_each(check)
 }
 
-fn check_number(patterns: usize) -> Result<(), Failure> {
+fn check_count(patterns: usize) -> Result<(), Failure> {
     if patterns <= PATTERNS_MAX {
         return Ok(());
     }
@@ -209,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_the_events_is_selected_at_random() {
+    fn events_are_sampled_at_random() {
         let mut filter = Filter::default();
         apply(&mut filter, sampling(0.5, &[])).unwrap();
         let event = TelemetryEvent::default();

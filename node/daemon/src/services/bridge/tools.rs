@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt as _;
 use prost::Message as _;
-use snakepit_machine::{Answer, Body, RegisterTools, RejectionKind};
+use snakepit_machine::RejectionKind::{AlreadyExists, NotFound};
+use snakepit_machine::{Answer, Body, RegisterTools};
 use snakepit_pool::CallErrorKind;
-use snakepit_proto::bridge::{
-    ExecuteElixirToolRequest, ExecuteElixirToolResponse, ExecuteToolRequest, ExecuteToolResponse,
-    GetExposedElixirToolsRequest, GetExposedElixirToolsResponse, RegisterToolsRequest,
-    RegisterToolsResponse, ToolChunk, ToolRegistration, ToolSpec,
-};
+use snakepit_proto::bridge::*;
 
 use crate::calls::CallStream;
 use crate::failure::{Failure, request_id_reused};
@@ -48,7 +45,8 @@ pub(crate) async fn execute_streaming_tool(
     Ok((0, chunks))
 }
 
-/// Runs a tool of any pool of the cluster. As in Snakepit, the response reports an unknown tool. It is not an error.
+/// Runs a tool from any pool in the cluster. As in Snakepit for Elixir, an unknown tool is reported in the response
+/// rather than as an error.
 pub(crate) async fn execute_elixir_tool(
     scope: Scope,
     request: ExecuteElixirToolRequest,
@@ -73,34 +71,30 @@ pub(crate) async fn execute_elixir_tool(
     Ok((0, response))
 }
 
-/// Lists the tools that other tools can call: those of all pools of the cluster. If the request names a session, it
-/// must exist.
+/// Lists the tools that other tools can call, which are those of every pool in the cluster. If the request names a
+/// session, it must exist.
 pub(crate) async fn get_exposed_elixir_tools(
     scope: Scope,
     request: GetExposedElixirToolsRequest,
 ) -> Reply<GetExposedElixirToolsResponse> {
     if !request.session_id.is_empty() {
-        scope
-            .read_rows(&request.session_id, |_, _, _| Ok(()))
-            .await?;
+        scope.require_session(&request.session_id).await?;
     }
     let mut tools = scope.node.cluster_tools();
     let tools_left_out = ResponseBudget::new(scope.context.message_bytes_max).shorten(&mut tools);
-    Ok((
-        0,
-        GetExposedElixirToolsResponse {
-            tools,
-            tools_left_out,
-        },
-    ))
+    let response = GetExposedElixirToolsResponse {
+        tools,
+        tools_left_out,
+    };
+    Ok((0, response))
 }
 
-/// Limits for the metadata of one tool, as in Snakepit.
+/// Limits on a tool's metadata, as in Snakepit for Elixir.
 const METADATA_ENTRIES_MAX: usize = 32;
 const METADATA_BYTES_MAX: usize = 4_096;
 
-/// As in Snakepit, the response reports an unknown session and a name that another worker has registered. They are not
-/// errors.
+/// As in Snakepit for Elixir, an unknown session or a name that another worker has taken is reported in the response
+/// rather than as an error.
 pub(crate) async fn register_tools(
     scope: Scope,
     request: RegisterToolsRequest,
@@ -135,12 +129,7 @@ pub(crate) async fn register_tools(
             Ok((index, response))
         }
         Ok(_) => Err(request_id_reused()),
-        Err(Failure::Rejected(rejection))
-            if matches!(
-                rejection.kind,
-                RejectionKind::NotFound | RejectionKind::AlreadyExists
-            ) =>
-        {
+        Err(Failure::Rejected(rejection)) if matches!(rejection.kind, NotFound | AlreadyExists) => {
             Ok((0, refused(rejection.message)))
         }
         Err(failure) => Err(failure),
@@ -160,10 +149,8 @@ fn spec(registration: ToolRegistration) -> ToolSpec {
 
 fn check_metadata(registration: &ToolRegistration) -> Result<(), Failure> {
     let metadata = &registration.metadata;
-    let bytes: usize = metadata
-        .iter()
-        .map(|(key, value)| key.len() + value.len())
-        .sum();
+    let sizes = metadata.iter().map(|(key, value)| key.len() + value.len());
+    let bytes: usize = sizes.sum();
     if metadata.len() <= METADATA_ENTRIES_MAX && bytes <= METADATA_BYTES_MAX {
         return Ok(());
     }

@@ -1,15 +1,12 @@
-//! Lists the earlier versions of a variable, and rolls back to one.
+//! Lists a variable's versions, and rolls back to one of them.
 
 use snakepit_machine::access::Action;
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Commit, ListChange, ListItems, Payload, Reason, Rejection,
-    RejectionKind, RollbackVariable, SeenVariable, Value, VariableChange, VariableRow, stored,
+    Answer, Body, Commit, Payload, Reason, Rejection, RejectionKind, RollbackVariable,
+    SeenVariable, Value, VariableRow, stored,
 };
-use snakepit_proto::bridge::{
-    self, ChangeCause, GetVariableHistoryRequest, GetVariableHistoryResponse,
-    RollbackVariableRequest, RollbackVariableResponse, VariableHistoryEntry,
-};
+use snakepit_proto::bridge::{self, *};
 use snakepit_proto::times;
 use snakepit_raft::ProposeError;
 use snakepit_storage::StateStore;
@@ -25,9 +22,9 @@ use crate::messages::requests::{expected_version, unsigned};
 use crate::replica::last_rules::LastRules;
 use crate::replica::versions;
 use crate::replica::versions::Version;
-use crate::services::{Reply, Scope};
+use crate::services::{Reply, Scope, list_commit};
 
-/// Default number of versions per page.
+/// The default number of versions per page.
 const PAGE_SIZE: usize = 100;
 
 pub(crate) async fn get_variable_history(
@@ -69,7 +66,7 @@ fn history_entry(
     version: Version,
     readable: Readable<'_>,
 ) -> Result<VariableHistoryEntry, Failure> {
-    let shown = version.encode_value(readable)?;
+    let encoded = version.encode_value(readable)?;
     let cause = ChangeCause::from(&version.event);
     let list_step = convert::list_step(&version.event.payload);
     let (update_type, rolled_back_to, metadata) = match version.event.payload {
@@ -83,16 +80,16 @@ fn history_entry(
         }) => ("rollback", convert::version(target_version), metadata),
         Payload::VariableSet(stored::VariableSet { metadata, .. }) => ("value_change", 0, metadata),
         Payload::ListChanged(_) => ("list_change", 0, Default::default()),
-        // The history has no other events.
+        // A history contains no other kinds of event.
         _ => ("", 0, Default::default()),
     };
     Ok(VariableHistoryEntry {
         version: convert::version(version.number),
-        value: Some(shown.any),
+        value: Some(encoded.any),
         timestamp: Some(times::timestamp(version.event.time_ms)),
         changed_by: cause.principal.clone(),
         metadata,
-        binary_value: shown.payload.into(),
+        binary_value: encoded.payload.into(),
         update_type: update_type.to_owned(),
         rolled_back_to,
         position: version.event.position,
@@ -101,17 +98,17 @@ fn history_entry(
     })
 }
 
-/// What each version adds to the size of the changes since the target, in bytes. This limits the events that are read.
-const VERSION_BYTES: u64 = 64;
+/// The overhead charged for each version after the target, which bounds the number of events that a rollback reads.
+const VERSION_OVERHEAD_BYTES: u64 = 64;
 
-/// How an earlier version is restored.
+/// How to restore an earlier version.
 enum Restore {
     Value(Value),
-    /// It is a list that is too long for one value, so the end of the current list is replaced.
-    ListEnd(ListChange),
+    /// The target is a list that is too large for one value, so only the tail of the current list is replaced.
+    ListTail(Box<Commit>),
 }
 
-/// Reads the old value on this node and sends it with the command. This is safe because a version never changes.
+/// Reads the old value locally and puts it into the command. This is safe because versions are immutable.
 pub(crate) async fn rollback_variable(
     scope: Scope,
     request: RollbackVariableRequest,
@@ -130,7 +127,7 @@ pub(crate) async fn rollback_variable(
     };
     let answer = match replica.stored_answer(context, &session_id).await? {
         Some(answer) => {
-            // The response has a value, so the session must still be readable.
+            // The response contains a value, so the caller must still have access to the session.
             scope.read_session(&session_id, |_, _, _| Ok(())).await?;
             answer
         }
@@ -140,7 +137,7 @@ pub(crate) async fn rollback_variable(
             let read = scope.read_session(&session_id, move |state, session, view| {
                 let row = readable::find(&state.rows(), &session.id, &identifier)?;
                 view.check(Action::Write, &row)?;
-                let reader = Reader {
+                let reader = VersionReader {
                     state,
                     session_id: &session.id,
                     row: &row,
@@ -167,14 +164,14 @@ pub(crate) async fn rollback_variable(
                     expected_version,
                     metadata: request.metadata,
                 }),
-                Restore::ListEnd(_) if !request.metadata.is_empty() => {
+                Restore::ListTail(_) if !request.metadata.is_empty() => {
                     return Err(Failure::Invalid(format!(
                         "version {target_version} of {} is a list above value_bytes_max, whose rollback cannot add metadata; hint: omit the metadata",
                         seen.name
                     )));
                 }
-                Restore::ListEnd(change) => {
-                    Body::Commit(list_commit(&session_id, seen, expected_version, change)?)
+                Restore::ListTail(commit) => {
+                    Body::Commit(if_unchanged(*commit, seen, expected_version)?)
                 }
             };
             scope.propose(body).await?
@@ -186,24 +183,23 @@ pub(crate) async fn rollback_variable(
     let read = replica.read_blocking(move |state| {
         restored_variable(state, &new_version(state, &session_id, &answer)?, &view)
     });
-    let variable = read.await?;
     let response = RollbackVariableResponse {
         success: true,
-        variable: Some(variable),
+        variable: Some(read.await?),
         ..Default::default()
     };
     Ok((index, response))
 }
 
 /// Reads the earlier versions of a variable.
-struct Reader<'a> {
+struct VersionReader<'a> {
     state: &'a StateStore,
     session_id: &'a str,
     row: &'a VariableRow,
     decryptor: &'a Decryptor,
 }
 
-impl Reader<'_> {
+impl VersionReader<'_> {
     fn restore(
         &self,
         target_version: u64,
@@ -224,7 +220,7 @@ impl Reader<'_> {
         if let Some(items) = self.items(end, value_bytes_max)? {
             return Ok(Restore::Value(Value::List(readable::join_items(&items))));
         }
-        // Without a change of at least one item, there would be no new version.
+        // Change at least one item, or there would be no new version.
         let kept = self.unchanged_items(target_version, change_bytes_max)?;
         let length = row.value.list_span().map_or(u64::MAX, |span| span.length());
         let kept = kept.min(length.saturating_sub(1)).min(end.remaining);
@@ -237,30 +233,19 @@ impl Reader<'_> {
             .because(Reason::TooLarge)
             .with_limit("change_bytes_max")
         })?;
-        Ok(Restore::ListEnd(ListChange {
-            remove_last: length - kept,
-            items: Ok(ListItems {
-                json,
-                sealed: Vec::new(),
-            }),
-            expected_length: None,
-            return_removed: false,
-            opened: None,
-        }))
+        let commit = list_commit(self.session_id, &row.name, length - kept, json);
+        Ok(Restore::ListTail(Box::new(commit)))
     }
 
-    /// The decrypted items before a cursor. `None` if they have more than `bytes_max` bytes.
+    /// The decrypted items before a cursor, or `None` if they exceed `bytes_max`.
     fn items(&self, end: ListCursor, bytes_max: u64) -> Result<Option<Vec<String>>, Failure> {
         let items = self.state.list_items(end, bytes_max)?;
-        let open = |items| {
-            self.decryptor
-                .open_items(self.session_id, &self.row.name, items)
-        };
-        items.map(open).transpose()
+        let decrypt = |items| (self.decryptor).open_items(self.session_id, &self.row.name, items);
+        items.map(decrypt).transpose()
     }
 
-    /// The number of items at the start of the list that no version after the target has touched. 0 if these versions
-    /// have added more than one commit may remove, because removing all items costs nothing.
+    /// The length of the list's prefix that no version after the target has touched. Returns 0 if those versions added
+    /// more than one commit may remove, because clearing a whole list is free.
     fn unchanged_items(&self, target_version: u64, bytes_max: u64) -> Result<u64, Failure> {
         let (mut unchanged, mut bytes) = (u64::MAX, 0);
         let mut version = Some(Version::read(self.state, self.row.position())?);
@@ -269,7 +254,7 @@ impl Reader<'_> {
                 return Ok(0);
             };
             let added = versions::new_items(change);
-            bytes += added.bytes() + VERSION_BYTES;
+            bytes += added.bytes() + VERSION_OVERHEAD_BYTES;
             if change.dropped > 0 || bytes > bytes_max {
                 return Ok(0);
             }
@@ -280,12 +265,11 @@ impl Reader<'_> {
     }
 }
 
-/// The commit that changes a list, unless somebody else has changed it since it was read.
-fn list_commit(
-    session_id: &str,
+/// Makes a commit conditional on its list still being at the version that was read.
+fn if_unchanged(
+    mut commit: Commit,
     seen: SeenVariable,
     expected_version: u64,
-    change: ListChange,
 ) -> Result<Commit, Rejection> {
     if expected_version != 0 && expected_version != seen.version {
         let message = format!(
@@ -294,20 +278,11 @@ fn list_commit(
         );
         return Err(Rejection::new(RejectionKind::Conflict, message));
     }
-    Ok(Commit {
-        session_id: session_id.to_owned(),
-        changes: vec![VariableChange {
-            name: seen.name.clone(),
-            action: ChangeAction::List(change),
-            rules_position: 0,
-            written_at: String::new(),
-        }],
-        seen: vec![seen],
-        ..Commit::default()
-    })
+    commit.seen.push(seen);
+    Ok(commit)
 }
 
-/// The version that a rollback has made.
+/// The version that a rollback created.
 fn new_version(state: &StateStore, session_id: &str, answer: &Answer) -> Result<Version, Failure> {
     match answer {
         Answer::VariableRolledBack { position, .. } => Ok(Version::read(state, *position)?),
@@ -326,8 +301,8 @@ fn new_version(state: &StateStore, session_id: &str, answer: &Answer) -> Result<
     }
 }
 
-/// The variable after the rollback, from its event. A repeated request gets the same response, even if the variable has
-/// changed since. It has no value if the caller may not read it.
+/// The variable as of the rollback's event, so that a retry gets the same response even if the variable has changed
+/// since. The value is omitted if the caller may not read it.
 fn restored_variable(
     state: &StateStore,
     version: &Version,

@@ -2,14 +2,10 @@
 
 use snakepit_machine::types::{self, ANY};
 use snakepit_machine::{
-    Answer, Body, COMMITS_SINCE, DeleteVariable, ImportPart, ImportedVariable, RegisterVariable,
-    Rejection, RejectionKind, RowsExt as _, SetVariable, SetVariables, variable_number,
+    Answer, Body, DeleteVariable, ImportPart, ImportedVariable, RegisterVariable, Rejection,
+    RejectionKind, RowsExt as _, SetVariable, SetVariables, variable_number,
 };
-use snakepit_proto::bridge::{
-    BatchSetVariablesRequest, BatchSetVariablesResponse, DeleteVariableRequest,
-    DeleteVariableResponse, ErrorDetails, RegisterVariableRequest, RegisterVariableResponse,
-    SetVariableRequest, SetVariableResponse,
-};
+use snakepit_proto::bridge::*;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, request_id_reused};
@@ -22,19 +18,11 @@ async fn register_command(
     scope: &Scope,
     request: RegisterVariableRequest,
 ) -> Result<RegisterVariable, Failure> {
-    // Check the type first: for an unknown type, this error is clearer than one about the value.
+    // Check the type first: if it is unknown, that error is clearer than one about the value.
     types::by_name(&request.r#type)?;
-    let type_name = free_type(
-        scope,
-        &request.session_id,
-        request.r#type,
-        request.free_type,
-    );
-    let type_name = type_name.await?;
-    let value = decode_value(
-        request.initial_value.as_ref(),
-        &request.initial_binary_value,
-    )?;
+    let type_name = resolve_type(scope, &request).await?;
+    let payload = &request.initial_binary_value;
+    let value = decode_value(request.initial_value.as_ref(), payload)?;
     Ok(RegisterVariable {
         session_id: request.session_id,
         name: request.name,
@@ -68,7 +56,8 @@ pub(crate) async fn register_variable(
     Ok((index, response))
 }
 
-/// Like [`register_variable`], but an existing variable is a conflict. The response has no id if the new variable is already gone.
+/// Like [`register_variable`], but fails with a conflict if the variable exists. The response has no id if the new
+/// variable has already been deleted.
 pub(crate) async fn create_variable(
     scope: Scope,
     request: RegisterVariableRequest,
@@ -83,7 +72,7 @@ pub(crate) async fn create_variable(
         access_json: body.access_json,
         depends_on: Default::default(),
     };
-    // Only this command registers a variable with its rules and never replaces one.
+    // `ImportPart` is the only command that registers a variable with its rules and never replaces one.
     let part = ImportPart {
         session_id: session_id.clone(),
         variables: [(name.clone(), variable)].into(),
@@ -106,7 +95,7 @@ pub(crate) async fn create_variable(
     Ok((index, response))
 }
 
-/// The id of a variable, if this request has created it.
+/// The id of a variable, if this request created it.
 async fn created_id(scope: &Scope, index: u64, session_id: String, name: String) -> Option<String> {
     let (replica, context) = (&scope.node.replica, &scope.context);
     replica.wait_until_applied(context, index).await.ok()?;
@@ -116,36 +105,23 @@ async fn created_id(scope: &Scope, index: u64, session_id: String, name: String)
         let creation = event_at(state, variable_number(&row.id)?).ok()?;
         (creation.cause.request_id == request_id).then(|| row.id.clone())
     };
-    replica
-        .read_blocking(move |state| Ok(find(state)))
-        .await
-        .ok()?
+    let read = replica.read_blocking(move |state| Ok(find(state)));
+    read.await.ok()?
 }
 
-/// The type for a variable that accepts every value, or its fixed type. Until all nodes know free variables, new ones get
-/// the type of their value.
-async fn free_type(
-    scope: &Scope,
-    session_id: &str,
-    type_name: String,
-    is_free: bool,
-) -> Result<String, Failure> {
-    if !is_free && type_name != ANY {
-        return Ok(type_name);
-    }
-    let replica = &scope.node.replica;
-    if replica
-        .supports(&scope.context, session_id, COMMITS_SINCE)
-        .await
-    {
+/// The type to register: `any` for a variable that accepts every value, otherwise the requested one. Until all nodes
+/// support `any`, such variables get the type of their initial value.
+async fn resolve_type(scope: &Scope, request: &RegisterVariableRequest) -> Result<String, Failure> {
+    let is_any = request.r#type == ANY;
+    if (request.free_type || is_any) && scope.supports_any_type(&request.session_id).await {
         return Ok(ANY.to_owned());
     }
-    match type_name.as_str() {
-        ANY => Err(Failure::Refused(
+    if is_any {
+        return Err(Failure::Refused(
             "not all nodes support the type any; hint: finish the upgrade of all nodes, or use another type".into(),
-        )),
-        _ => Ok(type_name),
+        ));
     }
+    Ok(request.r#type.clone())
 }
 
 pub(crate) async fn set_variable(
@@ -221,7 +197,7 @@ pub(crate) async fn set_variables(
     let context = &scope.context;
     context.report_writes(|name| versions.get(name).copied());
     let mut response = BatchSetVariablesResponse {
-        // False only if updates were refused and none was applied.
+        // False only if some updates were rejected and none was applied.
         success: refused.is_empty() || !versions.is_empty(),
         ..Default::default()
     };
@@ -245,7 +221,7 @@ pub(crate) async fn set_variables(
     Ok((index, response))
 }
 
-/// If the request was repeated, only the kind of each rejection is stored.
+/// Rebuilds the message of a rejection from a retried request, for which only the kind is stored.
 fn restored_rejection(identifier: &str, rejection: Rejection) -> Rejection {
     match rejection.kind {
         _ if !rejection.message.is_empty() => rejection,

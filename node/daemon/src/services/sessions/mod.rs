@@ -1,4 +1,4 @@
-//! Calls on sessions that the bridge protocol lacks, with one file or folder per subject.
+//! The `Sessions` service: session operations that the bridge protocol lacks, with one file or folder per subject.
 
 pub(crate) mod export_session;
 pub(crate) mod import_session;

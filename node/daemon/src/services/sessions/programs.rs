@@ -1,12 +1,11 @@
+//! Stores, reads, lists and deletes programs. A program belongs to a session, or is global if the session id is empty.
+
 use std::sync::Arc;
 
 use snakepit_machine::{
     Answer, Body, DeleteProgram, Lifetime as _, ProgramRow, PutProgram, Rejection, RowsExt,
 };
-use snakepit_proto::session::{
-    DeleteProgramRequest, DeleteProgramResponse, GetProgramRequest, GetProgramResponse,
-    ListProgramsRequest, ListProgramsResponse, PutProgramRequest, PutProgramResponse,
-};
+use snakepit_proto::session::*;
 use snakepit_storage::StateStore;
 
 use crate::failure::{Failure, request_id_reused};
@@ -16,11 +15,11 @@ use crate::messages::pages::{PAGE_SIZE_MAX, page_size};
 use crate::messages::requests::{decode_value, expected_version, or_default};
 use crate::services::{Reply, Scope};
 
-/// Default time until a global program expires after its last change, in seconds, as in Snakepit.
+/// The default TTL of a global program, counted from its last change, as in Snakepit for Elixir.
 const DEFAULT_TTL_S: u64 = 3_600;
 
 pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutProgramResponse> {
-    check_change(&scope, &request.session_id)?;
+    check_may_write(&scope, &request.session_id)?;
     let value = decode_value(request.value.as_ref(), &request.binary_value)?;
     let ttl_ms = match request.ttl_seconds {
         0 if !request.session_id.is_empty() => 0,
@@ -52,10 +51,13 @@ pub(crate) async fn get(scope: Scope, request: GetProgramRequest) -> Reply<GetPr
             Some(row) if rows.is_alive(&*row, view.now_ms)? => Arc::unwrap_or_clone(row),
             _ => return Err(Rejection::no_program(&program_id).into()),
         };
-        let program = convert::program(&session_id, row, rows.outage_end_ms()?, view)?;
-        Ok(GetProgramResponse {
-            program: Some(program),
-        })
+        let program = Some(convert::program(
+            &session_id,
+            row,
+            rows.outage_end_ms()?,
+            view,
+        )?);
+        Ok(GetProgramResponse { program })
     });
     read.await
 }
@@ -68,12 +70,10 @@ pub(crate) async fn list(
     let (session_id, pattern) = (request.session_id.clone(), request.pattern);
     let read = read(&scope, &request.session_id, move |state, view| {
         let outage_end_ms = state.rows().outage_end_ms()?;
-        let show = |row: ProgramRow| {
+        let encode = |row: ProgramRow| {
             let bytes = row.value.size_bytes();
-            Ok((
-                convert::program(&session_id, row, outage_end_ms, view)?,
-                bytes,
-            ))
+            let program = convert::program(&session_id, row, outage_end_ms, view)?;
+            Ok((program, bytes))
         };
         let (programs, is_full) = state.with_view(|state| {
             let found =
@@ -81,7 +81,7 @@ pub(crate) async fn list(
             let alive = found.filter(
                 |row| !matches!(row, Ok(row) if row.deadline_ms(outage_end_ms) <= view.now_ms),
             );
-            pages::fill(alive.map(|row| show(row?)), size, view)
+            pages::fill(alive.map(|row| encode(row?)), size, view)
         })?;
         let last = programs.last().filter(|_| is_full);
         Ok(ListProgramsResponse {
@@ -96,7 +96,7 @@ pub(crate) async fn delete(
     scope: Scope,
     request: DeleteProgramRequest,
 ) -> Reply<DeleteProgramResponse> {
-    check_change(&scope, &request.session_id)?;
+    check_may_write(&scope, &request.session_id)?;
     let body = DeleteProgram {
         session_id: request.session_id,
         program_id: request.program_id,
@@ -105,9 +105,9 @@ pub(crate) async fn delete(
     Ok((index, DeleteProgramResponse { existed }))
 }
 
-/// A user who may use only some sessions can read global programs, but not change them. A tool has the rights of its
-/// caller.
-fn check_change(scope: &Scope, session_id: &str) -> Result<(), Failure> {
+/// A user who is restricted to some sessions may read global programs, but not change them. A tool has its caller's
+/// permissions.
+fn check_may_write(scope: &Scope, session_id: &str) -> Result<(), Failure> {
     if !session_id.is_empty() {
         return Ok(());
     }
@@ -116,13 +116,8 @@ fn check_change(scope: &Scope, session_id: &str) -> Result<(), Failure> {
         (Some(call), _) if call.principal.verified => {
             let name = call.principal.name.split('/').next().unwrap_or_default();
             let users = scope.node.replica.state.rows().users()?;
-            (
-                name,
-                users
-                    .get(name)
-                    .map(|user| user.sessions.clone())
-                    .unwrap_or_default(),
-            )
+            let sessions = users.get(name).map(|user| user.sessions.clone());
+            (name, sessions.unwrap_or_default())
         }
         (_, Some(user)) => (user.name.as_str(), user.sessions.clone()),
         _ => return Ok(()),
@@ -136,7 +131,7 @@ fn check_change(scope: &Scope, session_id: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Read programs of a session, which must exist, or global programs if the session id is empty.
+/// Reads the programs of a session, which must exist, or the global programs if `session_id` is empty.
 async fn read<T: Send + 'static>(
     scope: &Scope,
     session_id: &str,
@@ -146,9 +141,5 @@ async fn read<T: Send + 'static>(
         let read = scope.read_session(session_id, |state, _, view| read(state, view));
         return read.await;
     }
-    let replica = &scope.node.replica;
-    let barrier = replica.barrier(&scope.context).await?;
-    let view = scope.context.view(barrier.time_ms);
-    let result = replica.read_blocking(move |state| read(state, &view));
-    Ok((barrier.index, result.await?))
+    scope.read_store(read).await
 }

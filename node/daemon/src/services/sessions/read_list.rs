@@ -1,4 +1,4 @@
-//! Reads a part of a list, of any size. Items that the list still has come from the rows, and others from the events.
+//! Reads one page of a list of any size. Items that are still in the list come from its rows, and the rest from events.
 
 use std::io;
 
@@ -16,12 +16,12 @@ use crate::replica::last_rules::LastRules;
 use crate::replica::versions::Version;
 use crate::services::{Reply, Scope};
 
-/// Maximum size of the type and the lengths around an item in a response, in bytes.
-const ITEM_BYTES: u64 = 56;
+/// An upper bound on the encoding overhead of one item in a response.
+const ITEM_OVERHEAD_BYTES: u64 = 56;
 
 pub(crate) async fn read_list(scope: Scope, request: ReadListRequest) -> Reply<ReadListResponse> {
     scope.context.check_session(&request.session_id)?;
-    let token = Token::parse(&request.page_token)?;
+    let token = PageToken::parse(&request.page_token)?;
     let position = token.map_or(request.at_position, |token| token.version_position);
     if position > 0 && !request.newest_first {
         let message =
@@ -30,44 +30,40 @@ pub(crate) async fn read_list(scope: Scope, request: ReadListRequest) -> Reply<R
     }
     let session_id = request.session_id.clone();
     let read = move |state: &StateStore, view: &ViewContext| {
-        let reader = Reader::new(&request, token, view);
-        match state.with_view(|rows| reader.current(state, rows, position))? {
+        let reader = ListReader::new(&request, token, view);
+        match state.with_view(|rows| reader.read_rows(state, rows, position))? {
             Some(response) => Ok(response),
-            None => reader.earlier(state, position),
+            None => reader.read_events(state, position),
         }
     };
     if position == 0 {
-        return scope
-            .read_session(&session_id, move |state, _, view| read(state, view))
-            .await;
+        let read = scope.read_session(&session_id, move |state, _, view| read(state, view));
+        return read.await;
     }
-    // The session may have ended since. A watch still has updates from before its end.
+    // The session may have ended since: a watch can still be delivering updates from before that.
     let (replica, context) = (&scope.node.replica, &scope.context);
     let barrier = replica.barrier(context).await?;
-    scope
-        .node
-        .subjects
-        .copy_past_keys(context, &session_id)
-        .await?;
+    let subjects = &scope.node.subjects;
+    subjects.copy_past_keys(context, &session_id).await?;
     let view = context.view(barrier.time_ms);
     let response = replica.read_blocking(move |state| read(state, &view));
     Ok((barrier.index, response.await?))
 }
 
-/// Where the next part begins.
+/// Where the next page starts.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Token {
-    /// Position of the event that has made the version.
+struct PageToken {
+    /// The position of the event that created the version.
     version_position: u64,
     cursor: ListCursor,
 }
 
-impl Token {
+impl PageToken {
     fn parse(text: &str) -> Result<Option<Self>, Failure> {
         if text.is_empty() {
             return Ok(None);
         }
-        let numbers: Option<Vec<u64>> = text.splitn(4, '.').map(|part| part.parse().ok()).collect();
+        let numbers: Option<Vec<u64>> = text.splitn(4, '.').map(|page| page.parse().ok()).collect();
         match numbers.as_deref() {
             Some(&[version_position @ 1..=u64::MAX, position, skip, remaining]) => Ok(Some(Self {
                 version_position,
@@ -77,7 +73,7 @@ impl Token {
                     remaining,
                 },
             })),
-            _ => Err(wrong_token()),
+            _ => Err(invalid_token()),
         }
     }
 
@@ -94,48 +90,49 @@ impl Token {
     }
 }
 
-fn wrong_token() -> Failure {
+fn invalid_token() -> Failure {
     Failure::Invalid(
         "page_token does not belong to this list; hint: send next_page_token from the previous page"
             .into(),
     )
 }
 
-struct Reader<'a> {
+struct ListReader<'a> {
     request: &'a ReadListRequest,
-    token: Option<Token>,
+    token: Option<PageToken>,
     view: &'a ViewContext,
-    /// Maximum number of items, and the size after which a part ends.
+    /// The limits on a page's item count and size.
     limit: u64,
     bytes_max: u64,
 }
 
-impl<'a> Reader<'a> {
-    fn new(request: &'a ReadListRequest, token: Option<Token>, view: &'a ViewContext) -> Self {
+impl<'a> ListReader<'a> {
+    fn new(request: &'a ReadListRequest, token: Option<PageToken>, view: &'a ViewContext) -> Self {
         let limit = match request.limit {
             0 => PAGE_SIZE_MAX as u64,
             limit => limit,
         };
-        // The last item can be as large as a value. Texts and the fields around them share the rest.
+        // The last item can be as large as any value. The other items and their overhead split the remaining space.
         let share = (view.message_bytes_max as u64).saturating_sub(view.value_bytes_max) / 2;
         Self {
             request,
             token,
             view,
-            limit: limit.min(share / ITEM_BYTES).max(1),
+            limit: limit.min(share / ITEM_OVERHEAD_BYTES).max(1),
             bytes_max: PAGE_BYTES.min(2 * view.value_bytes_max).min(share).max(1),
         }
     }
 
-    /// Where this part begins in the version at a position.
+    /// Where this page starts within the version at `position`.
     fn cursor(&self, position: u64, length: u64) -> ListCursor {
         let mut cursor = ListCursor::at_end(position, length);
         cursor.advance(self.request.from);
         self.token.map_or(cursor, |token| token.cursor)
     }
 
-    /// A part of the version at a position, or of the current one. `None` unless the rows have it.
-    fn current(
+    /// Reads the page from the rows, for the version at `position` or, if that is 0, the current one. Returns `None` if
+    /// the rows don't have it.
+    fn read_rows(
         &self,
         state: &StateStore,
         rows: &StateView<'_>,
@@ -151,16 +148,15 @@ impl<'a> Reader<'a> {
             },
         };
         let (id, name) = (&row.id, &row.name);
-        let watchable = || {
-            self.view
-                .watchable_by(session_id, name, &[&row.access_json])
-        };
-        let readable = match self.view.readable(session_id, &row) {
-            Err(_) if position > 0 => match watchable() {
-                // As in `earlier`. The version has had the same rules.
-                Ok(readable) if row.rules_position <= position => readable,
-                _ => return Ok(None),
-            },
+        let view = self.view;
+        let readable = match view.readable(session_id, &row) {
+            Err(_) if position > 0 => {
+                match view.watchable_by(session_id, name, &[&row.access_json]) {
+                    // As in `read_events`. The version had the same rules.
+                    Ok(readable) if row.rules_position <= position => readable,
+                    _ => return Ok(None),
+                }
+            }
             readable => readable?,
         };
         let position = if position == 0 {
@@ -173,8 +169,8 @@ impl<'a> Reader<'a> {
             if !is_current {
                 return Ok(None);
             }
-            let part = self.of_whole(readable, name, &row.value, position)?;
-            return part.response(readable, id, row.version).map(Some);
+            let page = self.page_of_value(readable, name, &row.value, position)?;
+            return page.response(readable, id, row.version).map(Some);
         };
         if self.token.is_some_and(|it| it.cursor.position != position) {
             return Ok(None);
@@ -195,39 +191,41 @@ impl<'a> Reader<'a> {
             false => key.items(rows, span, skip, self.limit, self.bytes_max)?,
         };
         cursor.advance(items.len() as u64);
-        let part = self.part(items, list.length, position, cursor);
-        part.response(readable, id, list.version).map(Some)
+        let page = self.page(items, list.length, position, cursor);
+        page.response(readable, id, list.version).map(Some)
     }
 
-    /// A part of the version at a position. As in a history, the last rules of the variable apply.
-    fn earlier(&self, state: &StateStore, position: u64) -> Result<ReadListResponse, Failure> {
+    /// Reads the page from events. As for a history, the variable's last rules apply.
+    fn read_events(&self, state: &StateStore, position: u64) -> Result<ReadListResponse, Failure> {
         let version = self.version_at(state, position)?;
         let session_id = &self.request.session_id;
         let rules = LastRules::new(session_id).of(state, version.variable())?;
         let readable = self.view.readable_by(session_id, &version.name, &[&rules]);
-        // A watch would have sent this version if it were shorter.
+        // Permission to watch is enough, because a watch would have sent this version if it were shorter.
         let watchable =
             self.view
                 .watchable_by(session_id, &version.name, &[&rules, &version.access_json]);
         let readable = readable.or_else(|refusal| watchable.map_err(|_| refusal))?;
         let Some(end) = version.list_end() else {
-            let part = self.of_whole(readable, &version.name, &version.value, position)?;
-            return part.response(readable, &version.id, version.number);
+            let page = self.page_of_value(readable, &version.name, &version.value, position)?;
+            return page.response(readable, &version.id, version.number);
         };
         let mut cursor = self.cursor(position, end.remaining);
         if cursor.position != position && self.version_at(state, cursor.position)?.id != version.id
         {
-            return Err(wrong_token());
+            return Err(invalid_token());
         }
         let items = match state.list_items_back(&mut cursor, self.limit, self.bytes_max) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(wrong_token()),
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                return Err(invalid_token());
+            }
             items => items?,
         };
-        let part = self.part(items, end.remaining, position, cursor);
-        part.response(readable, &version.id, version.number)
+        let page = self.page(items, end.remaining, position, cursor);
+        page.response(readable, &version.id, version.number)
     }
 
-    /// The version that the event at a position has made, which must be one of the requested variable.
+    /// The version created by the event at `position`, which must belong to the requested variable.
     fn version_at(&self, state: &StateStore, position: u64) -> Result<Version, Failure> {
         let identifier = &self.request.variable_identifier;
         let exists = (1..=state.head().position).contains(&position);
@@ -243,14 +241,14 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A part of a list that was set as a whole.
-    fn of_whole(
+    /// A page of a list that is stored as a single value.
+    fn page_of_value(
         &self,
         readable: Readable<'_>,
         name: &str,
         value: &Value,
         position: u64,
-    ) -> Result<Part, Failure> {
+    ) -> Result<Page, Failure> {
         let opened = readable.open(value)?;
         let Value::List(text) = &*opened else {
             return Err(Rejection::invalid(format!(
@@ -268,21 +266,21 @@ impl<'a> Reader<'a> {
         let mut items = items.split_off(index(cursor.skip));
         let _ = items.split_off(index(self.limit));
         cursor.advance(items.len() as u64);
-        Ok(self.part(items, length, position, cursor))
+        Ok(self.page(items, length, position, cursor))
     }
 
-    fn part(
+    fn page(
         &self,
         items: ListItems,
         length: u64,
         version_position: u64,
         cursor: ListCursor,
-    ) -> Part {
-        let next = self.request.newest_first.then_some(Token {
+    ) -> Page {
+        let next = self.request.newest_first.then_some(PageToken {
             version_position,
             cursor,
         });
-        Part {
+        Page {
             items,
             length,
             next,
@@ -290,14 +288,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-struct Part {
+struct Page {
     items: ListItems,
-    /// Number of items in the whole list.
+    /// The length of the whole list.
     length: u64,
-    next: Option<Token>,
+    next: Option<PageToken>,
 }
 
-impl Part {
+impl Page {
     fn response(
         self,
         readable: Readable<'_>,
@@ -310,7 +308,7 @@ impl Part {
             length: self.length,
             version: convert::version(version),
             variable_id: id.to_owned(),
-            next_page_token: self.next.map(Token::text).unwrap_or_default(),
+            next_page_token: self.next.map(PageToken::text).unwrap_or_default(),
         })
     }
 }

@@ -1,8 +1,6 @@
-//! Lists and erases the subjects of sealed sessions.
+//! Lists and erases the data subjects of sealed sessions.
 
-use snakepit_proto::session::{
-    EraseSubjectRequest, EraseSubjectResponse, ListSubjectsRequest, ListSubjectsResponse, Subject,
-};
+use snakepit_proto::session::*;
 
 use crate::messages::pages::{PAGE_SIZE_MAX, page_size};
 use crate::services::{Reply, Scope};
@@ -11,10 +9,8 @@ pub(crate) async fn erase(
     scope: Scope,
     request: EraseSubjectRequest,
 ) -> Reply<EraseSubjectResponse> {
-    let subjects = &scope.node.subjects;
-    subjects
-        .erase_subject(&scope.context, request.subject)
-        .await
+    let (subjects, context) = (&scope.node.subjects, &scope.context);
+    subjects.erase_subject(context, request.subject).await
 }
 
 /// A page of subjects, sorted by name.
@@ -23,13 +19,12 @@ pub(crate) async fn list(
     request: ListSubjectsRequest,
 ) -> Reply<ListSubjectsResponse> {
     let size = page_size("page_size", request.page_size, PAGE_SIZE_MAX)?;
-    let index = scope.node.replica.barrier(&scope.context).await?.index;
+
     let after_name = (!request.page_token.is_empty()).then_some(request.page_token);
-    let read = scope
-        .node
-        .replica
-        .read_view(move |_, rows| Ok(rows.list_subjects(after_name.as_deref(), size + 1)?));
-    let rows = read.await?;
+    let read = scope.read_store(move |state, _| {
+        state.with_view(|rows| Ok(rows.list_subjects(after_name.as_deref(), size + 1)?))
+    });
+    let (index, rows) = read.await?;
     let mut page = ListSubjectsResponse::default();
     if rows.len() > size {
         page.next_page_token.clone_from(&rows[size - 1].name);

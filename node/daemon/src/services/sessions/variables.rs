@@ -1,4 +1,4 @@
-//! Changes several variables in one step, sets their access rules and removes their dependencies.
+//! Commits changes to several variables atomically, sets access rules, and removes dependencies.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,7 @@ use snakepit_machine::{
     Answer, Body, ChangedList, RemoveDependency, Rows, RowsExt as _, SetAccess, Value,
     VariableVersion,
 };
-use snakepit_proto::session::{
-    Changed, CommitRequest, CommitResponse, RemoveDependencyRequest, RemoveDependencyResponse,
-    SetAccessRequest, SetAccessResponse,
-};
+use snakepit_proto::session::*;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
@@ -24,7 +21,7 @@ pub(crate) async fn commit(scope: Scope, request: CommitRequest) -> Reply<Commit
     Ok((index, respond(&scope, &session_id, answer)?))
 }
 
-/// The response for the answer to a commit.
+/// Converts the state machine's answer to a commit into a response.
 pub(crate) fn respond(
     scope: &Scope,
     session_id: &str,
@@ -39,7 +36,7 @@ pub(crate) fn respond(
     else {
         return Err(request_id_reused());
     };
-    // Commits lose no updates: they are refused after a conflict, or need no read.
+    // Commits can't lose updates: they either fail on a conflict or don't depend on a read.
     let version_of = |name: &str| changed.get(name).map(|variable| variable.version);
     scope.context.note_writes(version_of);
     let view = scope.context.view(0);
@@ -47,7 +44,7 @@ pub(crate) fn respond(
     to_response(&rows, session_id, changed, sums, lists, &view)
 }
 
-/// Sums and removed items are left out if the caller may not read their variable.
+/// Sums and removed items are omitted if the caller may not read their variable.
 fn to_response(
     rows: &impl Rows,
     session_id: &str,
@@ -66,28 +63,26 @@ fn to_response(
             ..Changed::default()
         };
         if sum.is_some() || !list.removed.is_empty() {
-            // This node has checked the commit by the rules that applied to it. A variable that it lacks is new.
+            // This node already checked the commit against the rules in force. A variable that it doesn't have yet is
+            // new.
             let row = rows.variable_named(session_id, &name)?;
             let rules = row.as_ref().map_or("", |row| &row.access_json);
             if let Ok(readable) = view.readable_by(session_id, &name, &[rules]) {
                 readable.note_read(version);
                 let sum = sum.map(|sum| readable.value(&sum, ANY)).transpose()?;
-                change.sum = sum.map(|shown| shown.any);
+                change.sum = sum.map(|encoded| encoded.any);
                 change.removed = readable.items(list.removed)?;
             }
         }
         changed.insert(name, change);
     }
-    // These lists have not changed, so they have no new version.
+    // These lists didn't change, so they have no new version.
     for (name, list) in lists.into_iter().filter(|(_, list)| list.length > 0) {
-        let length = list.length;
-        changed.insert(
-            name,
-            Changed {
-                length,
-                ..Changed::default()
-            },
-        );
+        let unchanged = Changed {
+            length: list.length,
+            ..Changed::default()
+        };
+        changed.insert(name, unchanged);
     }
     Ok(CommitResponse { changed })
 }

@@ -1,4 +1,5 @@
-//! Shows a session at any moment to people. The work depends on the size of a page, not on that of the session.
+//! Renders a session at any point in time, for the console and the CLI. The cost depends on the page size, not on the
+//! size of the session.
 
 use std::cell::Cell;
 use std::io;
@@ -21,12 +22,12 @@ use crate::replica::last_rules::{LastRules, PastVariable};
 use crate::services::{Reply, Scope};
 
 const PAGE_SIZE: usize = 50;
-/// Maximum number and size of the events before a moment, and after it, in which changes are searched.
-const NEAR_EVENTS: usize = 100;
-const NEAR_BYTES: usize = 1 << 20;
-/// Space in a response for the positions of these changes, and for their authors, in bytes.
+/// How far to search for changes on each side of the requested point, in events and in bytes.
+const NEARBY_EVENTS: usize = 100;
+const NEARBY_BYTES: usize = 1 << 20;
+/// Space reserved in a response for the positions and authors of those changes.
 const CHANGES_BYTES: usize = 8 << 10;
-/// Maximum number of items at the end of a shortened list.
+/// How many trailing items of a truncated list are shown.
 const LAST_ITEMS: u64 = 20;
 
 pub(crate) async fn view_session(scope: Scope, request: ViewSessionRequest) -> Reply<SessionView> {
@@ -39,19 +40,16 @@ pub(crate) async fn view_session(scope: Scope, request: ViewSessionRequest) -> R
     let size = pages::page_size("page_size", request.page_size, PAGE_SIZE)?;
     let barrier = replica.barrier(context).await?;
     let view = context.view(barrier.time_ms);
-    // Without a key, the view says that a value is missing.
-    let _ = scope
-        .node
-        .subjects
-        .copy_past_keys(context, &request.session_id)
-        .await;
+    // If a key is unavailable, the view reports the value as missing.
+    let subjects = &scope.node.subjects;
+    let _ = subjects.copy_past_keys(context, &request.session_id).await;
     let read = replica.read_blocking(move |state| {
         let viewer = Viewer {
             state,
             request: &request,
             view: &view,
             size,
-            lacks_events: Cell::new(false),
+            events_unavailable: Cell::new(false),
         };
         viewer.session()
     });
@@ -63,43 +61,34 @@ struct Viewer<'a> {
     request: &'a ViewSessionRequest,
     view: &'a ViewContext,
     size: usize,
-    /// Whether a read of old events has failed. Each further one could wait for a timeout.
-    lacks_events: Cell<bool>,
+    /// Set once a read of old events has failed, because every further read could wait for a timeout.
+    events_unavailable: Cell<bool>,
 }
 
 impl Viewer<'_> {
     fn session(&self) -> Result<SessionView, Failure> {
-        let (state, id, first_name) = (
-            self.state,
-            &self.request.session_id,
-            &self.request.first_name,
-        );
-        let moment = match (self.request.at_position, self.request.at_ms) {
+        let state = self.state;
+        let (id, first_name) = (&self.request.session_id, &self.request.first_name);
+        let target = match (self.request.at_position, self.request.at_ms) {
             (0, 0) => u64::MAX,
             (0, time_ms) => state.position_at(time_ms)?,
             (position, _) => position,
         };
         let last_position = match self.optional(|| state.last_session_event(id))? {
             Some(last) => last.map_or(0, |event| event.position),
-            // The session has not changed since.
+            // The session hasn't changed since that position.
             None => state.last_moved()?,
         };
-        let (position, page) = if moment >= last_position {
+        let (position, page) = if target >= last_position {
             let page = state.with_view(|now| {
-                let first = now
-                    .variable_named(id, first_name)?
-                    .map(Arc::unwrap_or_clone);
+                let first = now.variable_named(id, first_name)?;
+                let first = first.map(|row| Ok(Arc::unwrap_or_clone(row)));
                 let rest = now.find_variables(id, "*", first_name)?;
-                self.page(
-                    now,
-                    Some(now),
-                    last_position,
-                    first.map(Ok).into_iter().chain(rest),
-                )
+                self.page(now, Some(now), last_position, first.into_iter().chain(rest))
             })?;
             (last_position, page)
         } else {
-            let past = state.session_at(id, moment)?;
+            let past = state.session_at(id, target)?;
             let variables = past.rows.iter().filter_map(|(_, row)| match row {
                 Row::Variable(row) if row.name >= *first_name => Some(row),
                 _ => None,
@@ -107,16 +96,20 @@ impl Viewer<'_> {
             let mut variables: Vec<_> = variables.collect();
             variables.sort_by_key(|row| &row.name);
             let variables = variables.into_iter().map(|row| Ok(VariableRow::clone(row)));
-            (
-                past.position,
-                self.page(&past.rows, None, past.position, variables)?,
-            )
+            let page = self.page(&past.rows, None, past.position, variables)?;
+            (past.position, page)
         };
         let events = |read: &dyn Fn() -> io::Result<Vec<StoredEvent>>| {
-            decode_all(self.optional(read)?.unwrap_or_default())
+            let stored = self.optional(read)?.unwrap_or_default();
+            stored
+                .iter()
+                .map(decode_event)
+                .collect::<io::Result<Vec<_>>>()
         };
-        let before = events(&|| state.session_events_back(id, position, NEAR_EVENTS, NEAR_BYTES))?;
-        let after = events(&|| state.session_events(id, position + 1, NEAR_EVENTS, NEAR_BYTES))?;
+        let before =
+            events(&|| state.session_events_back(id, position, NEARBY_EVENTS, NEARBY_BYTES))?;
+        let after =
+            events(&|| state.session_events(id, position + 1, NEARBY_EVENTS, NEARBY_BYTES))?;
         let first = events(&|| state.session_events(id, 1, 1, 0))?.pop();
         let creation = first
             .as_ref()
@@ -137,22 +130,22 @@ impl Viewer<'_> {
         })
     }
 
-    /// Reads events that only tell authors and changes. `None` if they are out of reach.
+    /// Reads events that are only needed for authors and change positions. Returns `None` if they are unavailable.
     fn optional<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<Option<T>> {
-        if self.lacks_events.get() {
+        if self.events_unavailable.get() {
             return Ok(None);
         }
         match read() {
             Err(error) if is_unavailable(&error) => {
-                self.lacks_events.set(true);
+                self.events_unavailable.set(true);
                 Ok(None)
             }
             result => result.map(Some),
         }
     }
 
-    /// The session in these rows, which are of the event at this position, with the first of these variables. Only the
-    /// `current` rows have the items of lists.
+    /// Builds one page from `rows`, which hold the session as of `position`. Only the `current` rows contain list
+    /// items.
     fn page(
         &self,
         rows: &impl Rows,
@@ -191,8 +184,8 @@ impl Viewer<'_> {
         Ok(page)
     }
 
-    /// The caller must be allowed to read a variable by its rules at the moment, by its last ones, and by those of the
-    /// variable that has its name now.
+    /// The caller must be allowed to read the variable under three sets of rules: those at the time, its last ones, and
+    /// those of the variable that has its name now.
     fn variable(
         &self,
         current: Option<&StateView<'_>>,
@@ -233,7 +226,7 @@ impl Viewer<'_> {
             ..VariableView::default()
         };
         match self.add_value(current, readable, row, &mut variable) {
-            // Its key is missing.
+            // `Refused` means that the value's key is missing.
             Ok(()) | Err(Failure::Refused(_)) => Ok(variable),
             Err(failure) => Err(failure),
         }
@@ -265,7 +258,7 @@ impl Viewer<'_> {
                     None => self.state.list_items(end, bytes_max)?,
                 };
                 let Some(items) = items.filter(|items| items.bytes() <= bytes_max) else {
-                    // A character has up to four bytes, and encryption adds some.
+                    // A character takes up to four bytes, plus encryption overhead.
                     let bytes_max = (chars_max as u64).saturating_mul(4).saturating_add(1 << 10);
                     let bytes_max = bytes_max.min(self.view.value_bytes_max);
                     let last = match current {
@@ -274,7 +267,7 @@ impl Viewer<'_> {
                             .state
                             .list_items_back(&mut { end }, LAST_ITEMS, bytes_max)?,
                     };
-                    variable.value_json = end_of_list(readable, last, span.length(), chars_max)?;
+                    variable.value_json = list_tail(readable, last, span.length(), chars_max)?;
                     variable.is_shortened = true;
                     return Ok(());
                 };
@@ -290,8 +283,8 @@ impl Viewer<'_> {
     }
 }
 
-/// The text for a list that is too long to be shown, from its newest items.
-fn end_of_list(
+/// Renders the last items of a list that is too long to show in full.
+fn list_tail(
     readable: Readable<'_>,
     items: ListItems,
     length: u64,
@@ -311,29 +304,22 @@ fn end_of_list(
     Ok(join_items(&shown))
 }
 
-fn decode_all(stored: Vec<StoredEvent>) -> io::Result<Vec<Event>> {
-    let decode = |event: StoredEvent| decode_event(&event);
-    stored.into_iter().map(decode).collect()
-}
-
-/// Whether an event changes what a view shows. Most others say that the session was used.
+/// Whether an event changes what a view shows. Most other events only record that the session was used.
 fn is_change(event: &Event) -> bool {
-    let is_life = matches!(
+    let is_lifecycle = matches!(
         event.payload,
         Payload::SessionCreated(_) | Payload::SessionDeleted(_) | Payload::SessionExpired(_)
     );
-    is_life || !event.payload.variables().is_empty()
+    is_lifecycle || !event.payload.variables().is_empty()
 }
 
-/// The position of the last change of each request. If there may be more events, the first and the last one count too, so
-/// that a person can step beyond them.
+/// The position of each request's last change. If there may be more events, the first and last are included too, so
+/// that the user can step past them.
 fn changes(events: &[&Event]) -> Vec<u64> {
     let is_edge =
-        |index: usize| events.len() >= NEAR_EVENTS && (index == 0 || index + 1 == events.len());
-    let changes = events
-        .iter()
-        .enumerate()
-        .filter(|(index, event)| is_change(event) || is_edge(*index));
+        |index: usize| events.len() >= NEARBY_EVENTS && (index == 0 || index + 1 == events.len());
+    let indexed = events.iter().enumerate();
+    let changes = indexed.filter(|(index, event)| is_change(event) || is_edge(*index));
     let changes: Vec<_> = changes.map(|(_, event)| event).collect();
     let requests = changes
         .chunk_by(|one, other| (one.raft_index, &one.cause) == (other.raft_index, &other.cause));

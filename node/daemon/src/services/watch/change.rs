@@ -1,4 +1,4 @@
-//! Converts events to the changes that watches send.
+//! Converts events into the changes that watches send.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -16,19 +16,19 @@ use crate::replica::events::decode_event;
 use crate::replica::last_rules::{LastRules, PastVariable};
 use crate::replica::versions::new_items;
 
-/// An event that concerns the watches of its session.
+/// An event that is relevant to its session's watches.
 #[derive(Debug)]
 pub(super) enum Change {
     /// A variable changed.
     Variable(Box<VariableChange>),
-    /// A job has an event at this position. The few watches that want it read it themselves.
+    /// A job event at this position. The few watches that want jobs read the event themselves.
     Job(u64),
     /// The session ended.
     Ended(u64),
 }
 
 impl Change {
-    /// Position of the event.
+    /// The event's position.
     pub(super) fn position(&self) -> u64 {
         match self {
             Self::Variable(change) => change.event.position,
@@ -37,29 +37,29 @@ impl Change {
     }
 }
 
-/// A change of a variable.
+/// A change to a variable.
 #[derive(Debug)]
 pub(super) struct VariableChange {
     pub(super) id: String,
     pub(super) name: String,
-    /// Access rules from the event, and the last ones. Both must allow the caller to watch.
+    /// The access rules in the event, and the variable's last rules. Both must allow the caller to watch.
     pub(super) rules: [String; 2],
     type_name: String,
     event: Event,
     kind: &'static str,
     value: Option<Value>,
     version: u64,
-    /// The variable when the event was read. `None` if it no longer existed.
+    /// The variable's row when the event was read, or `None` if it had been deleted by then.
     row: Option<Arc<VariableRow>>,
     json_update: OnceLock<UpdateResult>,
     raw_update: OnceLock<UpdateResult>,
 }
 
-/// An update, or the reason why there is none.
+/// An update, or the reason why it couldn't be built.
 type UpdateResult = Result<Box<bridge::VariableUpdate>, String>;
 
 impl VariableChange {
-    /// The update for a caller. It is created once for all watches with the same encoding of arrays.
+    /// The update to send. It is built once and shared by all watches that use the same array encoding.
     pub(super) fn update(&self, readable: Readable<'_>) -> Result<bridge::VariableUpdate, Failure> {
         let cached = match readable.view().arrays() {
             Arrays::Json => &self.json_update,
@@ -79,7 +79,7 @@ impl VariableChange {
         let metadata = update_metadata(&self.event.payload);
         let by_tool = !self.event.cause.call_id.is_empty();
         let source = convert::source(&metadata, by_tool);
-        // Rules, dependencies and locks are the current ones. Value, version and time come from the event.
+        // Rules, dependencies and locks are the current ones, while value, version and time come from the event.
         let row = self.row.as_deref();
         let variable = row.map(|row| convert::without_value(row, self.event.time_ms));
         let mut variable = variable.unwrap_or_default();
@@ -120,7 +120,7 @@ impl VariableChange {
         })
     }
 
-    /// Whether the update has only the new items of a list.
+    /// Whether the update carries only a list's new items.
     pub(super) fn is_list_change(&self) -> bool {
         matches!(self.event.payload, Payload::ListChanged(_))
     }
@@ -139,8 +139,8 @@ fn update_metadata(payload: &Payload) -> BTreeMap<String, String> {
     }
 }
 
-/// Reads a stored event. Returns its session and the change, or `None` if the session is not watched or the event does
-/// not concern watches. `last_rules` keeps what was searched for earlier events, by session.
+/// Decodes a stored event into its session and change. Returns `None` if the session isn't watched or the event is
+/// irrelevant to watches. `last_rules` caches rule lookups across calls, by session.
 pub(super) fn read(
     state: &StateStore,
     stored: &StoredEvent,
@@ -162,7 +162,7 @@ pub(super) fn read(
         );
         return Ok(has_ended.then_some((session_id, Change::Ended(event.position))));
     };
-    // Ignore a variable that was registered with this name after the event.
+    // Ignore a newer variable that has taken this name since the event.
     let row = state.rows().variable_named(&session_id, fields.name)?;
     let row = row.filter(|row| fields.id.is_none_or(|id| *id == row.id));
     let current = |field: fn(&VariableRow) -> &String| row.as_deref().map(field).cloned();
@@ -183,7 +183,7 @@ pub(super) fn read(
         }
         _ => String::new(),
     };
-    // Whatever the event doesn't say comes from the current row.
+    // Fields that the event lacks come from the current row.
     let or_current = |text: Option<&String>, field| text.cloned().or_else(|| current(field));
     let version = fields.version.or(row.as_ref().map(|row| row.version));
     let change = VariableChange {
@@ -202,7 +202,7 @@ pub(super) fn read(
     Ok(Some((session_id, Change::Variable(Box::new(change)))))
 }
 
-/// What an event contains about a variable.
+/// What an event says about a variable.
 struct VariableFields<'a> {
     kind: &'static str,
     id: Option<&'a String>,
@@ -213,7 +213,7 @@ struct VariableFields<'a> {
     access_json: Option<&'a String>,
 }
 
-/// The fields of an event that changes a variable. `None` for all other events.
+/// Extracts the fields of an event that changes a variable. Returns `None` for any other event.
 fn variable_fields(payload: &Payload) -> Option<VariableFields<'_>> {
     let named = |kind, id, name| VariableFields {
         kind,

@@ -17,31 +17,32 @@ use tonic::Status;
 
 use super::change::{self, Change, VariableChange};
 use super::hub::{Hub, Subscription};
-use super::jobs::{self, JobWatch, ReadJob};
+use super::jobs::{self, JobEntry, JobWatch};
 use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
 use crate::replica::events::event_at;
 use crate::services::{Node, Reply, Scope};
+use crate::tasks;
 
-/// Maximum number of log entries that a client may have seen beyond those of this node.
+/// How many log entries a client may have seen beyond this node's last one.
 const UNSEEN_ENTRIES_MAX: u64 = 10_000_000;
-/// Maximum number of updates that wait for the connection. Later changes wait in the feed.
+/// How many updates are buffered for the connection. Later changes wait in the feed.
 const UPDATE_BUFFER: usize = 16;
-/// Maximum number of variables that a request may name.
+/// The most variables that one request may name.
 const IDENTIFIERS_MAX: usize = 10_000;
-/// Maximum number and total size of the events in one read.
+/// The limits on the number and total size of the events in one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
-/// The time between checks whether a leader confirms reads of this node.
+/// How often to check that this node is still in contact with a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A watch that has started.
+/// A newly started watch.
 pub(crate) struct Started {
     pub(crate) updates: mpsc::Receiver<Result<WatchUpdate, Status>>,
-    /// Number of updates with initial values.
+    /// How many of the updates carry initial values.
     pub(crate) initial_count: usize,
-    /// The other updates come after this position.
+    /// All other updates come after this position.
     pub(crate) position: u64,
 }
 
@@ -80,7 +81,7 @@ pub(crate) async fn watch(
             true => position,
             false => resume_position(state, &request)?,
         };
-        // The feed may lack events that were stored before the subscription. They are in the log up to here.
+        // The feed may miss events that were stored before the subscription, so read the log up to here.
         let (log_end, _) = state.with_view(|state| state.chain_head())?;
         Ok((filter, values, jobs, position, log_end))
     });
@@ -104,21 +105,23 @@ pub(crate) async fn watch(
         initial_count: initial.0.len() + initial.1.len(),
         position,
     };
-    tokio::spawn(watch.run(initial, log_end, subscription));
+    tasks::spawn(watch.run(initial, log_end, subscription));
     Ok((index, started))
 }
 
 /// The position after which a resumed watch continues.
 fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Result<u64, Failure> {
     let end = state.head().position;
-    // After a restore, the position may belong to another event.
+    // After a restore, the same position may belong to a different event.
     let known_index = match request.after_position {
         0 => request.after_index,
         _ => request.known_index,
     };
-    let shared_end = shared_end(state, known_index)?;
-    if shared_end.is_some_and(|shared_end| request.after_position > shared_end || shared_end == 0) {
-        return Err(restored());
+    let last_shared_position = last_shared_position(state, known_index)?;
+    if last_shared_position.is_some_and(|last_shared_position| {
+        request.after_position > last_shared_position || last_shared_position == 0
+    }) {
+        return Err(restored_error());
     }
     if request.after_position > end {
         return Err(Failure::Invalid(format!(
@@ -129,22 +132,22 @@ fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Resul
     if request.after_position > 0 {
         return Ok(request.after_position);
     }
-    // Find the last event whose log index is not after the given one.
+    // Find the last event at or before the given log index.
     let low = state.last_where(0, |_, index| index <= request.after_index)?;
     let low = low.min(end);
-    // The read may have seen events that were left out.
+    // The client's read may have seen events that a restore discarded.
     if low < end
         && let Payload::ClusterRestored(body) = event_at(state, low + 1)?.payload
         && body.left_out > 0
     {
-        return Err(restored());
+        return Err(restored_error());
     }
     Ok(low)
 }
 
-/// After a restore, the last event that this log certainly shares with the one in which the client saw a log index.
-/// `None` if they are the same log.
-fn shared_end(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
+/// The last event that this log is certain to share with the log in which the client saw `index`. Returns `None` if no
+/// restore separates the two.
+fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
     let applied = state.head().applied.map_or(0, |last| last.index);
     let restores = restores_before(index);
     if index == 0 || (restores == 0 && restores_before(applied) == 0) {
@@ -161,7 +164,7 @@ fn shared_end(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
         Some(end) if restores > 0 => event_at(state, end)?.raft_index,
         _ => applied,
     };
-    // Two restores of the same events begin at random indexes, which are far apart.
+    // Two restores from the same events start at random log indexes, which are far apart.
     let indexes = beginnings[number].index..=last_index + UNSEEN_ENTRIES_MAX;
     Ok(match restores == 0 || indexes.contains(&index) {
         true => end,
@@ -169,7 +172,7 @@ fn shared_end(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
     })
 }
 
-fn restored() -> Failure {
+fn restored_error() -> Failure {
     Failure::Refused(
         "the cluster was restored to an earlier point in time, and changes that this watch has seen were \
          undone; hint: read the variables again, and start a new watch"
@@ -180,22 +183,22 @@ fn restored() -> Failure {
 struct Watch {
     node: Arc<Node>,
     session_id: String,
-    /// Ids and names from the request. Empty: all variables of the session.
+    /// The ids and names from the request. If empty, the whole session is watched.
     filter: BTreeSet<String>,
-    /// The token of the tool call that watches; empty for other callers.
+    /// The call token if a tool is watching, otherwise empty.
     call_token: String,
     view: ViewContext,
-    /// Whether the client wants only the new items of lists.
+    /// Whether the client accepts list changes instead of whole lists.
     list_changes: bool,
-    /// Position of the last event that was processed.
+    /// The position of the last event processed.
     position: u64,
     updates: mpsc::Sender<Result<WatchUpdate, Status>>,
     /// `None` if the client wants only variables.
     jobs: Option<JobWatch>,
 }
 
-/// The variables and the jobs with which a watch begins.
-type Initial = (Vec<InitialValue>, Vec<ReadJob>);
+/// The variables and jobs that a watch sends first.
+type Initial = (Vec<InitialValue>, Vec<JobEntry>);
 
 impl Watch {
     async fn run(mut self, initial: Initial, log_end: u64, subscription: Subscription) {
@@ -205,7 +208,7 @@ impl Watch {
         }
     }
 
-    /// Sends updates until the client closes the watch, or the watch fails. Changes up to `log_end` are read from the log.
+    /// Sends updates until the client disconnects or the watch fails. Changes up to `log_end` are read from the log.
     async fn follow(
         &mut self,
         initial: Initial,
@@ -250,7 +253,7 @@ impl Watch {
         }
     }
 
-    /// Only the last update gets the position: a client can resume there only if it has received all of them.
+    /// Only the last initial update carries the position, because a client can resume there only once it has them all.
     async fn send_initial(&mut self, (values, jobs): Initial) -> Result<(), Failure> {
         let (mut left, position) = (values.len() + jobs.len(), self.position);
         let mut next_position = || {
@@ -270,7 +273,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Sends the queued jobs whose state or reason has changed without an event of their own.
+    /// Sends the queued jobs whose state or reason has changed without an event.
     async fn send_queued_jobs(&mut self) -> Result<(), Failure> {
         if let Some(jobs) = &self.jobs {
             for job in jobs.changed_in_queue(self.position).await? {
@@ -281,7 +284,7 @@ impl Watch {
         Ok(())
     }
 
-    async fn send_job(&mut self, update: VariableUpdate, job: ReadJob) -> Result<(), Failure> {
+    async fn send_job(&mut self, update: VariableUpdate, job: JobEntry) -> Result<(), Failure> {
         if let Some(jobs) = &mut self.jobs {
             let job = jobs.complete(job).await?;
             self.send(update, Some(job)).await?;
@@ -289,11 +292,10 @@ impl Watch {
         Ok(())
     }
 
-    /// Sends the changes in the log up to a position.
+    /// Sends the changes in the log up to position `end`.
     async fn catch_up(&mut self, end: u64) -> Result<(), Failure> {
-        let mut kept_rules = Default::default();
+        let mut last_rules = Default::default();
         while self.position < end {
-            let mut last_rules = kept_rules;
             let (session_id, from) = (self.session_id.clone(), self.position + 1);
             let read = self.node.replica.read_blocking(move |state| {
                 let events = state.session_events(&session_id, from, READ_EVENTS, READ_BYTES)?;
@@ -304,8 +306,8 @@ impl Watch {
                 }
                 Ok((last, changes, last_rules))
             });
-            let (last, changes, last_rules) = read.await?;
-            kept_rules = last_rules;
+            let (last, changes);
+            (last, changes, last_rules) = read.await?;
             for (_, change) in changes {
                 self.process(&change).await?;
             }
@@ -342,7 +344,7 @@ impl Watch {
         }
     }
 
-    /// `None` if the caller may not watch the variable.
+    /// Returns `None` if the caller may not watch the variable.
     async fn update(&self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
         let rules = change.rules.each_ref().map(String::as_str);
         let (view, session_id) = (&self.view, &self.session_id);

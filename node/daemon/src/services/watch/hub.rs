@@ -14,11 +14,11 @@ use crate::quota::QuotaPermit;
 use crate::replica::events::{Subscriber, tail};
 use crate::services::Scope;
 
-/// Sends changes to watches.
+/// Distributes changes to watches.
 #[derive(Debug)]
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
-    /// Capacity of a feed, in changes.
+    /// How many changes a feed buffers.
     updates_max: usize,
 }
 
@@ -31,12 +31,12 @@ struct Inner {
     running: bool,
 }
 
-/// The feed of a session, for one watch.
+/// One watch's subscription to its session's feed.
 pub(super) struct Subscription {
-    /// The changes of all events that are stored after the subscription, and possibly earlier ones. Read the others from
+    /// Delivers every change stored after the subscription, and possibly some earlier ones. The rest must be read from
     /// the log.
     pub(super) changes: broadcast::Receiver<Arc<Change>>,
-    /// Held because the number of watches is limited.
+    /// Counts against the limit on watches.
     _permit: QuotaPermit,
 }
 
@@ -46,7 +46,7 @@ impl Drop for Subscription {
     }
 }
 
-/// Number of open watches.
+/// The gauge of open watches.
 const WATCHES: &str = "snakepit_watches";
 
 impl Hub {
@@ -57,7 +57,7 @@ impl Hub {
         })
     }
 
-    /// Receives the changes of a session.
+    /// Subscribes to a session's changes.
     pub(super) fn subscribe(
         scope: &Scope,
         session_id: &str,

@@ -16,19 +16,19 @@ use crate::jobs::{explained_job, row_after_event};
 use crate::replica::events::event_at;
 use crate::services::Scope;
 
-/// Maximum number of jobs with which a watch begins, and of the queued jobs that it remembers.
+/// The most jobs that a watch sends initially, and the most queued jobs that it tracks.
 const JOBS_MAX: usize = 10_000;
-/// Number of the oldest queued jobs that are read regularly.
-const REREAD_MAX: usize = 100;
+/// How many of the oldest queued jobs are polled.
+const POLLED_JOBS_MAX: usize = 100;
 
-/// A job without its values, and its row.
-pub(super) type ReadJob = (Arc<JobRow>, Job);
+/// A job's row, and its message without values.
+pub(super) type JobEntry = (Arc<JobRow>, Job);
 
-/// What a watch remembers of the jobs of its session.
+/// What a watch remembers about its session's jobs.
 pub(super) struct WatchedJobs {
     session_id: String,
     subject: String,
-    /// The names of the queued jobs by the positions of their submits, each with the state and reason that were sent last.
+    /// The queued jobs by submit position: each one's name, and the state and reason that were last sent.
     queued: BTreeMap<u64, (String, [String; 2])>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct JobWatch {
 }
 
 /// The update that carries a job.
-pub(super) fn update(position: u64, (row, _): &ReadJob) -> VariableUpdate {
+pub(super) fn update(position: u64, (row, _): &JobEntry) -> VariableUpdate {
     VariableUpdate {
         timestamp: Some(times::timestamp(row.changed_ms)),
         update_type: "job".to_owned(),
@@ -51,13 +51,13 @@ fn is_queued(row: &JobRow) -> bool {
     matches!(row.state(), JobState::Waiting | JobState::Ready)
 }
 
-/// Begins a watch. If it is `with_values`, this also returns all jobs that have not succeeded, in the order of their submits.
+/// Starts watching a session's jobs. With `with_values`, also returns every job that hasn't succeeded, in submit order.
 pub(super) fn start(
     state: &StateStore,
     rows: &StateView<'_>,
     session: &SessionRow,
     with_values: bool,
-) -> Result<(WatchedJobs, Vec<ReadJob>), Failure> {
+) -> Result<(WatchedJobs, Vec<JobEntry>), Failure> {
     let open = rows.open_jobs(Some(&session.id), None)?;
     let mut found: Vec<_> = open.take(JOBS_MAX + 1).collect::<Result<_, _>>()?;
     let queued = found.iter().filter(|row| is_queued(row));
@@ -91,16 +91,16 @@ pub(super) fn start(
 
 impl JobWatch {
     pub(super) fn new(mut scope: Scope, watched: WatchedJobs) -> Self {
-        // The watch has a permit of its own.
+        // The watch holds its own permit.
         scope.context.permit = None;
         Self { scope, watched }
     }
 
-    /// The job of an event, as it was after it.
+    /// The job that an event belongs to, as it was right after that event.
     pub(super) async fn after_event(
         &self,
         position: u64,
-    ) -> Result<Option<(VariableUpdate, ReadJob)>, Failure> {
+    ) -> Result<Option<(VariableUpdate, JobEntry)>, Failure> {
         let read = move |state: &StateStore, rows: &StateView<'_>| {
             let event = event_at(state, position)?;
             let row = match rows.job(&event.session_id, event.payload.job().unwrap_or_default())? {
@@ -122,14 +122,14 @@ impl JobWatch {
         self.scope.node.replica.read_view(read).await
     }
 
-    /// The queued jobs that have changed since they were sent, unless they have events after `position`.
-    pub(super) async fn changed_in_queue(&self, position: u64) -> Result<Vec<ReadJob>, Failure> {
+    /// The queued jobs that have changed since they were last sent, except those with events after `position`.
+    pub(super) async fn changed_in_queue(&self, position: u64) -> Result<Vec<JobEntry>, Failure> {
         let (node, queued) = (&self.scope.node, &self.watched.queued);
         if queued.is_empty() {
             return Ok(Vec::new());
         }
         let id = self.watched.session_id.clone();
-        let oldest = queued.values().take(REREAD_MAX);
+        let oldest = queued.values().take(POLLED_JOBS_MAX);
         let names: Vec<_> = oldest.map(|(name, _)| name.clone()).collect();
         let read = move |state: &StateStore, rows: &StateView<'_>| {
             let (mut found, mut jobs) = (Vec::new(), Vec::new());
@@ -144,29 +144,26 @@ impl JobWatch {
         };
         let (rows, mut jobs) = node.replica.read_view(read).await?;
         node.catalog.explain_ready_jobs(&mut jobs).await?;
-        let has_changed = |(row, job): &ReadJob| {
+        let has_changed = |(row, job): &JobEntry| {
             let sent = queued.get(&row.submitted);
             sent.is_some_and(|(_, [state, reason])| *state != job.state || *reason != job.reason)
         };
         Ok(rows.into_iter().zip(jobs).filter(has_changed).collect())
     }
 
-    /// Completes a job that is about to be sent, with its reason and the values that the caller may see.
-    pub(super) async fn complete(&mut self, (row, mut job): ReadJob) -> Result<Job, Failure> {
+    /// Prepares a job for sending: adds its reason, and the values that the caller may see.
+    pub(super) async fn complete(&mut self, (row, mut job): JobEntry) -> Result<Job, Failure> {
         let (Scope { node, context }, watched) = (&self.scope, &mut self.watched);
-        node.catalog
-            .explain_ready_jobs(std::slice::from_mut(&mut job))
-            .await?;
+        let jobs = std::slice::from_mut(&mut job);
+        node.catalog.explain_ready_jobs(jobs).await?;
         watched.queued.remove(&row.submitted);
         if is_queued(&row) && watched.queued.len() < JOBS_MAX {
             let sent = [job.state.clone(), job.reason.clone()];
-            watched
-                .queued
-                .insert(row.submitted, (row.name.clone(), sent));
+            let entry = (row.name.clone(), sent);
+            watched.queued.insert(row.submitted, entry);
         }
-        let job = node
-            .jobs
-            .add_submit_and_result(context, &watched.subject, (row, job));
+        let (jobs, subject) = (&node.jobs, &watched.subject);
+        let job = jobs.add_submit_and_result(context, subject, (row, job));
         let mut job = job.await?;
         if let Some(result) = job.result.take() {
             let dispatcher = &node.dispatcher;

@@ -1,5 +1,5 @@
-//! Watches of variables and [`jobs`]. Each watch ([`follow`]) first catches up from the event log, and then gets new
-//! changes from the [`hub`], which reads each event once for all watches.
+//! Watches on variables and [`jobs`]. Each watch ([`follow`]) first catches up from the event log, and then receives
+//! new changes from the [`hub`], which reads each event once for all watches.
 
 mod change;
 mod follow;

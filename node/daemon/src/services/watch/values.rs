@@ -14,10 +14,10 @@ use crate::messages::readable::{self, Readable};
 use crate::replica::Replica;
 use crate::replica::versions::Version;
 
-/// The update with the initial value of a variable.
+/// The update that carries a variable's initial value.
 pub(super) struct InitialValue {
     update: VariableUpdate,
-    /// The position of the value's event, if it is yet to be read. A session's values may not all fit in memory.
+    /// The position of the value's event, if it is loaded lazily because a session's values may not all fit in memory.
     unread: Option<u64>,
 }
 
@@ -37,9 +37,9 @@ impl InitialValue {
         let read = move |state: &StateStore| {
             let (name, rules) = (variable.name.clone(), variable.access_control_json.clone());
             let readable = view.watchable_by(&session_id, &name, &[&rules])?;
-            if !state
-                .with_view(|rows| put_from_rows(state, rows, readable, position, &mut variable))?
-            {
+            let is_in_rows = state
+                .with_view(|rows| put_from_rows(state, rows, readable, position, &mut variable))?;
+            if !is_in_rows {
                 put_version(state, readable, position, &mut variable)?;
             }
             Ok(variable)
@@ -49,8 +49,8 @@ impl InitialValue {
     }
 }
 
-/// The initial values of a new watch, and the position after which it sends changes. The caller must be allowed to watch all
-/// variables that the watch names. They must exist, unless it is `with_jobs`: a job may still create them.
+/// Returns a new watch's initial values, and the position after which it sends changes. The caller must be allowed to
+/// watch every variable in `filter`. They must also exist, except with `with_jobs`, since a job may still create them.
 pub(super) fn start(
     state: &StateView<'_>,
     session_id: &str,
@@ -109,8 +109,8 @@ fn initial_update(variable: Variable) -> VariableUpdate {
     }
 }
 
-/// Replaces the new items in the update of a list by the whole list, as it is now. If the variable was deleted meanwhile,
-/// by the list after the change. `None` if the caller may no longer watch it.
+/// Replaces the new items in a list update with the whole current list, or with the list as of the change if the
+/// variable has been deleted since. Returns `None` if the caller may no longer watch it.
 pub(super) fn with_whole_list(
     state: &StateStore,
     session_id: &str,
@@ -140,7 +140,8 @@ pub(super) fn with_whole_list(
     Ok(is_allowed.then_some(update))
 }
 
-/// Like [`put_version`], without the events of the value, which may be years old. Returns false if the rows no longer have it.
+/// Like [`put_version`], but avoids reading the value's events, which may be years old. Returns false if the rows no
+/// longer hold that version.
 fn put_from_rows(
     state: &StateStore,
     rows: &StateView<'_>,
@@ -156,7 +157,7 @@ fn put_from_rows(
         (None, _) if row.position() == position => {
             (row.version, readable.value(&row.value, &row.type_name)?)
         }
-        // An earlier value that was not made of items also counts as empty.
+        // An earlier value that wasn't stored as items also appears as an empty list.
         (Some(span), Some(list))
             if list.is_kept() && (list.length > 0 || row.position() == position) =>
         {
@@ -177,7 +178,7 @@ fn put_from_rows(
     Ok(true)
 }
 
-/// Gives a variable the value that the event at a position has made.
+/// Sets a variable's value to the version that the event at `position` created.
 fn put_version(
     state: &StateStore,
     readable: Readable<'_>,

@@ -1,4 +1,4 @@
-//! Tests of the trace headers, and of spans that are sent to a collector.
+//! Tests trace headers, and the export of spans to a collector.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -31,7 +31,7 @@ fn context_of(parent: &str) -> Context {
 
 #[test]
 fn trace_parents_are_parsed_and_formatted() {
-    let formatted = |parent: &str| TraceContext::below(&context_of(parent)).parent;
+    let formatted = |parent: &str| TraceContext::child_context(&context_of(parent)).parent;
     assert_eq!(formatted(PARENT), PARENT);
     let unsampled = PARENT.replace("31-01", "31-00");
     assert_eq!(formatted(&unsampled), unsampled);
@@ -92,7 +92,7 @@ async fn spans_are_no_ops_if_traces_are_off() {
     let mut headers = HeaderMap::new();
     headers.insert(TRACEPARENT, PARENT.parse().unwrap());
     let span = RequestSpan::serve(BRIDGE, "Ping", &headers);
-    assert!(span.0.is_none() && span.below().is_none());
+    assert!(span.0.is_none() && span.child_context().is_none());
     span.run(async {
         set(keys::TOOL, || -> String { panic!("the value is computed") });
     })
@@ -158,9 +158,9 @@ async fn a_request_and_its_call_reach_a_collector() {
     let request = traces.serve(BRIDGE, "ExecuteTool", &headers);
     request.set(keys::CORRELATION_ID, || "c-1");
     let current = request
-        .run(async { Context::map_current(TraceContext::below) })
+        .run(async { Context::map_current(TraceContext::child_context) })
         .await;
-    assert_eq!(Some(&current), request.below().as_ref());
+    assert_eq!(Some(&current), request.child_context().as_ref());
     assert_eq!(current.state, "one=1,two=2");
     let call = traces.start("call", SpanKind::Client, &current);
     call.end(Code::NotFound);
@@ -210,7 +210,7 @@ async fn a_request_and_its_call_reach_a_collector() {
     ] {
         assert_eq!(attribute(&request.attributes, key), value);
     }
-    // NOT_FOUND is an error of the caller, so only the client's span is marked as an error.
+    // NOT_FOUND is the caller's error, so only the client span is marked as failed.
     assert_eq!(request.status.clone().unwrap_or_default().code, 0);
     assert_eq!(call.status.clone().unwrap_or_default().code, 2);
     assert_eq!(attribute(&ping.attributes, keys::CODE), "1");

@@ -17,6 +17,7 @@ use super::{Preparation, open_jobs, point_at};
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
+use crate::tasks;
 use crate::tools::Catalog;
 
 /// The cache's folder in the data directory.
@@ -80,7 +81,7 @@ impl Installer {
     pub(super) fn stage(self: &Arc<Self>, release: &Release, pool: PoolSettings) -> Preparation {
         let mut preparation = Preparation::new(release, pool.size as u32, Stage::Installing);
         let (this, release, stage) = (self.clone(), release.clone(), preparation.stage.clone());
-        preparation.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        preparation.task = Some(AbortOnDropHandle::new(tasks::spawn(async move {
             this.confirm(&pool.name, &release).await;
             let result = this.start_candidate(&release, pool, &stage).await;
             this.finish(&release, &stage, result.unwrap_or_else(Stage::Failed));
@@ -130,7 +131,7 @@ impl Installer {
     pub(super) fn catch_up(self: &Arc<Self>, release: &Release, pool: PoolSettings) -> Preparation {
         let mut preparation = Preparation::new(release, pool.size as u32, Stage::Installing);
         let (this, release, stage) = (self.clone(), release.clone(), preparation.stage.clone());
-        preparation.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        preparation.task = Some(AbortOnDropHandle::new(tasks::spawn(async move {
             this.confirm(&pool.name, &release).await;
             let installed = loop {
                 match this.install(&release, &pool).await {
@@ -208,8 +209,7 @@ impl Installer {
 
     pub(super) async fn retain(self: &Arc<Self>, keep: Vec<Digest>) {
         let this = self.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.cache.retain(&keep)).await
-        {
+        if let Ok(Err(error)) = tasks::spawn_blocking(move || this.cache.retain(&keep)).await {
             tracing::warn!("cannot clean the cache of releases: {}", error.message);
         }
     }

@@ -34,6 +34,22 @@ const RELEASE_VARIABLE: &str = "SNAKEPIT_RELEASE";
 /// How many failed rollouts per pool a node remembers, so that it can report their causes.
 const FAILURES_KEPT: usize = 16;
 
+snakepit_machine::text_enum! {
+    /// A node's state in a rollout, as reported in `RolloutProgress`.
+    enum RolloutState as name {
+        Waiting = "waiting",
+        Installing = "installing",
+        Starting = "starting",
+        Blocked = "blocked",
+        Ready = "ready",
+        Serving = "serving",
+        Failed = "failed",
+        NotPlaced = "not_placed",
+        Stopping = "stopping",
+        Unreachable = "unreachable",
+    }
+}
+
 /// This node's work on one rollout. Dropping it cancels the installation and stops the standby workers.
 struct Preparation {
     rollout: String,
@@ -236,7 +252,7 @@ impl Releases {
         let failed = local.iter().flat_map(|it| &it.failed);
         let mut known = live.flatten().chain(failed);
         let state = match known.find(|it| it.rollout == rollout) {
-            _ if self.is_stopping.load(Ordering::Relaxed) => "stopping",
+            _ if self.is_stopping.load(Ordering::Relaxed) => RolloutState::Stopping,
             Some(preparation) => {
                 progress.desired = preparation.desired;
                 let is_current = local.and_then(|it| it.current.as_ref());
@@ -253,10 +269,10 @@ impl Releases {
                 }
                 state
             }
-            None if local.is_some_and(|it| it.not_placed == rollout) => "not_placed",
-            None => "waiting",
+            None if local.is_some_and(|it| it.not_placed == rollout) => RolloutState::NotPlaced,
+            None => RolloutState::Waiting,
         };
-        progress.state = state.into();
+        progress.state = state.name().into();
         progress
     }
 
@@ -268,22 +284,22 @@ impl Releases {
         stage: &mut Stage,
         is_current: bool,
         progress: &mut RolloutProgress,
-    ) -> &'static str {
+    ) -> RolloutState {
         if let Stage::Installed(_, Some(standby), _) = stage
             && let Some(failure) = standby.failure()
         {
             *stage = Stage::Failed(failure);
         }
         match stage {
-            Stage::Installing => "installing",
+            Stage::Installing => RolloutState::Installing,
             Stage::Starting { ready } => {
                 progress.ready = *ready;
-                "starting"
+                RolloutState::Starting
             }
             Stage::Failed(failure) => {
                 progress.problem.clone_from(&failure.reason);
                 progress.problem_log.clone_from(&failure.log);
-                "failed"
+                RolloutState::Failed
             }
             Stage::Installed(..) if is_current => {
                 let stats = self.pools.stats().into_iter().find(|it| it.name == pool);
@@ -292,8 +308,8 @@ impl Releases {
                 progress.ready = ready.unwrap_or(0) as u32;
                 (progress.problem, progress.problem_log) = (stats.problem, stats.problem_log);
                 match ready == Some(stats.desired as usize) {
-                    true => "serving",
-                    false => "ready",
+                    true => RolloutState::Serving,
+                    false => RolloutState::Ready,
                 }
             }
             Stage::Installed(_, standby, _) => {
@@ -303,8 +319,8 @@ impl Releases {
                 progress.orphaned_tools = tools.into_iter().collect();
                 let is_rollback = rollout.starts_with(ROLLBACK_PREFIX);
                 match self.pools.can_replace(pool, is_rollback) {
-                    true => "ready",
-                    false => "blocked",
+                    true => RolloutState::Ready,
+                    false => RolloutState::Blocked,
                 }
             }
         }

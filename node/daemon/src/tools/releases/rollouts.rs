@@ -15,7 +15,7 @@ use snakepit_proto::cluster::RolloutProgress;
 use snakepit_raft::Role;
 use snakepit_report::format::cut;
 
-use super::Releases;
+use super::{Releases, RolloutState};
 
 /// How often to poll while a rollout is in progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,7 +40,7 @@ impl Releases {
             let progress = self.peers.rollout_progress(node_id, pool, rollout).await;
             progress.unwrap_or_else(|| RolloutProgress {
                 node_id,
-                state: "unreachable".into(),
+                state: RolloutState::Unreachable.name().into(),
                 ..RolloutProgress::default()
             })
         };
@@ -86,15 +86,14 @@ impl Releases {
                 .silence
                 .is_some_and(|time| time.min(leading_for) > SILENCE_MAX);
             if is_silent || !(member.voter || member.change.is_empty()) {
-                let lags =
-                    |node: &RolloutProgress| matches!(&*node.state, "unreachable" | "waiting");
-                nodes.retain(|node| node.node_id != member.id || !lags(node));
+                let lagging = [RolloutState::Unreachable, RolloutState::Waiting];
+                nodes.retain(|node| node.node_id != member.id || !is_in(node, &lagging));
             }
         }
         let takes_part = |id| {
             nodes
                 .iter()
-                .any(|it| it.node_id == id && it.state != "stopping")
+                .any(|it| it.node_id == id && !is_in(it, &[RolloutState::Stopping]))
         };
         absent.retain(|id| !takes_part(*id));
         let now_ms = self.replica.group.now_ms();
@@ -126,13 +125,19 @@ fn decide(
     if !candidate.is_complete() {
         return failed("the upload was abandoned".into()).filter(|_| idle_ms > UPLOAD_IDLE_MAX_MS);
     }
-    if let Some(node) = nodes.iter().find(|node| node.state == "failed") {
+    if let Some(node) = nodes
+        .iter()
+        .find(|node| is_in(node, &[RolloutState::Failed]))
+    {
         return failed(format!("the release does not run on node {}", node.node_id));
     }
-    let is_done =
-        |node: &&RolloutProgress| matches!(&*node.state, "ready" | "not_placed" | "stopping");
-    match nodes.iter().find(|node| !is_done(node)) {
-        None if nodes.iter().any(|node| node.state == "ready") => {
+    let done = [
+        RolloutState::Ready,
+        RolloutState::NotPlaced,
+        RolloutState::Stopping,
+    ];
+    match nodes.iter().find(|node| !is_in(node, &done)) {
+        None if nodes.iter().any(|node| is_in(node, &[RolloutState::Ready])) => {
             let mut warnings: BTreeSet<_> = nodes.iter().flat_map(rollout_warnings).collect();
             let untested = |id| format!("node {id} cannot test the release");
             warnings.extend(absent.iter().map(untested));
@@ -154,6 +159,11 @@ fn decide(
         )),
         Some(_) => None,
     }
+}
+
+/// Whether a node is in one of `states`. It isn't if it reports a state that only later releases know.
+fn is_in(node: &RolloutProgress, states: &[RolloutState]) -> bool {
+    RolloutState::from_name(&node.state).is_some_and(|state| states.contains(&state))
 }
 
 fn start_timeout_ms(release: &Release) -> u64 {

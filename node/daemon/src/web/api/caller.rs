@@ -1,4 +1,4 @@
-//! One admitted request: its headers, and its way to the service that its route stands for.
+//! An admitted request: parses its headers, and calls the service handler behind its route.
 
 use std::sync::Arc;
 
@@ -8,21 +8,20 @@ use prost::Message;
 use snakepit_machine::ID_BYTES_MAX;
 use snakepit_proto::headers;
 
-use super::etag::Tags;
+use super::etag::Etags;
 use super::problem::Problem;
 use super::{Api, Result, request_id};
 use crate::failure::{ErrorKind, Failure, check_length};
-use crate::request::VerifiedUser;
-use crate::services::serve::Method;
-use crate::services::{Reply, Scope};
+use crate::services::{Method, Reply, Scope};
 use crate::web::client::WebClient;
+use crate::web::random_id;
 
 pub(super) const KEY: &str = "Idempotency-Key";
 pub(super) const IF_MATCH: &str = "If-Match";
 pub(super) const IF_NONE_MATCH: &str = "If-None-Match";
 pub(super) const LAST_EVENT_ID: &str = "Last-Event-ID";
-/// Headers that the services get as they are, besides those of [`WebClient`].
-const PASSED_ON: [&str; 4] = [
+/// Headers that are passed to the services unchanged, in addition to those that [`WebClient`] passes.
+const FORWARDED_HEADERS: [&str; 4] = [
     headers::CONSISTENCY,
     headers::USE,
     headers::OPTIMIZATION_ID,
@@ -32,17 +31,17 @@ const PASSED_ON: [&str; 4] = [
 pub(super) struct Caller {
     pub(super) api: Arc<Api>,
     pub(super) client: WebClient,
-    pub(super) user: Option<Arc<VerifiedUser>>,
+
     pub(super) method: Method,
-    pub(super) tags: Tags,
-    sent: HeaderMap,
-    key: Option<Key>,
+    pub(super) etags: Etags,
+    request_headers: HeaderMap,
+    key: Option<IdempotencyKey>,
 }
 
 /// An `Idempotency-Key`.
-struct Key {
+struct IdempotencyKey {
     text: String,
-    /// The digest of the key and of who sends it.
+    /// A digest of the key and its sender.
     id: String,
 }
 
@@ -56,8 +55,8 @@ fn digest(parts: &[&[u8]]) -> String {
     hasher.finalize().to_hex()[..32].to_owned()
 }
 
-/// Whether a write has failed because its variable is not in the expected state.
-pub(super) fn is_unmet(problem: &Problem) -> bool {
+/// Whether a write failed because its variable wasn't in the expected state.
+pub(super) fn is_precondition_failure(problem: &Problem) -> bool {
     problem.0.kind == ErrorKind::Conflict.as_str()
         || problem.0.missing.as_deref() == Some("variable")
 }
@@ -66,29 +65,27 @@ impl Caller {
     pub(super) fn new(
         api: Arc<Api>,
         mut client: WebClient,
-        user: Option<Arc<VerifiedUser>>,
         method: Method,
         head: Parts,
     ) -> Result<Self> {
-        for name in PASSED_ON {
+        for name in FORWARDED_HEADERS {
             if let Some(value) = head.headers.get(name) {
                 client.headers.insert(name, value.clone());
             }
         }
         client.stop = Some(api.stop.clone());
         let mut caller = Self {
-            tags: Tags::of(&api.node.replica.state),
+            etags: Etags::of(&api.node.replica.state),
             api,
             client,
-            user,
             method,
-            sent: head.headers,
+            request_headers: head.headers,
             key: None,
         };
         let Some(text) = caller.header(KEY)? else {
             return Ok(caller);
         };
-        // The standard puts the key in quotes, and most clients do not.
+        // The standard requires quotes around the key, but most clients omit them.
         let text = text
             .strip_prefix('"')
             .and_then(|text| text.strip_suffix('"'))
@@ -99,9 +96,10 @@ impl Caller {
                 "{KEY} is empty; hint: send a random string"
             )));
         }
-        let user = caller.user.as_ref().map_or("", |user| &user.name);
-        let principal = headers::text(&caller.sent, headers::PRINCIPAL).map_err(Failure::from)?;
-        caller.key = Some(Key {
+        let user = caller.client.user().map_or("", |user| &user.name);
+        let principal =
+            headers::text(&caller.request_headers, headers::PRINCIPAL).map_err(Failure::from)?;
+        caller.key = Some(IdempotencyKey {
             text: text.to_owned(),
             id: digest(&[text, user, &principal.unwrap_or_default()].map(str::as_bytes)),
         });
@@ -109,13 +107,9 @@ impl Caller {
     }
 
     pub(super) fn header(&self, name: &str) -> Result<Option<&str>> {
-        let mut values = self.sent.get_all(name).iter();
-        match (
-            values
-                .next()
-                .map(|value| std::str::from_utf8(value.as_bytes())),
-            values.next(),
-        ) {
+        let mut values = self.request_headers.get_all(name).iter();
+        let first = values.next().map(|value| str::from_utf8(value.as_bytes()));
+        match (first, values.next()) {
             (None, _) => Ok(None),
             (Some(Ok(text)), None) => Ok(Some(text)),
             _ => Err(Problem::invalid(format!(
@@ -124,7 +118,8 @@ impl Caller {
         }
     }
 
-    /// The id after which a stream continues. Browsers cannot set the header for a first request, so queries have one too.
+    /// The event id after which to resume a stream. Browsers can't set the header on a first request, so it may also
+    /// come from the query.
     pub(super) fn last_event_id(&self, in_query: Option<String>) -> Result<Option<String>> {
         let ids = [self.header(LAST_EVENT_ID)?.map(str::to_owned), in_query];
         Ok(ids.into_iter().flatten().find(|id| !id.is_empty()))
@@ -134,31 +129,29 @@ impl Caller {
         self.key.as_ref().map(|key| key.text.as_str())
     }
 
-    /// A name that is the same for each request with this key. Without a key, it is random.
+    /// A name that is the same for every request with this idempotency key, and random without one.
     pub(super) fn unique_name(&self) -> String {
-        let random = || format!("{:032x}", rand::random::<u128>());
-        self.key.as_ref().map_or_else(random, |key| key.id.clone())
+        let id = self.key.as_ref().map(|key| key.id.clone());
+        id.unwrap_or_else(random_id)
     }
 
-    /// Get arrays with their element type, which their JSON can lack.
+    /// Requests arrays in raw form, which keeps the element type that JSON can lose.
     pub(super) fn ask_for_raw_arrays(&mut self) {
         let raw = HeaderValue::from_static("raw");
         self.client.headers.insert(headers::ARRAYS, raw);
     }
 
-    /// Serve a request that can be repeated without harm.
+    /// Runs a request that is safe to retry.
     pub(super) async fn read<M: Clone, T, F: Future<Output = Reply<T>>>(
         &self,
         message: M,
         handle: impl Fn(Scope, M) -> F,
     ) -> Result<T> {
-        let served = self
-            .client
-            .request(self.user.as_ref(), (self.method, true), message, handle);
-        Ok(served.await?)
+        Ok(self.client.request(self.method, message, handle).await?)
     }
 
-    /// Serve a change of a session. It gets a request id, so it takes effect once if the node or the caller repeats it.
+    /// Runs a write to a session. It gets a request id, so it takes effect once even if the node or the client retries
+    /// it.
     pub(super) async fn write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         mut self,
         session_id: &str,
@@ -168,7 +161,7 @@ impl Caller {
         self.attempt(session_id, message, handle).await
     }
 
-    /// Like [`Self::write`], for a caller that may try another change if this one is rejected.
+    /// Like [`Self::write`], but keeps the caller so that it can try another write if this one is rejected.
     pub(super) async fn attempt<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         &mut self,
         session_id: &str,
@@ -180,10 +173,8 @@ impl Caller {
         let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
         let content = |_| {
             let of = |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
-            [
-                of(&message),
-                of(&request_id::by_value(&message, value_bytes_max)),
-            ]
+            let by_value = request_id::by_value(&message, value_bytes_max);
+            [of(&message), of(&by_value)]
         };
         let content = &self.key.as_ref().map(content);
         let checked = move |mut scope: Scope, message| async move {
@@ -196,14 +187,17 @@ impl Caller {
             Arc::make_mut(&mut scope.context.origin).request_id = id;
             handle(scope, message).await
         };
-        let has_condition = [IF_MATCH, IF_NONE_MATCH]
-            .iter()
-            .any(|name| self.sent.contains_key(*name));
-        self.read(message, checked).await.map_err(|problem| {
-            match has_condition && is_unmet(&problem) {
-                true => problem.with_status(StatusCode::PRECONDITION_FAILED),
-                false => problem.with_hint_for(&[ErrorKind::Unknown], "retry the request if it has an Idempotency-Key; otherwise, check whether it took effect"),
-            }
-        })
+        let result = self.read(message, checked).await;
+        result.map_err(|problem| self.explain_failed_write(problem))
+    }
+
+    fn explain_failed_write(&self, problem: Problem) -> Problem {
+        let has_condition = self.request_headers.contains_key(IF_MATCH)
+            || self.request_headers.contains_key(IF_NONE_MATCH);
+        if has_condition && is_precondition_failure(&problem) {
+            return problem.with_status(StatusCode::PRECONDITION_FAILED);
+        }
+        let hint = "retry the request if it has an Idempotency-Key; otherwise, check whether it took effect";
+        problem.with_hint_for(&[ErrorKind::Unknown], hint)
     }
 }

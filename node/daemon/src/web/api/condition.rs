@@ -1,4 +1,4 @@
-//! What `If-Match` and `If-None-Match` demand of the variable of a write.
+//! Conditional writes: turns `If-Match` and `If-None-Match` into preconditions on a variable.
 
 use std::time::{Duration, Instant};
 
@@ -8,20 +8,20 @@ use snakepit_proto::headers;
 use snakepit_proto::session::Seen;
 
 use super::Result;
-use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, is_unmet};
-use super::etag::is_among;
+use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, is_precondition_failure};
+use super::etag::matches_any;
 use super::problem::Problem;
 use crate::messages::convert;
 use crate::services::{Reply, Scope};
 
 pub(super) enum Condition {
     None,
-    /// One version, or that the variable does not exist. The state machine can check this by itself.
+    /// The variable must have one specific version, or must not exist. The state machine checks this itself.
     Exact(Seen),
     Choice(Choice),
 }
 
-/// A condition that several versions meet.
+/// A condition that more than one version can satisfy.
 pub(super) struct Choice {
     name: String,
     one_of: Option<String>,
@@ -31,22 +31,19 @@ pub(super) struct Choice {
 impl Condition {
     pub(super) fn of(caller: &Caller, name: &str) -> Result<Self> {
         let (one_of, none_of) = (caller.header(IF_MATCH)?, caller.header(IF_NONE_MATCH)?);
-        // Other tags in a list just do not match. But without any of ours, the header is a mistake.
-        for list in one_of
-            .into_iter()
-            .chain(none_of)
-            .filter(|list| *list != "*")
-        {
-            let check = |tag| caller.tags.seen(name, Some(tag));
+        // Foreign ETags in a list simply don't match, but a list without any of ours is a mistake.
+        let lists = one_of.into_iter().chain(none_of);
+        for list in lists.filter(|list| *list != "*") {
+            let check = |tag| caller.etags.seen(name, Some(tag));
             if !list.split(',').any(|tag| check(tag).is_ok()) {
                 check(list)?;
             }
         }
         Ok(match (one_of, none_of) {
             (None, None) => Self::None,
-            (None, Some("*")) => Self::Exact(caller.tags.seen(name, None)?),
+            (None, Some("*")) => Self::Exact(caller.etags.seen(name, None)?),
             (Some(tag), None) if tag != "*" && !tag.contains(',') => {
-                Self::Exact(caller.tags.seen(name, one_of)?)
+                Self::Exact(caller.etags.seen(name, one_of)?)
             }
             _ => Self::Choice(Choice {
                 name: name.to_owned(),
@@ -57,7 +54,7 @@ impl Condition {
     }
 }
 
-/// Whether a request may only create its object. The routes that ask support no other condition.
+/// Whether a request may only create its object. Routes that call this support no other condition.
 pub(super) fn only_creates(caller: &Caller) -> Result<bool> {
     match caller.header(IF_NONE_MATCH)? {
         None => Ok(false),
@@ -69,8 +66,8 @@ pub(super) fn only_creates(caller: &Caller) -> Result<bool> {
 }
 
 impl Choice {
-    /// Like [`Caller::write`]. `handle` gets the version that has met the condition. If another writer replaces this
-    /// version first, the condition is checked again.
+    /// Like [`Caller::write`], but passes `handle` the version that satisfied the condition. If another writer replaces
+    /// that version first, the condition is evaluated again.
     pub(super) async fn write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         &self,
         mut caller: Caller,
@@ -84,10 +81,10 @@ impl Choice {
         loop {
             let current = self.current(&caller, session_id).await?;
             let tag = (current.version > 0)
-                .then(|| caller.tags.etag(&current.variable_id, current.version));
+                .then(|| caller.etags.etag(&current.variable_id, current.version));
             let is_met = self.is_met(tag.as_deref());
-            // The write is sent in any case, because a retry with a key must get the first response. No variable has the
-            // number 0.
+            // Send the write even if the condition fails, because a retry with an idempotency key must get the original
+            // response. No variable has number 0, so it can't apply.
             let seen = match is_met {
                 true => current,
                 false => Seen {
@@ -98,14 +95,16 @@ impl Choice {
             };
             let handle = |scope, message| handle(scope, message, seen.clone());
             match caller.attempt(session_id, message.clone(), handle).await {
-                Err(problem) if is_met && is_unmet(&problem) && Instant::now() < deadline => {}
+                Err(problem)
+                    if is_met && is_precondition_failure(&problem) && Instant::now() < deadline => {
+                }
                 result => return result,
             }
         }
     }
 
     fn is_met(&self, tag: Option<&str>) -> bool {
-        let has = |list: &str| tag.is_some_and(|tag| is_among(tag, list));
+        let has = |list: &str| tag.is_some_and(|tag| matches_any(tag, list));
         self.one_of.as_deref().is_none_or(has) && !self.none_of.as_deref().is_some_and(has)
     }
 

@@ -1,4 +1,5 @@
-//! The tag of a version. It also names the creation of its variable, because the versions of a new one begin at 1 again.
+//! ETags for variable versions. An ETag also identifies the variable's creation, because a recreated variable starts
+//! again at version 1.
 
 use snakepit_machine::{variable_id, variable_number};
 use snakepit_proto::session::Seen;
@@ -7,12 +8,12 @@ use snakepit_storage::StateStore;
 use super::Result;
 use super::problem::Problem;
 
-/// Makes and reads the tags of one history. After a restore, the same position and version can have another value. So
-/// positions are shifted by the log index at which the history begins, which is random.
+/// Creates and parses ETags. After a restore, the same position and version can hold a different value, so positions
+/// are offset by the random log index at which the restored history starts.
 #[derive(Clone, Copy)]
-pub(super) struct Tags(u64);
+pub(super) struct Etags(u64);
 
-impl Tags {
+impl Etags {
     pub(super) fn of(state: &StateStore) -> Self {
         let history = state.history().ok().flatten();
         let restore = history.and_then(|history| history.beginnings.get(1..)?.last());
@@ -24,14 +25,14 @@ impl Tags {
         format!("\"{}.{version}\"", number.wrapping_add(self.0))
     }
 
-    /// The condition that a variable has this tag, or without one, that it does not exist.
+    /// The precondition that a variable has this ETag or, without one, that it doesn't exist.
     pub(super) fn seen(self, name: &str, tag: Option<&str>) -> Result<Seen> {
         let mut seen = Seen {
             name: name.to_owned(),
             ..Seen::default()
         };
         if let Some(tag) = tag {
-            let parts = bare(tag).split_once('.');
+            let parts = normalize(tag).split_once('.');
             let parts =
                 parts.and_then(|(number, version)| number.parse().ok().zip(version.parse().ok()));
             let Some((number, version @ 1..)) = parts else {
@@ -48,15 +49,15 @@ impl Tags {
     }
 }
 
-/// Proxies that compress add `W/` or a suffix such as `-gzip`, and shells remove quotes.
-fn bare(tag: &str) -> &str {
+/// Strips what intermediaries change: compressing proxies add `W/` or a suffix such as `-gzip`, and shells drop quotes.
+fn normalize(tag: &str) -> &str {
     let tag = tag.trim().trim_start_matches("W/").trim_matches('"');
     tag.split_once('-').map_or(tag, |(tag, _)| tag)
 }
 
-/// Whether a list of tags has this one.
-pub(super) fn is_among(etag: &str, list: &str) -> bool {
-    list == "*" || list.split(',').any(|tag| bare(tag) == bare(etag))
+/// Whether `etag` is in a header's list of ETags.
+pub(super) fn matches_any(etag: &str, list: &str) -> bool {
+    list == "*" || list.split(',').any(|tag| normalize(tag) == normalize(etag))
 }
 
 #[cfg(test)]
@@ -69,8 +70,8 @@ mod tests {
         #![proptest_config(crate::random_tests::seeded(128))]
 
         #[test]
-        fn a_tag_names_its_version(name in "[a_1./]{1,6}", number: u64, version in 1..=i32::MAX) {
-            let (id, tags) = (variable_id(&name, number), Tags(1 << 62));
+        fn an_etag_identifies_its_version(name in "[a_1./]{1,6}", number: u64, version in 1..=i32::MAX) {
+            let (id, tags) = (variable_id(&name, number), Etags(1 << 62));
             let seen = tags.seen(&name, Some(&format!("W/{}", tags.etag(&id, version)))).unwrap();
             prop_assert_eq!((seen.variable_id, seen.version), (id, version));
         }

@@ -1,4 +1,4 @@
-//! Reads queries and bodies. The limits of a body are checked in its text, before anything is built from it.
+//! Parses queries and bodies. A body's limits are checked on its raw text, before anything is allocated for it.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,12 @@ use snakepit_machine::{Reason, Rejection};
 
 use super::Result;
 use super::problem::Problem;
-use crate::failure::Failure;
 
-/// Maximum number of fields and items in a body, apart from those within values. Each needs up to 300 bytes of memory.
+/// The most fields and items in a body, not counting those inside values. Each takes up to 300 bytes of memory.
 const PARTS_MAX: usize = 100_000;
-/// Maximum size of a string outside of values and metadata, in bytes. No valid name comes close, even with escapes.
+/// The size limit for strings outside values and metadata. No valid name comes close, even with escapes.
 const NAME_BYTES_MAX: usize = 4 << 10;
-/// The fields whose values stay text, and those whose items do.
+/// Fields whose value is kept as raw text, and fields whose items are.
 const VALUE_FIELDS: [&str; 5] = ["value", "set", "add", "constraints", "access"];
 const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
 
@@ -29,7 +28,7 @@ const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
 #[serde(deny_unknown_fields)]
 pub(super) struct Nothing {}
 
-/// The optional parameters of a query, and whether each is a boolean.
+/// A query's optional parameters, and whether each is a boolean.
 pub(super) struct Options(BTreeMap<String, bool>);
 
 impl Options {
@@ -37,7 +36,7 @@ impl Options {
         let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
         let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
         let properties = schema["properties"].as_object().into_iter().flatten();
-        // An empty session is an error, see `query`.
+        // An empty `session` is an error rather than an omission; see `query`.
         let options = properties
             .filter(|(name, _)| *name != "session" && !required.iter().any(|other| other == *name))
             .map(|(name, schema)| {
@@ -47,15 +46,15 @@ impl Options {
         Self(options.collect())
     }
 
-    /// The query as its parser expects it. httpx sends `None` as an empty value, and `requests` sends `True`.
+    /// Rewrites a query for the parser: httpx sends `None` as an empty value, and `requests` sends `True`.
     pub(super) fn normalize(&self, query: &str) -> String {
         let pairs = query.split('&').filter_map(|pair| {
             let Some((name, value)) = pair.split_once('=') else {
                 return Some(pair.to_owned());
             };
-            match (self.0.get(name), truth(value)) {
+            match (self.0.get(name), parse_bool(value)) {
                 (Some(_), _) if value.is_empty() => None,
-                (Some(true), Some(truth)) => Some(format!("{name}={truth}")),
+                (Some(true), Some(flag)) => Some(format!("{name}={flag}")),
                 _ => Some(pair.to_owned()),
             }
         });
@@ -63,40 +62,38 @@ impl Options {
     }
 }
 
-/// A boolean in a query.
-pub(super) fn truth(text: &str) -> Option<bool> {
+/// Parses a boolean query value.
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
     let is_among = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
     let is_true = is_among(&["true", "1", "on"]);
     (is_true || is_among(&["false", "0"])).then_some(is_true)
 }
 
 pub(super) fn query<T: DeserializeOwned>(text: &str) -> Result<T> {
-    // The parser would replace such bytes, and two names would become one.
+    // The parser would replace invalid bytes, making distinct names collide.
     if percent_decode_str(text).decode_utf8().is_err() {
         return Err(Problem::invalid(
             "the query is not UTF-8; hint: encode names as encodeURIComponent does",
         ));
     }
-    // For the services, an empty id means no session or all of them. Here it comes from a variable that was not set.
-    if text
-        .split('&')
-        .any(|pair| matches!(pair, "session" | "session="))
-    {
+    // To the services, an empty id means no session or all sessions. Here it is most likely an unset shell variable.
+    let is_empty_session = |pair| matches!(pair, "session" | "session=");
+    if text.split('&').any(is_empty_session) {
         return Err(Problem::invalid(
             "the session parameter is empty; hint: pass a session id, or omit the parameter",
         ));
     }
     let parser = serde_html_form::Deserializer::from_bytes(text.as_bytes());
-    serde_path_to_error::deserialize(parser).map_err(|error| misfit("query", error))
+    serde_path_to_error::deserialize(parser).map_err(|error| invalid("query", error))
 }
 
-fn misfit(part: &str, error: impl std::fmt::Display) -> Problem {
+fn invalid(part: &str, error: impl std::fmt::Display) -> Problem {
     Problem::invalid(format!(
         "the {part} is not valid: {error}; hint: /v1/openapi.json describes each request"
     ))
 }
 
-/// The body that a route takes.
+/// A route's request body.
 pub(super) trait Input: Sized {
     fn read(body: Bytes) -> Result<Self>;
     fn schema(generator: &mut SchemaGenerator) -> Option<Schema>;
@@ -123,24 +120,11 @@ pub(super) struct Body<T>(pub(super) T);
 impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
     fn read(body: Bytes) -> Result<Self> {
         let text = object(&body)?;
-        if count_parts(text, 4) > PARTS_MAX {
-            let rejection = Rejection::invalid(format!(
-                "the body has more than {PARTS_MAX} fields and items; hint: send several requests"
-            ));
-            return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
-        }
-        if let Some(name) = long_name(text, 4) {
-            let start: String = name.as_str().chars().take(20).collect();
-            let rejection = Rejection::invalid(format!(
-                "the name {start}…\" has {} bytes, which is too long; hint: shorten it",
-                name.as_str().len() - 2
-            ));
-            return Err(Failure::from(rejection.because(Reason::TooLarge)).into());
-        }
+        check_limits(text)?;
         let mut parser = serde_json::Deserializer::from_str(text.as_str());
         serde_path_to_error::deserialize(&mut parser)
             .map(Self)
-            .map_err(|error| misfit("body", error))
+            .map_err(|error| invalid("body", error))
     }
 
     fn schema(generator: &mut SchemaGenerator) -> Option<Schema> {
@@ -148,12 +132,24 @@ impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
     }
 }
 
-/// The text of any JSON object: the arguments of a tool.
+fn check_limits(text: Text<'_>) -> Result<()> {
+    let message = if count_parts(text, 4) > PARTS_MAX {
+        format!("the body has more than {PARTS_MAX} fields and items; hint: send several requests")
+    } else if let Some(name) = long_name(text, 4) {
+        let (name, bytes) = (name.as_str(), name.as_str().len() - 2);
+        format!("the name {name:.20}…\" has {bytes} bytes, which is too long; hint: shorten it")
+    } else {
+        return Ok(());
+    };
+    Err(Rejection::invalid(message).because(Reason::TooLarge).into())
+}
+
+/// The raw text of any JSON object, used for tool arguments.
 pub(super) struct Object(pub(super) Bytes);
 
 impl Input for Object {
     fn read(body: Bytes) -> Result<Self> {
-        // Generated Java clients send null for a body that is left out.
+        // Generated Java clients send `null` for an omitted body.
         let given = if *body == *b"null" { &[][..] } else { &body };
         Ok(Self(match object(given)?.as_str() {
             "{}" => Bytes::from_static(b"{}"),
@@ -166,7 +162,8 @@ impl Input for Object {
     }
 }
 
-/// An empty body counts as an empty object. Any `Content-Type` is accepted, because `curl -d` names a wrong one.
+/// Validates a body as a JSON object; an empty body counts as `{}`. `Content-Type` is ignored, because `curl -d` sets
+/// the wrong one.
 fn object(body: &[u8]) -> Result<Text<'_>> {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     if body.trim_ascii().is_empty() {
@@ -190,7 +187,7 @@ fn object(body: &[u8]) -> Result<Text<'_>> {
     Err(Problem::invalid(format!("the body {problem}")))
 }
 
-/// What to do about the mistake at the position of an error.
+/// A hint for the mistake at an error's position.
 fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
     let lines = body.split_inclusive(|byte| *byte == b'\n');
     let earlier = lines.take(error.line().saturating_sub(1));
@@ -212,7 +209,7 @@ fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
     }
 }
 
-/// The deepest nesting of brackets outside of strings.
+/// The deepest nesting of brackets outside strings.
 fn depth(text: &[u8]) -> usize {
     let (mut bytes, mut is_string, mut level, mut deepest) = (text.iter(), false, 0_usize, 0);
     while let Some(byte) = bytes.next() {
@@ -230,7 +227,7 @@ fn depth(text: &[u8]) -> usize {
     deepest
 }
 
-/// The number of fields and items in the first levels. No request has fields below the fourth one.
+/// Counts the fields and items in the top `levels` levels. No request has fields below the fourth.
 fn count_parts(text: Text<'_>, levels: usize) -> usize {
     let Some(below) = levels.checked_sub(1) else {
         return 0;
@@ -248,7 +245,8 @@ fn count_parts(text: Text<'_>, levels: usize) -> usize {
         .sum()
 }
 
-/// A key, or a string outside of values and metadata, that is too long for any field. Later checks would copy it often.
+/// Finds a key, or a string outside values and metadata, that is too long for any field. Later checks would copy it
+/// many times.
 fn long_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
     if text.kind() == JsonType::String {
         return (text.as_str().len() > NAME_BYTES_MAX).then_some(text);
@@ -292,7 +290,7 @@ mod tests {
         #![proptest_config(crate::random_tests::seeded(256))]
 
         #[test]
-        fn brackets_in_strings_are_no_levels(text in r#"[\[\]{}"\\aé]{0,12}"#, levels in 0_usize..200) {
+        fn brackets_in_strings_do_not_nest(text in r#"[\[\]{}"\\aé]{0,12}"#, levels in 0_usize..200) {
             let string = serde_json::json!(text);
             let body = format!("{}{string}{}", format!("{{{string}:").repeat(levels), "}".repeat(levels));
             prop_assert_eq!(depth(body.as_bytes()), levels);
@@ -300,13 +298,13 @@ mod tests {
         }
 
         #[test]
-        fn exactly_objects_are_accepted(text in r#"\{("a":|[\[\]{}",1 \\]){0,8}\}"#) {
+        fn only_objects_are_accepted(text in r#"\{("a":|[\[\]{}",1 \\]){0,8}\}"#) {
             let is_json = serde_json::from_str::<serde_json::Value>(&text).is_ok();
             prop_assert_eq!(Body::<serde_json::Value>::read(text.into()).is_ok(), is_json);
         }
 
         #[test]
-        fn any_name_passes_a_query(name in ".*") {
+        fn any_name_survives_a_query(name in ".*") {
             let text = format!("name={}", utf8_percent_encode(&name, NON_ALPHANUMERIC));
             prop_assert_eq!(&query::<BTreeMap<String, String>>(&text).unwrap()["name"], &name);
         }

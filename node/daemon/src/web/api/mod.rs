@@ -1,6 +1,7 @@
-//! The HTTP API under `/v1`. Its routes convert between JSON and the messages of the services, which have all rules.
+//! The HTTP API under `/v1`. Routes only convert between JSON and the services' messages; all rules live in the
+//! services.
 //!
-//! Ids and names are in the query. In a path, clients and proxies would change those with slashes and dots.
+//! Ids and names go in the query string, because clients and proxies rewrite slashes and dots in a path.
 
 mod caller;
 mod condition;
@@ -39,7 +40,7 @@ use crate::web::client::WebClient;
 
 type Result<T, E = Problem> = std::result::Result<T, E>;
 
-/// What all requests share.
+/// The state that all requests share.
 pub(crate) struct Api {
     pub(crate) node: Arc<Node>,
     pub(crate) gate: WebGate,
@@ -56,8 +57,8 @@ impl Api {
             .route("/v1/{*rest}", api)
     }
 
-    /// `added` gets the headers that an error needs too.
-    async fn answer(
+    /// Serves a request. Headers that belong on error responses too go into `added`.
+    async fn handle(
         self: Arc<Self>,
         mut head: Parts,
         body: Body,
@@ -65,51 +66,45 @@ impl Api {
     ) -> Result<Response> {
         if let Some(origin) = self.gate.check_origin(&mut head)? {
             added.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            // A proxy in front of the node may need cookies.
-            added.insert(
-                header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
-                HeaderValue::from_static("true"),
-            );
+            // A proxy in front of the node may require cookies.
+            let allow = HeaderValue::from_static("true");
+            added.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allow);
             if head.method == Method::OPTIONS {
                 return Ok(preflight(&head.headers));
             }
         }
-        let visitor = self.gate.check(&mut head).await?;
+        let sender = self.gate.check(&mut head).await?;
         let replica = &self.node.replica;
         if let Some(history) = HistoryGate(replica.state.clone()).check(&head.headers)? {
             added.insert(headers::HISTORY, history);
         }
         let (route, query) = route::find(&ROUTES, &head, added)?;
-        let user = visitor.name().to_owned();
-        let client = WebClient::new(self.node.clone(), visitor, &head.headers);
-        let admission = client.admit(route.method).await?;
+        let user = sender.name().to_owned();
+        let mut client = WebClient::new(self.node.clone(), sender, &head.headers);
+        let revocation = client.admit(route.method).await?;
         route.check_headers(&head.headers)?;
-        let body = self
-            .gate
-            .read_body(body, &user, &replica.settings.limits)
-            .await;
+        let limits = &replica.settings.limits;
+        let body = self.gate.read_body(body, &user, limits).await;
         let body = body.map_err(|(code, status)| Problem::from(status).with_status(code))?;
-        let caller = Caller::new(self, client, admission.user, route.method, head)?;
-        route.serve(caller, &query, body, admission.end)?.await
+        let caller = Caller::new(self, client, route.method, head)?;
+        route.serve(caller, &query, body, revocation).await
     }
 }
 
 async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
     let ((head, body), mut added) = (request.into_parts(), HeaderMap::new());
     let source = EventSource::of(&head);
-    let mut response = match (api.answer(head, body, &mut added).await, source) {
+    let mut response = match (api.handle(head, body, &mut added).await, source) {
         (Err(problem), Some(source)) => source.refusal(problem),
-        (answer, _) => answer.into_response(),
+        (handle, _) => handle.into_response(),
     };
     let headers = response.headers_mut();
     headers.extend(added);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    let nosniff = HeaderValue::from_static("nosniff");
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     if headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN) {
-        // For requests with cookies, browsers ignore the `*`.
+        // Browsers ignore `*` for requests with cookies, so list the headers too.
         let names: Vec<_> = headers.keys().map(HeaderName::as_str).collect();
         let names = HeaderValue::try_from(format!("*, {}", names.join(", ")));
         headers.extend(names.map(|names| (header::ACCESS_CONTROL_EXPOSE_HEADERS, names)));
@@ -117,16 +112,14 @@ async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
     response
 }
 
-/// A browser asks whether a page may send a request. This question has no token.
+/// Answers a CORS preflight request, which carries no token.
 fn preflight(sent: &HeaderMap) -> Response {
-    let wanted = sent.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
-    let wanted = wanted.map(|names| [(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone())]);
+    let requested = sent.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
+    let requested = requested.map(|names| [(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone())]);
+    let methods = "*, PUT, PATCH, DELETE";
     let fixed = [
-        (
-            header::ACCESS_CONTROL_ALLOW_METHODS,
-            "*, PUT, PATCH, DELETE",
-        ),
+        (header::ACCESS_CONTROL_ALLOW_METHODS, methods),
         (header::ACCESS_CONTROL_MAX_AGE, "600"),
     ];
-    (StatusCode::NO_CONTENT, fixed, wanted, ()).into_response()
+    (StatusCode::NO_CONTENT, fixed, requested, ()).into_response()
 }

@@ -1,4 +1,4 @@
-//! The description of the API in OpenAPI 3.1. `schemars` makes its schemas from the types of the routes.
+//! Generates the OpenAPI 3.1 document. `schemars` derives the schemas from the routes' types.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::SchemaGenerator;
@@ -12,7 +12,7 @@ use super::problem::{self, Problem};
 use super::route::{CALL, Route, STREAM, SUBMIT};
 use super::tool_schema::{Models, Source, identifier};
 
-/// The characters that are encoded in a part of a URL.
+/// The characters to percent-encode in a URL component.
 pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
 
 pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) -> Value {
@@ -33,7 +33,7 @@ pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) 
         "responses": {"Problem": {"description": "The request failed.", "content": problem}},
         "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
     });
-    // Clients remove the last two names from a path.
+    // Clients normalize `.` and `..` out of a path.
     let tools = tools.filter(|tool| ![ANY_TOOL, ".", ".."].contains(&tool.name.as_str()));
     let schemas = add_tools(&Vec::from_iter(tools), schemas, &mut paths, &mut components);
     components["schemas"] = schemas.into();
@@ -46,7 +46,7 @@ pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) 
     })
 }
 
-/// OpenAPI has only signed integer formats. Generators take any other one for 32 bits.
+/// OpenAPI only has signed integer formats, and code generators treat any other format as 32 bits.
 fn use_standard_formats(part: &mut Value) {
     match part {
         Value::Array(items) => items.iter_mut().for_each(use_standard_formats),
@@ -66,10 +66,9 @@ fn use_standard_formats(part: &mut Value) {
 fn operation(route: &Route, inputs: &mut SchemaGenerator, outputs: &mut SchemaGenerator) -> Value {
     let query = (route.query)(inputs).to_value();
     let properties = query["properties"].as_object().into_iter().flatten();
+    let required = query["required"].as_array();
     let in_query = properties.map(|(name, schema)| {
-        let is_required = query["required"]
-            .as_array()
-            .is_some_and(|all| all.contains(&json!(name)));
+        let is_required = required.is_some_and(|all| all.contains(&json!(name)));
         parameter(name, schema.clone(), is_required)
     });
     let parameters: Value = in_query
@@ -90,19 +89,16 @@ fn operation(route: &Route, inputs: &mut SchemaGenerator, outputs: &mut SchemaGe
 }
 
 fn parameter(name: &str, mut schema: Value, is_required: bool) -> Value {
-    // An optional field may also be null, but a query has no null.
+    // An optional field is nullable, but a query can't express null.
     if let Some(first) = schema["type"].get(0).cloned() {
         schema["type"] = first;
     }
+    let mut parameter = json!({"name": name, "in": "query", "required": is_required});
     if let Some(keywords) = schema.as_object_mut() {
         keywords.retain(|_, value| !value.is_null() && value != "");
-    }
-    let mut parameter = json!({"name": name, "in": "query", "required": is_required});
-    if let Some(description) = schema
-        .as_object_mut()
-        .and_then(|map| map.remove("description"))
-    {
-        parameter["description"] = description;
+        if let Some(description) = keywords.remove("description") {
+            parameter["description"] = description;
+        }
     }
     parameter["schema"] = schema;
     parameter
@@ -120,7 +116,7 @@ fn header(name: &str) -> Value {
     json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}})
 }
 
-/// Add the operations of the tools. Returns our schemas together with theirs.
+/// Adds an operation for each way of running each tool. Returns `schemas` with the tools' schemas added.
 fn add_tools(
     tools: &[ToolSpec],
     schemas: Map<String, Value>,
@@ -137,7 +133,7 @@ fn add_tools(
     };
     let inputs = sources(|tool| tool.input_schema().1, false);
     let outputs = sources(ToolSpec::output_schema, true);
-    // This order decides who gets a name that several want.
+    // This order decides who wins when names collide.
     let mut models = Models::new(schemas);
     let arguments = Vec::from_iter(inputs.iter().map(|source| models.add(source)));
     let results = Vec::from_iter(outputs.iter().map(|source| models.add(source)));
@@ -146,9 +142,9 @@ fn add_tools(
         let schema = models.insert(&format!("{} arguments", tool.name), arguments);
         components["requestBodies"][identifier(&tool.name)] =
             json!({"required": is_required, "content": {"application/json": {"schema": schema}}});
-        // Generators have no type for null alone.
+        // Code generators have no type for a bare null.
         let result = Some(result).filter(|schema| schema.is_object() && schema["type"] != "null");
-        // The result of a generator's job need not be one of its items.
+        // The result of a generator's job doesn't have to be one of its items.
         let response = result.clone().filter(|_| !tool.yields()).map(|schema| {
             let mut typed = untyped.clone();
             typed["properties"]["result"] = schema;
@@ -159,7 +155,8 @@ fn add_tools(
     models.into_schemas()
 }
 
-/// Copy the general operations that a tool can have. `response` is the schema for its calls, and `item` for its streams.
+/// Specializes the generic call, stream and submit operations for a tool. `response` is the schema of its call results,
+/// and `item` that of its stream items.
 fn add_operations(
     tool: &ToolSpec,
     response: Option<&Value>,
@@ -169,35 +166,29 @@ fn add_operations(
     let name = identifier(&tool.name);
     let is_durable = tool.durable.is_some();
     let has_rate = tool.durable.as_ref().is_some_and(|it| it.rate_runs > 0);
-    let ways = [
+    let can_stream = tool.supports_streaming && (!is_durable || tool.is_serial() || has_rate);
+    let modes = [
         (CALL, "call", is_durable || !tool.only_streams()),
-        (
-            STREAM,
-            "stream",
-            tool.supports_streaming && (!is_durable || tool.is_serial() || has_rate),
-        ),
+        (STREAM, "stream", can_stream),
         (SUBMIT, "submit", true),
     ];
-    for (path, verb, _) in ways.into_iter().filter(|way| way.2) {
+    for (path, verb, _) in modes.into_iter().filter(|(.., is_supported)| *is_supported) {
         let mut operation = paths[path]["post"].clone();
         operation["operationId"] = format!("{verb}_{name}").into();
         operation["description"] = tool.description.as_str().into();
         operation["tags"] = json!(["tools"]);
         operation["requestBody"] = json!({"$ref": format!("#/components/requestBodies/{name}")});
-        for (place, schema) in [
+        for (pointer, schema) in [
             ("/responses/200/content/application~1json/schema", response),
             ("/responses/200/content/text~1event-stream/x-message", item),
         ] {
-            if let Some((untyped, schema)) = operation.pointer_mut(place).zip(schema) {
+            if let Some((untyped, schema)) = operation.pointer_mut(pointer).zip(schema) {
                 untyped.clone_from(schema);
             }
         }
         if let Some(parameters) = operation["parameters"].as_array_mut() {
             parameters.retain(|parameter| parameter["name"] != "tool");
-            for session in parameters
-                .iter_mut()
-                .filter(|parameter| parameter["name"] == "session")
-            {
+            for session in parameters.iter_mut().filter(|it| it["name"] == "session") {
                 session["required"] = (tool.session_use() == SessionUse::Required).into();
             }
         }

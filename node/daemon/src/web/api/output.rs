@@ -1,4 +1,4 @@
-//! What routes return, and how OpenAPI describes it.
+//! The types that routes return, and how OpenAPI describes them.
 
 use axum::Json;
 use axum::http::{StatusCode, header};
@@ -12,9 +12,9 @@ use super::value::some;
 use crate::gate::Revocation;
 
 pub(super) trait Output {
-    /// A stream must end with the token.
-    fn respond(self, end: Revocation) -> Response;
-    /// The responses by their status.
+    /// Builds the response. A stream must end when `revocation` resolves.
+    fn respond(self, revocation: Revocation) -> Response;
+    /// The OpenAPI responses, by status code.
     fn describe(generator: &mut SchemaGenerator) -> Value;
 }
 
@@ -43,17 +43,13 @@ impl<T: Serialize + JsonSchema> Output for Json<T> {
     }
 }
 
-/// A job that is written, and the address of its state.
+/// A job that has been stored, and the URL of its status.
 pub(super) struct Accepted<T>(pub(super) T, pub(super) String);
 
 impl<T: Serialize + JsonSchema> Output for Accepted<T> {
     fn respond(self, _: Revocation) -> Response {
-        (
-            StatusCode::ACCEPTED,
-            [(header::LOCATION, self.1)],
-            Json(self.0),
-        )
-            .into_response()
+        let location = [(header::LOCATION, self.1)];
+        (StatusCode::ACCEPTED, location, Json(self.0)).into_response()
     }
 
     fn describe(generator: &mut SchemaGenerator) -> Value {
@@ -61,10 +57,10 @@ impl<T: Serialize + JsonSchema> Output for Accepted<T> {
     }
 }
 
-/// A response about one version of a variable.
+/// A response about one version of a variable, with its ETag.
 pub(super) struct Tagged<T> {
     pub(super) etag: Option<String>,
-    /// `None` if the caller has this version.
+    /// `None` if the client already has this version.
     pub(super) body: Option<T>,
 }
 
@@ -92,7 +88,7 @@ pub(super) struct Page<T> {
 
 pub(super) type Paged<T> = Result<Json<Page<T>>>;
 
-/// `next_page` is empty after the last page.
+/// Builds a page. `next_page` is empty on the last one.
 pub(super) fn page<T>(items: impl IntoIterator<Item = Result<T>>, next_page: String) -> Paged<T> {
     let items = items.into_iter().collect::<Result<_>>()?;
     Ok(Json(Page {

@@ -7,8 +7,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
 use serde::Serialize;
-use snakepit_machine::Reason;
 use snakepit_machine::wording::split_hint;
+use snakepit_machine::{Reason, Rejection, RejectionKind};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::headers;
 use tonic::{Code, Status};
@@ -73,7 +73,11 @@ impl Problem {
         Failure::Invalid(message.into()).into()
     }
 
-    /// The exception of a tool.
+    pub(super) fn conflict(message: impl Into<String>) -> Self {
+        Rejection::new(RejectionKind::Conflict, message).into()
+    }
+
+    /// The problem for an exception that a tool raised.
     pub(super) fn raised(mut response: ExecuteToolResponse) -> Self {
         let error = response.error.unwrap_or_default();
         let fields = Fields {
@@ -83,7 +87,7 @@ impl Problem {
                 class => format!("{class}: {}", error.message),
             },
             hint: Some(error.advice().to_owned()).filter(|hint| !hint.is_empty()),
-            // An earlier attempt may have run, and a job exists even if it fails.
+            // An earlier attempt may have run, and a job exists even if it failed.
             maybe_done: !error.rejects_arguments()
                 || response.attempts > 1
                 || response.metadata.contains_key("job_id"),
@@ -105,7 +109,7 @@ impl Problem {
     pub(super) fn with_status(mut self, status: StatusCode) -> Self {
         self.0.status = status.as_u16();
         if status == StatusCode::PAYLOAD_TOO_LARGE && self.0.reason.is_none() {
-            // The body as a whole was refused, before any service has seen it.
+            // The whole body was rejected before it reached any service.
             self.0.reason = Some(Reason::TooLarge.name());
             self.0.limit = Some("message_bytes_max".into());
         }
@@ -113,17 +117,17 @@ impl Problem {
         self
     }
 
-    /// The same problem, for a request that may have taken effect if this is true.
-    pub(super) fn maybe_done_if(mut self, is_so: bool) -> Self {
-        self.0.maybe_done |= is_so;
-        // Libraries and proxies repeat requests after these statuses, without a look at the body.
+    /// Marks the request as possibly having taken effect, if `condition` holds.
+    pub(super) fn maybe_done_if(mut self, condition: bool) -> Self {
+        self.0.maybe_done |= condition;
+        // Libraries and proxies retry on these statuses without looking at the body.
         match self.0.maybe_done && self.asks_for_retry() {
             true => self.with_status(StatusCode::BAD_GATEWAY),
             false => self,
         }
     }
 
-    /// Some hints of the services name fields of gRPC. This replaces the hint for errors of these kinds.
+    /// Replaces the hint for errors of these kinds, where the services' hints refer to gRPC fields.
     pub(super) fn with_hint_for(mut self, kinds: &[ErrorKind], hint: &str) -> Self {
         if kinds.iter().any(|kind| kind.as_str() == self.0.kind) {
             self.0.hint = Some(hint.to_owned());
@@ -142,16 +146,19 @@ impl From<Failure> for Problem {
     }
 }
 
+impl From<Rejection> for Problem {
+    fn from(rejection: Rejection) -> Self {
+        Failure::from(rejection).into()
+    }
+}
+
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
-        let (code, usual_kind) = classify(status.code());
-        let kind = error_kind(&status).unwrap_or(usual_kind);
+        let (code, default_kind) = classify(status.code());
+        let kind = error_kind(&status).unwrap_or(default_kind);
         let text = |name| {
-            Some(
-                headers::text(status.metadata().as_ref(), name)
-                    .ok()??
-                    .into_owned(),
-            )
+            let value = headers::text(status.metadata().as_ref(), name).ok()??;
+            Some(value.into_owned())
         };
         let (detail, hint) = split_hint(status.message());
         let reason = text(headers::REASON).and_then(|name| Reason::from_name(&name));
@@ -169,7 +176,7 @@ impl From<Status> for Problem {
         let is_unknown = kind != ErrorKind::Invalid && code != StatusCode::NOT_FOUND;
         let problem = Self(fields.into()).with_status(match (kind, reason) {
             (ErrorKind::Tool, _) => StatusCode::UNPROCESSABLE_ENTITY,
-            // Clients retry after 429, which cannot help with these.
+            // Clients retry on 429, which can't help in these cases.
             (_, Some(Reason::TooLarge)) => StatusCode::PAYLOAD_TOO_LARGE,
             (_, Some(Reason::Full)) => StatusCode::CONFLICT,
             _ => code,
@@ -178,7 +185,7 @@ impl From<Status> for Problem {
     }
 }
 
-/// The status in HTTP, and the kind of an error that names none.
+/// The HTTP status for a gRPC code, and the error kind to assume if the error names none.
 fn classify(code: Code) -> (StatusCode, ErrorKind) {
     match code {
         Code::InvalidArgument | Code::Unimplemented => {
@@ -208,21 +215,15 @@ impl IntoResponse for Problem {
         let retry = self
             .asks_for_retry()
             .then_some([(header::RETRY_AFTER, seconds)]);
-        // By RFC 6750, a request without a token gets no error code.
+        // Under RFC 6750, a request without a token gets no error code.
         let challenge = match self.0.reason == Some(Reason::InvalidToken.name()) {
             true => r#"Bearer realm="snakepit", error="invalid_token""#,
             false => r#"Bearer realm="snakepit""#,
         };
         let scheme =
             (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, challenge)]);
-        (
-            status,
-            retry,
-            scheme,
-            [(header::CONTENT_TYPE, MEDIA_TYPE)],
-            Json(self),
-        )
-            .into_response()
+        let content_type = [(header::CONTENT_TYPE, MEDIA_TYPE)];
+        (status, retry, scheme, content_type, Json(self)).into_response()
     }
 }
 
@@ -232,7 +233,7 @@ mod tests {
     use crate::failure::{after_lost_attempt, unavailable};
 
     #[test]
-    fn only_a_request_without_effect_gets_a_status_that_asks_for_a_retry() {
+    fn retryable_statuses_are_only_for_requests_without_effect() {
         let refused = unavailable("no leader");
         for (status, expected) in [
             (after_lost_attempt(&refused), (502, true)),

@@ -1,5 +1,5 @@
-//! The request id of a write with an `Idempotency-Key`. It also names the content of the write. Otherwise, another write
-//! with the same key would get the answer of the first one.
+//! Derives the request id of a write from its `Idempotency-Key` and its content. Without the content, a different write
+//! with the same key would get the first one's response.
 
 use prost_types::Any;
 use snakepit_json::canonical;
@@ -13,15 +13,15 @@ use crate::failure::Failure;
 use crate::replica::{is_sealed, stores_value_digests};
 use crate::services::Scope;
 
-/// These methods have no values, and their session exists only before or only after them.
+/// These methods carry no values, and their session exists only before or only after them.
 const WITHOUT_VALUES: [&str; 2] = ["InitializeSession", "CleanupSession"];
 
-/// A write with hashes of canonical JSON in place of its values. The log keeps its digest, so it must stay the same in all
-/// releases.
+/// A copy of a write with each value replaced by the hash of its canonical JSON. The log stores this copy's digest, so
+/// it must never change between releases.
 pub(super) fn by_value<M: Clone + 'static>(message: &M, value_bytes_max: u64) -> M {
     let mut copy = message.clone();
     let message: &mut dyn std::any::Any = &mut copy;
-    // A far larger value is rejected anyway, and sorting its keys would take much memory.
+    // A much larger value is rejected anyway, and sorting its keys would take a lot of memory.
     let may_fit = |bytes: usize| bytes as u64 <= 2 * value_bytes_max;
     let rewrite = |values: &mut dyn Iterator<Item = &mut Any>| {
         for any in values {
@@ -30,7 +30,7 @@ pub(super) fn by_value<M: Clone + 'static>(message: &M, value_bytes_max: u64) ->
                 false => blake3::hash(&any.value),
             };
             any.value = hash.as_bytes().to_vec();
-            // No real value must look like the hash of another one.
+            // Keep a real value from colliding with another value's hash.
             any.type_url.push('#');
         }
     };
@@ -60,8 +60,8 @@ pub(super) fn by_value<M: Clone + 'static>(message: &M, value_bytes_max: u64) ->
     copy
 }
 
-/// `prefix` stands for the key and its sender. `contents` are the digests of the write as it was sent, and of
-/// [`by_value`]. Fails if the session remembers this prefix only with other contents.
+/// Returns the request id. `prefix` identifies the key and its sender, and `contents` are the digests of the write as
+/// sent and of its [`by_value`] form. Fails if the session has seen this prefix only with other contents.
 pub(super) async fn with_content(
     scope: &Scope,
     session_id: &str,
@@ -74,7 +74,7 @@ pub(super) async fn with_content(
         .each_ref()
         .map(|content| format!("{prefix}:{content}"));
     if is_sealed(session_id) && !WITHOUT_VALUES.contains(&context.name) {
-        // The log keeps the id for ever. With a plain digest, anybody could try out values.
+        // The log keeps the id forever, and an unkeyed digest would let anyone brute-force the values.
         context.check_session(session_id)?;
         let key = replica.session_key(context, session_id).await?;
         let key = key.ok_or_else(|| Rejection::no_session(session_id))?;

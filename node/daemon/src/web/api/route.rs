@@ -1,9 +1,11 @@
-//! A route. The types of its function say both how a request is read and how OpenAPI describes it.
+//! Route definitions and lookup. A handler's types determine both how its request is parsed and how OpenAPI describes
+//! it.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
@@ -16,14 +18,14 @@ use super::input::{self, Input, Options};
 use super::output::Output;
 use super::problem::Problem;
 use crate::gate::Revocation;
-use crate::services::serve::Method;
+use crate::services::Method;
 
-/// After these paths, the name of a tool can follow instead of the parameter `tool`.
+/// These paths accept the tool's name as a further segment, instead of the `tool` parameter.
 pub(super) const CALL: &str = "/v1/call";
 pub(super) const STREAM: &str = "/v1/stream";
 pub(super) const SUBMIT: &str = "/v1/submit";
-/// Headers on which a caller relies. A write that cannot obey one of them refuses it.
-const PROMISES: [&str; 6] = [
+/// Headers that a client relies on. A write that can't honor one rejects the request rather than ignore it.
+const BINDING_HEADERS: [&str; 6] = [
     KEY,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -32,23 +34,26 @@ const PROMISES: [&str; 6] = [
     headers::CALL_TOKEN,
 ];
 
-type Served = Result<BoxFuture<'static, Result<Response>>>;
-type Serve = dyn Fn(Caller, &str, Bytes, Revocation) -> Served + Send + Sync;
+/// A handler's output with its type erased, so that [`Route::serve`] is compiled only once.
+type Respond = Box<dyn FnOnce(Revocation) -> Response + Send>;
+type Handled = Result<BoxFuture<'static, Result<Respond>>>;
+type Handler = dyn Fn(Caller, &str, Bytes) -> Handled + Send + Sync;
 
 pub(super) struct Route {
     pub(super) verb: &'static str,
     pub(super) path: &'static str,
-    /// The name of its operation in OpenAPI.
+    /// Its OpenAPI operation id.
     pub(super) name: &'static str,
     pub(super) summary: &'static str,
-    /// The gRPC method whose rights and metrics it has.
+    /// The gRPC method whose permissions and metrics apply.
     pub(super) method: Method,
     pub(super) headers: &'static [&'static str],
     pub(super) query: fn(&mut SchemaGenerator) -> Schema,
     pub(super) body: fn(&mut SchemaGenerator) -> Option<Schema>,
     pub(super) needs_body: bool,
     pub(super) responses: fn(&mut SchemaGenerator) -> serde_json::Value,
-    serve: Box<Serve>,
+    options: Options,
+    handler: Box<Handler>,
 }
 
 impl Route {
@@ -62,20 +67,13 @@ impl Route {
     where
         Q: DeserializeOwned + JsonSchema + 'static,
         B: Input + 'static,
-        O: Output + Send,
+        O: Output + Send + 'static,
         F: Future<Output = Result<O>> + Send + 'static,
     {
-        let options = Options::of::<Q>();
-        let serve = move |caller, query: &str, body, mut end: Revocation| -> Served {
-            let query = input::query(&options.normalize(query))?;
-            let output = Box::pin(handle(caller, query, B::read(body)?));
-            Ok(Box::pin(async move {
-                tokio::select! {
-                    biased;
-                    status = &mut end => Err(Problem::from(status).maybe_done_if(verb != "GET")),
-                    output = output => Ok(output?.respond(end)),
-                }
-            }))
+        let handler = move |caller, query: &str, body| -> Handled {
+            let output = handle(caller, input::query(query)?, B::read(body)?);
+            let erase = |output: O| Box::new(|revocation| output.respond(revocation)) as Respond;
+            Ok(Box::pin(output.map_ok(erase)))
         };
         Self {
             verb,
@@ -88,27 +86,31 @@ impl Route {
             body: B::schema,
             needs_body: B::read(Bytes::new()).is_err(),
             responses: O::describe,
-            serve: Box::new(serve),
+            options: Options::of::<Q>(),
+            handler: Box::new(handler),
         }
     }
 
-    pub(super) fn serve(
+    /// Runs the handler, unless the caller's token is revoked first.
+    pub(super) async fn serve(
         &self,
         caller: Caller,
         query: &str,
         body: Bytes,
-        end: Revocation,
-    ) -> Served {
-        (self.serve)(caller, query, body, end)
+        mut revocation: Revocation,
+    ) -> Result<Response> {
+        let output = (self.handler)(caller, &self.options.normalize(query), body)?;
+        tokio::select! {
+            biased;
+            status = &mut revocation => Err(Problem::from(status).maybe_done_if(self.verb != "GET")),
+            respond = output => Ok(respond?(revocation)),
+        }
     }
 
     pub(super) fn check_headers(&self, sent: &HeaderMap) -> Result<()> {
         let is_ignored = |name: &&str| !self.headers.contains(name) && sent.contains_key(*name);
-        match PROMISES
-            .into_iter()
-            .find(is_ignored)
-            .filter(|_| self.verb != "GET")
-        {
+        let ignored = BINDING_HEADERS.into_iter().find(is_ignored);
+        match ignored.filter(|_| self.verb != "GET") {
             None => Ok(()),
             Some(name) => Err(Problem::invalid(format!(
                 "{} {} does not support the header {name}; hint: omit it; this route takes {}",
@@ -120,7 +122,7 @@ impl Route {
     }
 }
 
-/// The route of a request, and its query. `added` gets the headers of an error.
+/// Finds a request's route and query. Headers for an error response go into `added`.
 pub(super) fn find<'a>(
     routes: &'a [Route],
     head: &Parts,
@@ -128,10 +130,8 @@ pub(super) fn find<'a>(
 ) -> Result<(&'a Route, String)> {
     let (mut path, mut query) = (head.uri.path(), head.uri.query().unwrap_or("").to_owned());
     for prefix in [CALL, STREAM, SUBMIT] {
-        if let Some(tool) = path
-            .strip_prefix(prefix)
-            .and_then(|rest| rest.strip_prefix('/'))
-        {
+        let rest = path.strip_prefix(prefix);
+        if let Some(tool) = rest.and_then(|rest| rest.strip_prefix('/')) {
             query += "&tool=";
             query += &tool.replace('+', "%2B").replace('&', "%26");
             path = prefix;
@@ -145,10 +145,7 @@ pub(super) fn find<'a>(
     if let Some(route) = with_path.clone().find(|route| route.verb == verb) {
         return Ok((route, query));
     }
-    let verbs = with_path
-        .map(|route| route.verb)
-        .collect::<Vec<_>>()
-        .join(", ");
+    let verbs = Vec::from_iter(with_path.map(|route| route.verb)).join(", ");
     if verbs.is_empty() {
         return Err(Status::not_found(format!(
             "there is no route {path:.200}; hint: /v1/openapi.json lists all routes; ids go in the query string, as in \

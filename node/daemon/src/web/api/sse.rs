@@ -1,72 +1,100 @@
-//! Server-sent events. A stream ends with the event `end` or `problem`. Without one of them, its connection has broken.
+//! Server-sent events. Every stream ends with an `end` or `problem` event; if neither arrives, the connection broke.
 
-use std::collections::BTreeMap;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response, sse};
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Result;
 use super::caller::LAST_EVENT_ID;
-use super::input::truth;
+use super::input::parse_bool;
 use super::output::Output;
 use super::problem::Problem;
 use crate::failure::ErrorKind;
 use crate::gate::Revocation;
 use crate::web::event_stream;
 
-/// Proxies close silent connections, and clients take silence for a dead node.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The id of the event `end`, for an [`EventSource`].
+/// The keep-alive interval. Proxies close idle connections, and clients take silence to mean that the node is dead.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The id of the `end` event for an [`EventSource`].
 const END_ID: &str = "end";
 
-pub(super) enum Event<T> {
-    /// With the id after which the stream can continue, if it can.
-    Message(Option<String>, T),
-    /// The event `job` of a watch, with an id as for a message.
-    Job(Option<String>, super::value::Value),
-    /// All changes after this id will follow.
-    Ready(String),
-    /// The end of a stream that has a result.
-    End(super::value::Value),
-    /// An event with its name, id and data. If the name is `end`, it is the last one.
-    Named(&'static str, String, super::value::Value),
+/// An event with its data serialized.
+struct Frame {
+    name: Option<&'static str>,
+    /// The id after which the stream can be resumed, if it can.
+    id: Option<String>,
+    json: String,
 }
 
-pub(super) struct Events<T> {
-    pub(super) events: BoxStream<'static, Result<Event<T>>>,
-    /// Whether the request has an effect once its stream has begun.
-    pub(super) has_effect: bool,
-    /// Whether the last event needs an id too, because an [`EventSource`] reconnects after it.
-    pub(super) is_for_event_source: bool,
+impl Frame {
+    fn new(name: Option<&'static str>, id: Option<String>, data: &impl Serialize) -> Self {
+        let json = serde_json::to_string(data).unwrap_or_default();
+        Self { name, id, json }
+    }
+
+    fn encode(self) -> sse::Event {
+        let event = sse::Event::default();
+        let event = self.name.into_iter().fold(event, sse::Event::event);
+        let event = self.id.into_iter().fold(event, sse::Event::id);
+        event.data(event_stream::one_line(&self.json))
+    }
+}
+
+/// An event in a stream whose messages have type `T`.
+pub(super) struct Event<T>(Frame, PhantomData<T>);
+
+impl<T: Serialize> Event<T> {
+    pub(super) fn message(id: Option<String>, data: &T) -> Self {
+        Self(Frame::new(None, id, data), PhantomData)
+    }
+
+    /// An event other than a message. One named `end` ends the stream.
+    pub(super) fn named(name: &'static str, id: Option<String>, data: &impl Serialize) -> Self {
+        Self(Frame::new(Some(name), id, data), PhantomData)
+    }
+
+    /// Tells the client that every change after `id` will follow.
+    pub(super) fn ready(id: String) -> Self {
+        Self::named("ready", Some(id), &json!({}))
+    }
+}
+
+type EventStream<T> = BoxStream<'static, Result<Event<T>>>;
+
+/// A streaming response, and how to end it.
+pub(super) struct Events<T>(EventStream<T>, Mode);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    /// The request may have taken effect once its stream has started.
+    Call,
+    Read,
+    /// A read for an [`EventSource`], which reconnects after the last event, so that event needs an id too.
+    EventSource,
 }
 
 impl<T> Events<T> {
-    pub(super) fn of_call(events: BoxStream<'static, Result<Event<T>>>) -> Self {
-        Self {
-            has_effect: true,
-            ..Self::of_read(events, false)
-        }
+    pub(super) fn for_call(events: EventStream<T>) -> Self {
+        Self(events, Mode::Call)
     }
 
-    pub(super) fn of_read(
-        events: BoxStream<'static, Result<Event<T>>>,
-        is_for_event_source: bool,
-    ) -> Self {
-        Self {
-            events,
-            has_effect: false,
-            is_for_event_source,
+    pub(super) fn for_read(events: EventStream<T>, is_event_source: bool) -> Self {
+        match is_event_source {
+            true => Self(events, Mode::EventSource),
+            false => Self(events, Mode::Read),
         }
     }
 }
 
-/// A client that has sent `event_source=true`. It reconnects after each response with status 200, and never after others.
+/// A client that sent `event_source=true`. A browser's `EventSource` reconnects after every response with status 200,
+/// and never after any other.
 pub(super) struct EventSource {
     last_id: Option<String>,
 }
@@ -78,87 +106,66 @@ impl EventSource {
         let value = pairs.find_map(|pair| pair.strip_prefix("event_source="))?;
         let last_id = head.headers.get(LAST_EVENT_ID);
         let last_id = last_id.and_then(|id| id.to_str().ok()).map(str::to_owned);
-        truth(value)?.then_some(Self { last_id })
+        parse_bool(value)?.then_some(Self { last_id })
     }
 
-    /// The response if no stream has begun.
+    /// The response for an error that occurs before the stream starts.
     pub(super) fn refusal(self, problem: Problem) -> Response {
-        // No route accepts this id, so such a request always ends here.
+        // No route accepts this id, so a reconnect after `end` always arrives here.
         if self.last_id.as_deref() == Some(END_ID) {
             return StatusCode::NO_CONTENT.into_response();
         }
-        let temporary = [
+        let transient = [
             ErrorKind::Unavailable,
             ErrorKind::Unknown,
             ErrorKind::Deadline,
             ErrorKind::Exhausted,
         ];
-        if !temporary.iter().any(|kind| kind.as_str() == problem.0.kind) {
+        if !transient.iter().any(|kind| kind.as_str() == problem.0.kind) {
             return problem.into_response();
         }
-        // A first event without an id would make the client forget its own.
-        let event = encode(Some("problem"), self.last_id, &problem);
-        event_stream::response(stream::iter([event]), SILENCE_MAX)
+        // A first event without an id would make the client forget the one that it has.
+        let event = Frame::new(Some("problem"), self.last_id, &problem).encode();
+        event_stream::response(stream::iter([event]), KEEP_ALIVE_INTERVAL)
     }
 }
 
-fn encode(name: Option<&str>, id: Option<String>, data: &impl Serialize) -> sse::Event {
-    let event = name
-        .into_iter()
-        .fold(sse::Event::default(), sse::Event::event);
-    let event = id.into_iter().fold(event, sse::Event::id);
-    let text = serde_json::to_string(data).unwrap_or_default();
-    event.data(event_stream::one_line(&text))
+/// Sends frames until one ends the stream, an error occurs, or the caller's token is revoked.
+fn send(frames: BoxStream<'static, Result<Frame>>, mode: Mode, revocation: Revocation) -> Response {
+    let events = stream::unfold(Some((frames, revocation, None)), move |state| async move {
+        let (mut frames, mut revocation, mut last_id) = state?;
+        let next = tokio::select! {
+            biased;
+            status = &mut revocation => Some(Err(Problem::from(status))),
+            next = frames.next() => next,
+        };
+        let mut frame = match next {
+            Some(Ok(frame)) => frame,
+            Some(Err(problem)) => {
+                let transient = [ErrorKind::Unavailable, ErrorKind::FellBehind];
+                let hint = "reconnect to another node, and send the last id as Last-Event-ID";
+                let problem = problem.with_hint_for(&transient, hint);
+                let problem = problem.maybe_done_if(mode == Mode::Call);
+                Frame::new(Some("problem"), last_id.take(), &problem)
+            }
+            None => Frame::new(Some("end"), None, &json!({})),
+        };
+        if mode == Mode::EventSource {
+            if frame.name == Some("end") {
+                frame.id = Some(END_ID.into());
+            }
+            last_id = frame.id.clone().or(last_id);
+        }
+        let is_last = matches!(frame.name, Some("end" | "problem"));
+        let state = (!is_last).then_some((frames, revocation, last_id));
+        Some((frame.encode(), state))
+    });
+    event_stream::response(events, KEEP_ALIVE_INTERVAL)
 }
 
-impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
-    fn respond(self, end: Revocation) -> Response {
-        let (has_effect, needs_id) = (self.has_effect, self.is_for_event_source);
-        let encoded = stream::unfold(Some((self.events, end, None)), move |state| async move {
-            let (mut events, mut end, mut last_id) = state?;
-            let next = tokio::select! {
-                biased;
-                status = &mut end => Some(Err(Problem::from(status))),
-                next = events.next() => next,
-            };
-            let (goes_on, id) = match &next {
-                Some(Ok(Event::Message(id, _) | Event::Job(id, _))) => (true, id.as_ref()),
-                Some(Ok(Event::Ready(id))) => (true, Some(id)),
-                Some(Ok(Event::Named(name, id, _))) => (*name != "end", Some(id)),
-                _ => (false, None),
-            };
-            if needs_id && id.is_some() {
-                last_id = id.cloned();
-            }
-            let state = goes_on.then(|| (events, end, last_id.take()));
-            let event = match next {
-                Some(Ok(Event::Message(id, data))) => encode(None, id, &data),
-                Some(Ok(Event::Job(id, job))) => encode(Some("job"), id, &job),
-                Some(Ok(Event::Ready(id))) => encode(Some("ready"), Some(id), &json!({})),
-                Some(Ok(Event::End(result))) => {
-                    encode(Some("end"), None, &BTreeMap::from([("result", result)]))
-                }
-                Some(Ok(Event::Named(name, id, data))) => {
-                    let id = if needs_id && !goes_on {
-                        END_ID.into()
-                    } else {
-                        id
-                    };
-                    encode(Some(name), Some(id), &data)
-                }
-                Some(Err(problem)) => {
-                    let passing = [ErrorKind::Unavailable, ErrorKind::FellBehind];
-                    let problem = problem.with_hint_for(
-                        &passing,
-                        "reconnect to another node, and send the last id as Last-Event-ID",
-                    );
-                    encode(Some("problem"), last_id, &problem.maybe_done_if(has_effect))
-                }
-                None => encode(Some("end"), needs_id.then(|| END_ID.into()), &json!({})),
-            };
-            Some((event, state))
-        });
-        event_stream::response(encoded, SILENCE_MAX)
+impl<T: JsonSchema + 'static> Output for Events<T> {
+    fn respond(self, revocation: Revocation) -> Response {
+        send(self.0.map_ok(|event| event.0).boxed(), self.1, revocation)
     }
 
     fn describe(generator: &mut SchemaGenerator) -> Value {
@@ -166,14 +173,14 @@ impl<T: Serialize + JsonSchema + Send + 'static> Output for Events<T> {
             "Server-sent events. Each message's data is a {}. The last event is `end`, or `problem` with a Problem.",
             T::schema_name()
         );
-        // Generated clients parse the whole body by this schema. Those for Java take a plain string for JSON.
+        // Generated clients parse the whole body with this schema, and Java ones would treat a plain string as JSON.
         let text = json!({"type": "string", "contentMediaType": "application/octet-stream"});
         let content = json!({"schema": text, "x-message": generator.subschema_for::<T>()});
         json!({"200": {"description": description, "content": {"text/event-stream": content}}})
     }
 }
 
-/// The two parts of the id of an event.
+/// Splits an event id into its two parts.
 pub(super) fn parse_id<T: std::str::FromStr>(id: &str) -> Result<(u64, T)> {
     let parts = id.split_once('.').filter(|(_, rest)| !rest.is_empty());
     let parts = parts.and_then(|(number, rest)| number.parse().ok().zip(rest.parse().ok()));

@@ -1,5 +1,5 @@
-//! Puts the schemas of tools into the description of the API. Workers inline their models and mark them with a `title`.
-//! Here, each model becomes one component, so that generated clients have one class for it.
+//! Embeds tool schemas in the OpenAPI document. Workers inline their models and mark each with a `title`. Here every
+//! model becomes one component, so that generated clients have one class for it.
 
 use std::collections::{HashMap, HashSet};
 use std::ptr;
@@ -7,10 +7,11 @@ use std::ptr;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
-/// Keywords whose keys are names of the user, and those whose content is data.
+/// Keywords whose keys are user-defined names, and keywords whose content is data rather than a schema.
 const MAPS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
 const DATA: [&str; 4] = ["default", "const", "enum", "examples"];
-/// These would give references another meaning, or name targets that have moved. Generators prefer a title to our name.
+/// These would change the meaning of references, or point at targets that have moved. Code generators would also prefer
+/// a title to our name.
 const REMOVED: [&str; 7] = [
     "$id",
     "$schema",
@@ -20,20 +21,20 @@ const REMOVED: [&str; 7] = [
     "discriminator",
     "title",
 ];
-/// Next to a model, these describe the place where it is used.
-const OF_USE: [&str; 3] = ["description", "default", "readOnly"];
-/// The code that generators write for Python, Java and TypeScript uses these names itself.
-const USED_BY_GENERATORS: &str = "Any ApiClient ApiException ApiResponse Array ArrayList Arrays AuthenticatedClient \
+/// Next to a model, these describe one use of it rather than the model itself.
+const USAGE_KEYWORDS: [&str; 3] = ["description", "default", "readOnly"];
+/// Names that generated Python, Java and TypeScript code already uses.
+const RESERVED_NAMES: &str = "Any ApiClient ApiException ApiResponse Array ArrayList Arrays AuthenticatedClient \
     BigDecimal Boolean Class Client Collections Configuration Consumer Date Double Duration Enum Exception False File \
     Float Generator HashMap HashSet HttpClient HttpRequest HttpResponse HttpStatus InputStream Integer Json JsonNode \
     Level List Literal LocalDate Locale Logger Long Map Mapping None Number Object Objects OffsetDateTime Optional \
     Override Pair Record Response Self Set String System T Thread True TypeVar Union Unset Uri Uuid Void";
-/// Generators make file names of the names of components.
+/// Code generators turn component names into file names.
 const NAME_BYTES_MAX: usize = 64;
-/// With how many others of its title a model is compared.
+/// How many models with the same title a new model is compared with.
 const VARIANTS_MAX: usize = 32;
 
-/// A name that generators can use. Different texts give different names.
+/// An identifier that code generators accept. Different inputs give different identifiers.
 pub(super) fn identifier(text: &str) -> String {
     let name = text.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     match name == text {
@@ -42,30 +43,30 @@ pub(super) fn identifier(text: &str) -> String {
     }
 }
 
-/// The schema of a tool's arguments or of its result.
+/// The schema of a tool's arguments or result.
 pub(super) struct Source<'a> {
     pub(super) tool: &'a str,
     pub(super) root: Value,
     pub(super) is_result: bool,
 }
 
-/// The components of a description.
+/// The components of an OpenAPI document.
 pub(super) struct Models<'a> {
     schemas: Map<String, Value>,
-    /// The names that are in use, as by [`folded`].
+    /// The names in use, normalized by [`folded`].
     taken: HashSet<String>,
-    /// The different models of each title, with their names.
+    /// The distinct models for each title, with their names.
     variants: HashMap<String, Vec<(&'a Source<'a>, &'a Value, String)>>,
-    /// The name of each part of a source that has got one.
+    /// The name assigned to each subschema so far.
     names: HashMap<*const Value, String>,
-    /// The models that have a name, but no component yet.
-    open: Vec<(&'a Source<'a>, &'a Value, String)>,
+    /// Models that have a name but no component yet.
+    pending: Vec<(&'a Source<'a>, &'a Value, String)>,
 }
 
 impl<'a> Models<'a> {
-    /// `schemas` are our own components. They keep their names.
+    /// `schemas` are the API's own components, which keep their names.
     pub(super) fn new(mut schemas: Map<String, Value>) -> Self {
-        let mut taken: HashSet<_> = USED_BY_GENERATORS.split(' ').map(folded).collect();
+        let mut taken: HashSet<_> = RESERVED_NAMES.split(' ').map(folded).collect();
         for (name, schema) in &mut schemas {
             taken.insert(folded(name));
             taken.extend(inner_classes(name, schema).map(|(class, ..)| class));
@@ -75,27 +76,28 @@ impl<'a> Models<'a> {
             taken,
             variants: HashMap::new(),
             names: HashMap::new(),
-            open: Vec::new(),
+            pending: Vec::new(),
         }
     }
 
-    /// The schema of a source, with references to its models. The first model with a title gets it as its name.
+    /// Returns a source's schema with its models replaced by references. The first model with a given title gets that
+    /// title as its name.
     pub(super) fn add(&mut self, source: &'a Source<'a>) -> Value {
         let copy = match source.is_result {
             true => self.copy(source, &source.root),
             false => self.keywords(source, &source.root, |_| true),
         };
-        while let Some((source, model, name)) = self.open.pop() {
-            let schema = self.keywords(source, model, |key| !OF_USE.contains(&key));
+        while let Some((source, model, name)) = self.pending.pop() {
+            let schema = self.keywords(source, model, |key| !USAGE_KEYWORDS.contains(&key));
             self.schemas.insert(name, schema);
         }
         copy
     }
 
-    /// Add a component with a name like this one. Returns the reference to it.
+    /// Adds a component with a name derived from `name`, and returns a reference to it.
     pub(super) fn insert(&mut self, name: &str, schema: Value) -> Value {
         let name = self.take_name(&class_name(name), None, 0);
-        let reference = json!({"$ref": address(&name)});
+        let reference = json!({"$ref": component_ref(&name)});
         self.schemas.insert(name, schema);
         reference
     }
@@ -119,8 +121,8 @@ impl<'a> Models<'a> {
         let Some(title) = title_of_model(schema) else {
             return self.keywords(source, schema, |_| true);
         };
-        let mut copy = self.keywords(source, schema, |key| OF_USE.contains(&key));
-        copy["$ref"] = self.address_of(source, schema, title).into();
+        let mut copy = self.keywords(source, schema, |key| USAGE_KEYWORDS.contains(&key));
+        copy["$ref"] = self.ref_of(source, schema, title).into();
         copy
     }
 
@@ -145,7 +147,7 @@ impl<'a> Models<'a> {
                 let text = value.as_str()?;
                 let model = target(source, text)?;
                 let title = title_of_model(model).or(text.rsplit('/').next())?;
-                Some(self.address_of(source, model, title).into())
+                Some(self.ref_of(source, model, title).into())
             }
             _ if REMOVED.contains(&key) => None,
             _ if DATA.contains(&key) => Some(value.clone()),
@@ -159,10 +161,10 @@ impl<'a> Models<'a> {
         }
     }
 
-    /// The address of the component for a model. Equal models with one title share it.
-    fn address_of(&mut self, source: &'a Source<'a>, model: &'a Value, title: &str) -> String {
+    /// The reference to a model's component. Equal models with the same title share one.
+    fn ref_of(&mut self, source: &'a Source<'a>, model: &'a Value, title: &str) -> String {
         if let Some(name) = self.names.get(&ptr::from_ref(model)) {
-            return address(name);
+            return component_ref(name);
         }
         let class = class_name(title);
         let variants = self.variants.get(&class).map_or(&[][..], Vec::as_slice);
@@ -177,16 +179,16 @@ impl<'a> Models<'a> {
             };
             let name = self.take_name(&class, Some(suffix), count);
             let variant = (source, model, name.clone());
-            self.open.push(variant.clone());
+            self.pending.push(variant.clone());
             self.variants.entry(class).or_default().push(variant);
             name
         });
-        let address = address(&name);
+        let component_ref = component_ref(&name);
         self.names.insert(ptr::from_ref(model), name);
-        address
+        component_ref
     }
 
-    /// The first free name: `class` alone, with a suffix, or with a number after `count`.
+    /// Takes the first free name: `class` alone, then with `suffix`, then with a number above `count`.
     fn take_name(&mut self, class: &str, suffix: Option<String>, count: usize) -> String {
         let numbers = (count.max(1) + 1..).map(|number| number.to_string());
         let suffixes = [String::new()].into_iter().chain(suffix).chain(numbers);
@@ -197,34 +199,35 @@ impl<'a> Models<'a> {
     }
 }
 
-fn address(name: &str) -> String {
+fn component_ref(name: &str) -> String {
     format!("#/components/schemas/{name}")
 }
 
-/// Other workers than ours also give titles to single fields.
+/// A model's title. Third-party workers also put titles on single fields, which aren't models.
 fn title_of_model(schema: &Value) -> Option<&str> {
     let is_model = schema["properties"].is_object() || schema["enum"].is_array();
     schema["title"].as_str().filter(|_| is_model)
 }
 
-/// `None` unless the target is in the schema. A generator would fail for all tools, or load a foreign address.
+/// Resolves a reference within its own schema. Any other reference would make a code generator fail for all tools, or
+/// fetch an external URL.
 fn target<'a>(source: &'a Source<'_>, reference: &str) -> Option<&'a Value> {
     let pointer = percent_decode_str(reference.strip_prefix('#')?).decode_utf8();
     let target = source.root.pointer(&pointer.ok()?);
     target.filter(|target| target.is_object())
 }
 
-/// Whether two models are equal, wherever their inlined parts end and their references begin.
+/// Whether two models are equal, regardless of which parts are inlined and which are referenced.
 fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Value)) -> bool {
     let own_keywords = |schema: &'a Value| {
         let is_model = title_of_model(schema).is_some();
         let keywords = schema.as_object().into_iter().flatten();
         keywords.filter(move |(key, _)| {
-            !is_model || !(OF_USE.contains(&key.as_str()) || *key == "$defs")
+            !is_model || !(USAGE_KEYWORDS.contains(&key.as_str()) || *key == "$defs")
         })
     };
-    let (mut open, mut seen) = (vec![(one.1, other.1)], HashSet::new());
-    while let Some((left, right)) = open.pop() {
+    let (mut pending, mut seen) = (vec![(one.1, other.1)], HashSet::new());
+    while let Some((left, right)) = pending.pop() {
         if !seen.insert((ptr::from_ref(left), ptr::from_ref(right))) {
             continue;
         }
@@ -234,10 +237,10 @@ fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Val
             .and_then(|text| target(other.0, text));
         match (left, right) {
             _ if left_target.is_some() || right_target.is_some() => {
-                open.push((left_target.unwrap_or(left), right_target.unwrap_or(right)));
+                pending.push((left_target.unwrap_or(left), right_target.unwrap_or(right)));
             }
             (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
-                open.extend(left.iter().zip(right));
+                pending.extend(left.iter().zip(right));
             }
             (Value::Object(_), Value::Object(others))
                 if own_keywords(left).count() == own_keywords(right).count() =>
@@ -246,7 +249,7 @@ fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Val
                     let Some(counterpart) = others.get(key) else {
                         return false;
                     };
-                    open.push((value, counterpart));
+                    pending.push((value, counterpart));
                 }
             }
             _ if left == right => {}
@@ -256,7 +259,7 @@ fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Val
     true
 }
 
-/// A text in the form of a class name: `Page[Cat]` becomes `PageCat`.
+/// Converts text to a class name: `Page[Cat]` becomes `PageCat`.
 fn class_name(text: &str) -> String {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
     let words = words.filter(|word| !word.is_empty());
@@ -272,14 +275,14 @@ fn class_name(text: &str) -> String {
     name
 }
 
-/// Generators change the case and the separators of names, so these don't tell two names apart.
+/// Normalizes a name for comparison. Code generators change case and separators, so those don't distinguish names.
 fn folded(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "")
         .to_ascii_lowercase()
 }
 
-/// The properties of a component for which generators make a class, such as `JobState` for the `state` of `Job`: the
-/// folded name of the class, and the name and the schema of the property.
+/// The properties of a component for which code generators create a class, such as `JobState` for `Job.state`. Yields
+/// the folded class name, the property's name and its schema.
 fn inner_classes<'a>(
     name: &'a str,
     schema: &'a mut Value,

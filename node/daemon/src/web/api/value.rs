@@ -1,4 +1,5 @@
-//! Values in requests and responses. They stay text, so that numbers keep their digits, and maps their order.
+//! JSON values in requests and responses. They stay as raw text, so numbers keep their digits and maps keep their
+//! order.
 
 use std::borrow::Cow;
 
@@ -30,12 +31,12 @@ impl Value {
         RawValue::from_string(text).map(Self).map_err(unreadable)
     }
 
-    /// The value of a variable. It keeps its markers, so that it can be written back.
+    /// A variable's value. It keeps its type markers, so it can be written back unchanged.
     pub(super) fn stored(value: Option<&Any>, payload: &[u8]) -> Result<Self> {
         Self::of_text(value_text(value, payload).map_err(unreadable)?.into_owned())
     }
 
-    /// Like [`Self::stored`], with the element type if the value is a raw array.
+    /// Like [`Self::stored`], plus the element type if the value is a raw array.
     pub(super) fn with_dtype(value: &Any, payload: &[u8]) -> Result<(Self, Option<String>)> {
         if !is_raw(value) {
             return Ok((Self::stored(Some(value), payload)?, None));
@@ -47,13 +48,11 @@ impl Value {
     }
 
     pub(super) fn items(items: &[Any]) -> Result<Vec<Self>> {
-        items
-            .iter()
-            .map(|item| Self::stored(Some(item), &[]))
-            .collect()
+        let stored = |item| Self::stored(Some(item), &[]);
+        items.iter().map(stored).collect()
     }
 
-    /// A value of a tool, without markers.
+    /// A value from a tool, without type markers.
     pub(super) fn of_tool(value: Option<&Any>, payload: &[u8]) -> Result<Self> {
         Self::plain(&value_text(value, payload).map_err(unreadable)?)
     }
@@ -62,7 +61,7 @@ impl Value {
         Self::of_text(without_markers(Text::trusted(json)))
     }
 
-    /// `None` for an empty text.
+    /// Returns `None` for an empty string.
     pub(super) fn document(json: String) -> Result<Option<Self>> {
         some(json).map(Self::of_text).transpose()
     }
@@ -71,18 +70,18 @@ impl Value {
         self.0.get()
     }
 
-    /// The value for a message, and its payload.
+    /// The value in protobuf form, and its binary payload.
     pub(super) fn message(&self) -> (Any, Bytes) {
         parameter(Text::trusted(self.text()))
     }
 
-    /// Like [`Self::message`], with the type and element type that a read has named. JSON alone cannot tell `"NaN"` from
-    /// a string, or an array from a map or a list. For `room`, see [`array::raw`].
+    /// Like [`Self::message`], using the type and element type that a read returned. JSON alone can't tell `"NaN"` from
+    /// a string, or an array from a map or list. For `bytes_left`, see [`array::raw`].
     pub(super) fn typed(
         &self,
         name: Option<&str>,
         dtype: Option<&str>,
-        room: &mut u64,
+        bytes_left: &mut u64,
     ) -> Result<(Any, Bytes)> {
         let (text, name) = (Text::trusted(self.text()), name.unwrap_or("any"));
         let as_named = || {
@@ -96,7 +95,7 @@ impl Value {
             }
             ("float", JsonType::Number, None) | ("map", JsonType::Object, None) => as_named(),
             ("embedding", JsonType::Array, _) | ("tensor", JsonType::Object, _) => {
-                Ok(array::raw(text, dtype, room).map_err(Failure::from)?)
+                Ok(array::raw(text, dtype, bytes_left).map_err(Failure::from)?)
             }
             _ => {
                 let (any, payload) = self.message();
@@ -112,14 +111,14 @@ impl Value {
         }
     }
 
-    /// The value for a field that has no payload.
+    /// The value in protobuf form, for a field without a separate payload.
     pub(super) fn item(&self) -> Any {
         let (mut any, payload) = self.message();
         any.value.extend(payload);
         any
     }
 
-    /// Reads an optional field for which null is a value.
+    /// Deserializes an optional field for which null is a value.
     pub(super) fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Self>, D::Error> {
         Self::deserialize(field).map(Some)
     }
@@ -148,7 +147,7 @@ impl JsonSchema for Value {
 pub(super) struct Time(String);
 
 impl Time {
-    /// `None` for 0.
+    /// Returns `None` for 0.
     pub(super) fn of_ms(ms: u64) -> Option<Self> {
         let time = jiff::Timestamp::from_millisecond(some(ms)?.try_into().unwrap_or(i64::MAX));
         Some(Self(format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))))
@@ -158,7 +157,7 @@ impl Time {
         Self::of_ms(times::millis(time))
     }
 
-    /// Milliseconds since 1970. Only a missing time is 0.
+    /// Milliseconds since the Unix epoch. Only a missing time gives 0.
     pub(super) fn ms(time: Option<Self>) -> Result<u64> {
         let Some(Self(text)) = time else {
             return Ok(0);
@@ -173,7 +172,7 @@ impl Time {
     }
 }
 
-/// Messages have 0 or an empty text where JSON has null.
+/// Maps protobuf's default values, such as 0 and the empty string, to JSON's null.
 pub(super) fn some<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
@@ -186,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    /// Arrays of all element types, with one dimension or up to three. Nodes keep only one NaN, and one `true`.
+    /// Arrays of every element type, with the given numbers of dimensions. Nodes canonicalize NaN and `true`.
     fn array(dimensions: std::ops::Range<usize>) -> impl Strategy<Value = Stored> {
         let dtype = prop::sample::select(Dtype::ALL.to_vec());
         let shape = prop::collection::vec(0..3_u64, dimensions);
@@ -207,7 +206,7 @@ mod tests {
         })
     }
 
-    /// A value, and a type of variable that can hold it.
+    /// A value, and a variable type that can hold it.
     fn variable() -> impl Strategy<Value = (Stored, &'static str)> {
         let special = prop::sample::select(vec![f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.0]);
         let marker = r#"\{"__snakepit_=?(bytes__":"(AA==|\?|)|float__":"NaN)"\}"#;

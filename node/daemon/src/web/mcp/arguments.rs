@@ -1,4 +1,5 @@
-//! Checks the arguments of a model against the schema of its tool, corrects its habits, and finds its session.
+//! Validates a model's arguments against the tool's schema, repairs mistakes that models commonly make, and extracts
+//! the session id.
 
 use bytes::Bytes;
 use snakepit_json::arguments::Arguments;
@@ -8,21 +9,21 @@ use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse, ToolSpec};
 use snakepit_proto::tools::{CREATE_SESSION, SESSION_ID};
 use tonic::Status;
 
-use super::mirrors::Mirrors;
-use super::response::Fault;
+use super::mirrors::MirroredHeaders;
+use super::response::RpcError;
 use crate::replica::is_sealed;
 
-/// How often habits of models are corrected. One can hide another, such as a null in a map that is sent as text.
-const ROUNDS_MAX: usize = 4;
+/// The limit on repair passes. One mistake can hide another, such as a null inside a map that was sent as a string.
+const REPAIR_ROUNDS_MAX: usize = 4;
 
-/// The request that calls a tool. `arguments` is the text of a JSON object. The status names the wrong arguments, so that a
-/// model can correct them.
+/// Builds the request for a tool call from `arguments`, the text of a JSON object. The inner error names the invalid
+/// arguments, so that the model can correct them.
 pub(super) async fn request(
     checkers: &Checkers,
     spec: &ToolSpec,
     arguments: Bytes,
-    mirrors: Mirrors,
-) -> Result<Result<ExecuteToolRequest, Status>, Fault> {
+    mirrors: MirroredHeaders,
+) -> Result<Result<ExecuteToolRequest, Status>, RpcError> {
     let (session, bytes) = (spec.session_use(), arguments.len());
     let check = move |checker: &Checker| convert(checker, session, Arguments(arguments), &mirrors);
     Ok(match checkers.run(spec, bytes, check).await {
@@ -30,7 +31,7 @@ pub(super) async fn request(
             tool_name: spec.name.clone(),
             ..request
         }),
-        Ok(Err(Refusal::Header(name))) => return Err(Fault::header(&name)),
+        Ok(Err(Refusal::Header(name))) => return Err(RpcError::header(&name)),
         Ok(Err(Refusal::Arguments(problems))) => Err(Status::invalid_argument(format!(
             "the tool did not run: {problems}"
         ))),
@@ -41,7 +42,7 @@ pub(super) async fn request(
 #[derive(Debug, PartialEq, Eq)]
 enum Refusal {
     Arguments(String),
-    /// This header differs from the argument that it repeats.
+    /// This header doesn't match the argument that it mirrors.
     Header(String),
 }
 
@@ -55,7 +56,7 @@ fn convert(
     checker: &Checker,
     session: SessionUse,
     mut arguments: Arguments,
-    mirrors: &Mirrors,
+    mirrors: &MirroredHeaders,
 ) -> Result<ExecuteToolRequest, Refusal> {
     let mut has_markers = arguments.tidy()?;
     let mut problems = Vec::new();
@@ -63,16 +64,14 @@ fn convert(
         problems.push(format!("{SESSION_ID} must be a string"));
         String::new()
     });
-    let mut rounds = 0..ROUNDS_MAX;
+    let mut rounds = 0..REPAIR_ROUNDS_MAX;
     while !checker.accepts(arguments.text()) {
-        let Some(meant) = rounds
-            .next()
-            .and_then(|_| checker.forgive(arguments.text()))
-        else {
+        let round = rounds.next();
+        let Some(repaired) = round.and_then(|_| checker.forgive(arguments.text())) else {
             problems.extend(checker.problems(arguments.text()));
             break;
         };
-        arguments.update(Some(meant));
+        arguments.update(Some(repaired));
         has_markers = arguments.tidy()?;
     }
     if session_id.is_empty() && session == SessionUse::Required && problems.is_empty() {
@@ -91,7 +90,7 @@ fn convert(
     })
 }
 
-/// The session of the call; empty if it has none. Returns `None` if its id is no text.
+/// Extracts the call's session id, which is empty if it has none. Returns `None` if the id isn't a string.
 fn take_session(
     checker: &Checker,
     session: SessionUse,
@@ -103,7 +102,8 @@ fn take_session(
     let is_parameter = checker.has_parameter(SESSION_ID);
     let id = match given.string() {
         Some(id) if session != SessionUse::None => Some(id.into_owned()),
-        // Models also pass the session to tools that do not need it. Without it, the log would not seal the call.
+        // Models also pass the session to tools that don't need it. Keep a sealed one, or the call would be logged
+        // unencrypted.
         Some(id) if is_sealed(&id) && !is_parameter => Some(id.into_owned()),
         _ => (session == SessionUse::None || given.is_null()).then(String::new),
     };
@@ -133,7 +133,7 @@ mod tests {
         let arguments = Arguments(format!("{{{arguments}}}").into());
         let (waiting, bytes) = (Arc::new(()), arguments.0.len());
         let caller = Arc::downgrade(&waiting);
-        let check = || convert(&checker, session, arguments, &Mirrors::default());
+        let check = || convert(&checker, session, arguments, &MirroredHeaders::default());
         let request = Budget::Full { bytes, caller }.run(0, check).unwrap()?;
         let values = request.parameters.iter();
         let values =
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_arrive_as_models_mean_them() {
+    fn common_model_mistakes_are_repaired() {
         #[rustfmt::skip]
         let cases = [
             (r#""map":{"b":1.10,"a":2}"#, r#"x map={"b":1.10,"a":2} n=1"#),

@@ -1,8 +1,7 @@
-//! `tools/call`: runs a tool, and reports its progress and its result.
+//! `tools/call`: runs a tool, and reports its progress and result.
 
 use std::future::ready;
 use std::pin::pin;
-use std::sync::Arc;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
@@ -20,73 +19,70 @@ use tonic::Status;
 use super::cancellation::Cancellation;
 use super::content::{Chunks, Content};
 use super::message::Params;
-use super::mirrors::Mirrors;
-use super::response::{Envelope, Fault, JSON_WAIT_MAX, Running, SILENCE_MAX, Update};
+use super::mirrors::MirroredHeaders;
+use super::response::{
+    Envelope, JSON_WAIT_MAX, KEEP_ALIVE_INTERVAL, RpcError, RunningCall, Update,
+};
 use super::tasks::{self, Task};
 use super::{Answer, Endpoint, arguments, sessions, tools};
-use crate::gate::Admission;
-use crate::request::VerifiedUser;
+use crate::services::Method;
 use crate::services::bridge::tools::{execute_streaming_tool, execute_tool};
-use crate::services::serve::Method;
 use crate::web::client::{WebClient, bridge_method};
 
 const EXECUTE: Method = bridge_method("ExecuteTool");
 const STREAM: Method = bridge_method("ExecuteStreamingTool");
-/// Number of messages that wait for a slow client. Then the tool waits too.
+/// How many messages are buffered for a slow client before the tool is made to wait.
 const UPDATES_MAX: usize = 16;
 
-/// One admitted call.
+/// An admitted call.
 struct Call {
     client: WebClient,
-    user: Option<Arc<VerifiedUser>>,
-    /// `None` if the client wants no progress.
+
+    /// `None` if the client didn't ask for progress.
     progress_token: Option<String>,
     updates: mpsc::Sender<Update>,
 }
 
 /// How a call gets its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum CallMode {
     Value,
     Stream,
     /// The tool is durable.
     Job,
-    /// It waits for the job of an earlier call.
+    /// Waits for the job that an earlier call submitted.
     Wait,
 }
 
-/// The request for a tool. The status is for the model.
-type Prepared = Result<(ExecuteToolRequest, Way), Status>;
+/// The request for a tool, or an error to show to the model.
+type Prepared = Result<(ExecuteToolRequest, CallMode), Status>;
 
-/// Check that a call is allowed, and check its arguments.
+/// Authorizes a call, validates its arguments, and starts it.
 pub(super) async fn start(
     endpoint: &Endpoint,
-    client: WebClient,
-    (params, mirrors): (Params, Mirrors),
+    mut client: WebClient,
+    (params, mirrors): (Params, MirroredHeaders),
     envelope: Envelope,
     cancellation: Cancellation,
-) -> Result<Answer, Fault> {
+) -> Result<Answer, RpcError> {
     let name = params.name.unwrap_or_default();
     let method = match name.as_str() {
         CREATE_SESSION => sessions::CREATE,
         END_SESSION => sessions::END,
         _ => EXECUTE,
     };
-    let Admission { user, mut end } = client.admit(method).await?;
+    let mut revocation = client.admit(method).await?;
     let prepared = tokio::select! {
         prepared = prepare(endpoint, &name, params.arguments, mirrors) => prepared?,
-        status = &mut end => return Err(status.into()),
+        status = &mut revocation => return Err(status.into()),
     };
     let prepared = match prepared {
-        Ok((request, Way::Job)) if params.meta.knows_tasks => {
-            return Ok(Answer::Message(
-                match Task::submit(&client, user.as_ref(), request).await {
-                    Ok(task) => envelope.typed_message(&task.created(), "task"),
-                    Err(status) => {
-                        envelope.message(&Content::of_status(&with_session_hint(status)))
-                    }
-                },
-            ));
+        Ok((request, CallMode::Job)) if params.meta.supports_tasks => {
+            let message = match Task::submit(&client, request).await {
+                Ok(task) => envelope.typed_message(&task.created(), "task"),
+                Err(status) => envelope.message(&Content::of_status(&with_session_hint(status))),
+            };
+            return Ok(Answer::Message(message));
         }
         other => other,
     };
@@ -94,18 +90,17 @@ pub(super) async fn start(
     let has_progress = params.meta.progress_token.is_some();
     let call = Call {
         client,
-        user,
         progress_token: params.meta.progress_token,
         updates,
     };
     let run = Box::pin(async move {
-        // The whole guard must live as long as the call.
+        // Move the whole guard in, so that it lives as long as the call.
         let cancellation = cancellation;
         let result = tokio::select! {
             biased;
             // The client expects no response.
             () = cancellation.cancelled.cancelled() => return,
-            status = end => Err(status),
+            status = revocation => Err(status),
             result = call.run(prepared) => result,
         };
         let content = result.unwrap_or_else(|status| Content::of_status(&status));
@@ -113,7 +108,7 @@ pub(super) async fn start(
     });
     let run = stream::once(run).filter_map(|()| ready(None));
     let updates = stream::select(run, ReceiverStream::new(received));
-    Ok(Answer::Call(Running {
+    Ok(Answer::Call(RunningCall {
         envelope,
         updates: updates.fuse().boxed(),
         has_progress,
@@ -124,10 +119,10 @@ async fn prepare(
     endpoint: &Endpoint,
     name: &str,
     arguments: Bytes,
-    mirrors: Mirrors,
-) -> Result<Prepared, Fault> {
+    mirrors: MirroredHeaders,
+) -> Result<Prepared, RpcError> {
     let mut found = tools::find(&endpoint.node, name).await;
-    // A pool that is starting may have a tool with this name, so the tool of the node comes last.
+    // A pool that is still starting may have a tool with this name, so the built-in one is tried last.
     let is_waiter = name == tasks::WAIT_FOR_JOB && matches!(found, Ok(None));
     if is_waiter {
         found = Ok(tasks::wait_spec(&endpoint.node));
@@ -136,66 +131,69 @@ async fn prepare(
         Ok(Some(spec)) => spec,
         Ok(None) => {
             let reason = format!("there is no tool {name:.100}; hint: tools/list shows all tools");
-            return Err(Fault::params(StatusCode::OK, reason));
+            return Err(RpcError::params(StatusCode::OK, reason));
         }
         Err(status) => return Ok(Err(status)),
     };
     let request = arguments::request(&endpoint.checkers, &spec, arguments, mirrors).await?;
-    let way = match spec.durable {
-        _ if is_waiter => Way::Wait,
-        Some(_) => Way::Job,
-        None if spec.only_streams() => Way::Stream,
-        None => Way::Value,
+    let mode = match spec.durable {
+        _ if is_waiter => CallMode::Wait,
+        Some(_) => CallMode::Job,
+        None if spec.only_streams() => CallMode::Stream,
+        None => CallMode::Value,
     };
-    Ok(request.map(|request| (request, way)))
+    Ok(request.map(|request| (request, mode)))
 }
 
 impl Call {
     async fn run(&self, prepared: Prepared) -> Result<Content, Status> {
-        let (request, way) = prepared?;
-        let (client, user) = (&self.client, self.user.as_ref());
+        let (request, mode) = prepared?;
+
         let result = match request.tool_name.as_str() {
-            CREATE_SESSION => return sessions::create(client, user, &request).await,
-            END_SESSION => return sessions::end(client, user, &request).await,
-            _ => match way {
-                Way::Value => self.execute(request).await,
-                Way::Stream => self.stream(request).await,
-                Way::Job | Way::Wait => Box::pin(self.wait_for_job(request, way)).await,
+            CREATE_SESSION => return sessions::create(&self.client, &request).await,
+            END_SESSION => return sessions::end(&self.client, &request).await,
+            _ => match mode {
+                CallMode::Value => self.execute(request).await,
+                CallMode::Stream => self.stream(request).await,
+                CallMode::Job | CallMode::Wait => Box::pin(self.wait_for_job(request, mode)).await,
             },
         };
         result.map_err(with_session_hint)
     }
 
-    async fn wait_for_job(&self, request: ExecuteToolRequest, way: Way) -> Result<Content, Status> {
-        let (client, user) = (&self.client, self.user.as_ref());
-        let (task, limit) = match way {
-            Way::Wait => Task::of_wait(client, user, &request)?,
-            _ => (Task::submit(client, user, request).await?, tasks::WAIT_MAX),
+    async fn wait_for_job(
+        &self,
+        request: ExecuteToolRequest,
+        mode: CallMode,
+    ) -> Result<Content, Status> {
+        let (task, limit) = match mode {
+            CallMode::Wait => Task::for_wait(&self.client, &request)?,
+            _ => (Task::submit(&self.client, request).await?, tasks::WAIT_MAX),
         };
-        task.wait(limit, |seconds, text| self.beat(seconds, text))
+        task.wait(limit, |seconds, text| self.heartbeat(seconds, text))
             .await
     }
 
-    /// Some clients wait only as long as progress comes. So it counts the seconds.
+    /// Some clients only keep waiting while progress arrives, so this reports the elapsed seconds.
     async fn execute(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
-        let (user, began_at) = (self.user.as_ref(), Instant::now());
-        let mut response = pin!(self.client.call(user, EXECUTE, request, execute_tool));
+        let started = Instant::now();
+        let mut response = pin!(self.client.call(EXECUTE, request, execute_tool));
         loop {
             if let Ok(response) = timeout(JSON_WAIT_MAX, &mut response).await {
                 return response.map(Content::of_response);
             }
-            let seconds = began_at.elapsed().as_secs();
-            self.beat(seconds as f64, &format!("running for {seconds} s"));
+            let seconds = started.elapsed().as_secs();
+            self.heartbeat(seconds as f64, &format!("running for {seconds} s"));
         }
     }
 
     async fn stream(&self, mut request: ExecuteToolRequest) -> Result<Content, Status> {
         request.with_result = true;
-        let (user, handle) = (self.user.as_ref(), execute_streaming_tool);
-        let mut stream = self.client.call(user, STREAM, request, handle).await?;
+        let call = self.client.call(STREAM, request, execute_streaming_tool);
+        let mut stream = call.await?;
         let (mut chunks, mut pauses) = (Chunks::default(), 0.0);
         loop {
-            match timeout(SILENCE_MAX, stream.next()).await {
+            match timeout(KEEP_ALIVE_INTERVAL, stream.next()).await {
                 Ok(None) => return Ok(chunks.into_content()),
                 Ok(Some(Err(status))) => return Ok(chunks.into_failure(&with_session_hint(status))),
                 Ok(Some(Ok(chunk))) => {
@@ -207,19 +205,17 @@ impl Call {
                     }
                 }
                 Err(_) => {
-                    // Progress must grow, and stay below the number of the next chunk.
+                    // Progress must increase, but stay below the next chunk's number.
                     pauses += 1.0;
-                    self.beat(
-                        chunks.count() as f64 + pauses / (pauses + 1.0),
-                        "still running",
-                    );
+                    let progress = chunks.count() as f64 + pauses / (pauses + 1.0);
+                    self.heartbeat(progress, "still running");
                 }
             }
         }
     }
 
-    /// Show that the call is alive. A client that does not read must not hold it up.
-    fn beat(&self, progress: f64, text: &str) {
+    /// Reports that the call is still alive, without blocking on a client that isn't reading.
+    fn heartbeat(&self, progress: f64, text: &str) {
         if let Some(update) = self.progress(progress, text) {
             let _ = self.updates.try_send(update);
         }
@@ -233,7 +229,7 @@ impl Call {
     }
 }
 
-/// If the session of a call does not exist, give a hint that a model can follow. The usual one names commands.
+/// Replaces the hint for a missing session with one that a model can follow. The usual hint names CLI commands.
 fn with_session_hint(status: Status) -> Status {
     if headers::missing(&status) != Some(MissingObject::Session) {
         return status;

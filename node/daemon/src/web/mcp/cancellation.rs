@@ -1,4 +1,4 @@
-//! The running calls of legacy clients. These cancel a call with a notification, and may leave its connection open.
+//! Tracks the running calls of legacy clients, which cancel with a notification and may keep the connection open.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -8,14 +8,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::locks::Locked as _;
 
-/// The id that `initialize` has given to a client, and the id of its request.
+/// The session id that `initialize` gave the client, and the request id.
 type Key = (HeaderValue, String);
 
-/// Has at most one call for each connection; cheap to clone.
+/// The cancellable calls, at most one per connection. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cancellations(Arc<Mutex<HashMap<Key, CancellationToken>>>);
 
-/// A call that its client can cancel, until this is dropped.
+/// Keeps a call cancellable until it is dropped.
 #[derive(Debug)]
 pub(super) struct Cancellation {
     calls: Cancellations,
@@ -24,8 +24,8 @@ pub(super) struct Cancellation {
 }
 
 impl Cancellations {
-    /// A client without a session header can cancel only by closing its connection.
-    pub(super) fn enter(&self, session: Option<&HeaderValue>, id: &str) -> Cancellation {
+    /// Registers a call. A client without a session header can only cancel by disconnecting.
+    pub(super) fn register(&self, session: Option<&HeaderValue>, id: &str) -> Cancellation {
         let cancelled = CancellationToken::new();
         let key = session.map(|session| (session.clone(), id.to_owned()));
         if let Some(key) = &key {
@@ -39,7 +39,7 @@ impl Cancellations {
         }
     }
 
-    /// Cancel a call. It may have ended, or run on another node.
+    /// Cancels a call. Does nothing if it has finished or is running on another node.
     pub(super) fn cancel(&self, session: &HeaderValue, id: &str) {
         if let Some(call) = self.0.locked().get(&(session.clone(), id.to_owned())) {
             call.cancel();

@@ -1,4 +1,4 @@
-//! The result of a call in the form of MCP: blocks of content for the model, and the value for programs.
+//! Converts call results into MCP's format: content blocks for the model, and structured content for programs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,35 +11,35 @@ use snakepit_json::text::Text;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use tonic::Status;
 
-/// Maximum number of items of a list that become blocks of their own.
+/// The longest list whose items become separate blocks.
 const PARTS_MAX: usize = 1_000;
-/// The client of the MCP SDK for Python refuses larger events.
+/// The client in the Python MCP SDK rejects larger events.
 const EVENT_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of a message apart from its content.
-const FRAME_BYTES: usize = 2 << 10;
-/// Maximum size of the chunks in a result. Models cannot read more.
+/// An upper bound on a message's size without its content.
+const OVERHEAD_BYTES: usize = 2 << 10;
+/// The limit on the total size of the chunks in a result. Models can't read more.
 const CHUNKS_BYTES_MAX: usize = 4 << 20;
-/// Maximum length of a message about progress, in characters.
+/// The maximum length of a progress message.
 const PROGRESS_CHARS_MAX: usize = 1_000;
 
-/// The result of a call. It is displayed as JSON.
+/// A call's result. `Display` writes it as JSON.
 #[derive(Debug, Default)]
 pub(super) struct Content {
     /// The JSON of each block.
     blocks: Vec<String>,
     /// The text of a JSON object.
     structured: Option<String>,
-    /// Whether `structured` only repeats a text of the first block.
+    /// Whether `structured` merely repeats the text of the first block.
     is_text: bool,
     is_error: bool,
 }
 
-/// A value of a tool.
+/// A value that a tool returned or yielded.
 enum Value {
-    /// JSON without markers, and the blocks that were in it.
+    /// JSON without type markers, and the blocks that were extracted from it.
     Plain(String, Vec<String>),
-    /// A value that consists of blocks.
-    Whole(Content),
+    /// A value that consists of content blocks.
+    Blocks(Content),
 }
 
 impl Value {
@@ -48,7 +48,7 @@ impl Value {
             return Self::Plain(value.as_str().to_owned(), Vec::new());
         }
         Self::of_special(value).unwrap_or_else(|problem| {
-            Self::Whole(Content::error(&format!(
+            Self::Blocks(Content::error(&format!(
                 "the tool has run, but its result is not valid: {problem}; hint: make blocks with Content.image, Content.audio, Content.file or Content.resource"
             )))
         })
@@ -70,12 +70,12 @@ impl Value {
                 hint => format!("{}: {}; hint: {hint}", error.r#type, error.message),
             },
         };
-        Self::Whole(Content::error(&error))
+        Self::Blocks(Content::error(&error))
     }
 
     fn into_content(self) -> Content {
         match self {
-            Self::Whole(content) => content,
+            Self::Blocks(content) => content,
             Self::Plain(text, attached) => Content::of_plain(text, attached),
         }
     }
@@ -83,11 +83,8 @@ impl Value {
     fn of_special(value: Text<'_>) -> Result<Self, String> {
         let mut content = Content::default();
         if let Some(result) = SdkResult::of(value) {
-            content.blocks = result
-                .blocks
-                .items()
-                .map(blocks::block)
-                .collect::<Result<_, _>>()?;
+            let converted = result.blocks.items().map(blocks::block);
+            content.blocks = converted.collect::<Result<_, _>>()?;
             content.structured = result.structured.map(blocks::without_markers);
             content.is_error = result.is_error;
         } else if let Some(blocks) = blocks_of(value) {
@@ -109,18 +106,16 @@ impl Value {
         } else {
             return plain(value).map(|(text, attached)| Self::Plain(text, attached));
         }
-        Ok(Self::Whole(content))
+        Ok(Self::Blocks(content))
     }
 
-    /// Its first characters, for a message about progress.
+    /// The start of the value, for a progress message.
     fn summary(&self) -> String {
         let text = match self {
             Self::Plain(text, _) => Text::trusted(text).string().unwrap_or(text.into()),
-            Self::Whole(content) => {
-                let texts = content
-                    .blocks
-                    .iter()
-                    .filter_map(|block| Text::trusted(block).get("text"));
+            Self::Blocks(content) => {
+                let blocks = content.blocks.iter();
+                let texts = blocks.filter_map(|block| Text::trusted(block).get("text"));
                 texts.map(Text::name).collect::<String>().into()
             }
         };
@@ -135,7 +130,7 @@ fn plain(value: Text<'_>) -> Result<(String, Vec<String>), String> {
 }
 
 impl Content {
-    /// The result with a value. `text` must be JSON.
+    /// The result for a value. `text` must be valid JSON.
     pub(super) fn of_json(text: &str) -> Self {
         Value::of(Text::trusted(text)).into_content()
     }
@@ -162,9 +157,9 @@ impl Content {
         }
     }
 
-    /// Leave out the copy of a text, if only this makes the result too large for an event.
+    /// Drops the structured copy of a text, if that is enough to fit the result into an event.
     pub(super) fn fit_into_event(&mut self) {
-        let bytes = FRAME_BYTES + self.blocks.iter().map(String::len).sum::<usize>();
+        let bytes = OVERHEAD_BYTES + self.blocks.iter().map(String::len).sum::<usize>();
         let copy_bytes = self.structured.as_ref().map_or(0, String::len);
         if self.is_text && bytes <= EVENT_BYTES_MAX && bytes + copy_bytes > EVENT_BYTES_MAX {
             self.structured = None;
@@ -179,7 +174,7 @@ impl Content {
         Value::of_response(response).into_content()
     }
 
-    /// Add what the generator of a stream has returned, after its chunks.
+    /// Appends a generator's return value after its chunks.
     fn add_returned(&mut self, returned: Value) {
         if let Value::Plain(text, _) = &returned {
             let mut structured = self.structured.take().unwrap_or(r#"{"result":[]}"#.into());
@@ -206,8 +201,8 @@ impl fmt::Display for Content {
     }
 }
 
-/// Collects the chunks of a stream for its result. If they are too large, the first ones are left out, because the last
-/// one is usually the outcome.
+/// Collects a stream's chunks for its result. If they are too large, the oldest are dropped, because the last one
+/// usually holds the outcome.
 #[derive(Default)]
 pub(super) struct Chunks {
     /// The values and their sizes.
@@ -218,7 +213,7 @@ pub(super) struct Chunks {
 }
 
 impl Chunks {
-    /// Add a chunk, and return a short text about it. Returns `None` if it only marks the end.
+    /// Adds a chunk and returns a short summary of it, or `None` if it only marks the end.
     pub(super) fn push(&mut self, mut chunk: ToolChunk) -> Option<String> {
         if let Some(result) = chunk.result.take() {
             self.returned = Some(Value::of_response(*result));
@@ -237,18 +232,17 @@ impl Chunks {
         Some(message)
     }
 
-    /// Number of chunks so far.
+    /// The number of chunks so far.
     pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    /// The result of a stream that has failed. Its chunks say what it has done before.
+    /// The result of a failed stream. Its chunks show what the tool did before the error.
     pub(super) fn into_failure(self, status: &Status) -> Content {
         let mut content = Content::of_status(status);
         if self.count > 0 {
-            content
-                .blocks
-                .push(text_block("Output from the tool before this error:"));
+            let heading = text_block("Output from the tool before this error:");
+            content.blocks.push(heading);
             content.blocks.extend(self.into_content().blocks);
         }
         content
@@ -263,7 +257,7 @@ impl Chunks {
                     values.push(text);
                     blocks.extend(attached);
                 }
-                Value::Whole(content) => {
+                Value::Blocks(content) => {
                     blocks.extend(content.blocks);
                     is_error |= content.is_error;
                 }
@@ -318,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_copy_of_a_text_makes_room_in_an_event() {
+    fn only_duplicate_text_is_dropped_to_fit_an_event() {
         let text = |length| json!("x".repeat(length)).to_string();
         let list = format!("[{}]", text(600_000));
         for (value, keeps) in [
@@ -334,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_of_a_long_stream_says_what_it_lacks() {
+    fn a_truncated_stream_reports_its_omitted_chunks() {
         let mut chunks = Chunks::default();
         let large = json!("x".repeat(CHUNKS_BYTES_MAX)).to_string();
         let messages = ["1", &large, "2", "not JSON"].map(|data| {

@@ -1,6 +1,6 @@
-//! Reads JSON-RPC messages, and finds out which revision of the protocol they use.
+//! Parses JSON-RPC messages, and detects which protocol revision they use.
 //!
-//! In the modern revision, each request names its version. In the legacy ones, `initialize` does this once.
+//! In the modern revision, every request states its version. In legacy revisions, `initialize` negotiates it once.
 
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use base64::Engine as _;
@@ -10,26 +10,26 @@ use jsonschema::JsonType;
 use serde_json::{Value as Json, json};
 use snakepit_json::text::Text;
 
-use super::response::Fault;
+use super::response::RpcError;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 const MODERN_VERSION: &str = "2026-07-28";
-/// The newest one comes first.
+/// Newest first.
 pub(super) const LEGACY_VERSIONS: [&str; 4] =
     ["2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05"];
-/// The revisions in which a body can be a list of messages.
+/// The revisions that allow batches.
 const BATCH_VERSIONS: [&str; 2] = ["2025-03-26", "2024-11-05"];
-/// Maximum number of messages in such a list.
+/// The most messages in a batch.
 const BATCH_MAX: usize = 100;
 const VERSION_KEY: &str = "io.modelcontextprotocol/protocolVersion";
 const CAPABILITIES_KEY: &str = "io.modelcontextprotocol/clientCapabilities";
 pub(super) const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
-/// In the legacy revisions, a client repeats this header of the response to `initialize`.
+/// In legacy revisions, the client echoes this header from the `initialize` response.
 pub(super) const SESSION_HEADER: HeaderName = HeaderName::from_static("mcp-session-id");
 const VERSION_HEADER: &str = "MCP-Protocol-Version";
-/// Maximum length of the id of a request and of a progress token, in bytes. Responses repeat them.
+/// The size limit for request ids and progress tokens, which responses echo.
 const ID_BYTES_MAX: usize = 1_024;
-/// Maximum length of the other fields, except the arguments.
+/// The size limit for all other fields except the arguments.
 const FIELD_BYTES_MAX: usize = 16 << 10;
 
 pub(super) fn supported_versions() -> Json {
@@ -39,14 +39,14 @@ pub(super) fn supported_versions() -> Json {
         .collect()
 }
 
-/// The messages of an HTTP request.
+/// The messages in one HTTP request.
 #[derive(Debug)]
 pub(super) enum Messages {
     One(Box<Message>),
     Batch(Vec<Message>),
 }
 
-/// A request, or a notification if it has no id. Ids are JSON.
+/// A request, or a notification if it has no id. Ids are kept as JSON text.
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) id: Option<String>,
@@ -54,12 +54,12 @@ pub(super) struct Message {
     pub(super) params: Params,
 }
 
-/// The parameters of all methods.
+/// The union of all methods' parameters.
 #[derive(Debug, Default)]
 pub(super) struct Params {
     pub(super) protocol_version: Option<String>,
     pub(super) name: Option<String>,
-    /// The text of a JSON object, in the memory of the body.
+    /// The text of a JSON object, sharing the body's memory.
     pub(super) arguments: Bytes,
     /// The request to cancel.
     pub(super) request_id: Option<String>,
@@ -71,29 +71,29 @@ pub(super) struct Params {
 pub(super) struct Meta {
     version: Option<String>,
     has_capabilities: bool,
-    pub(super) knows_tasks: bool,
+    pub(super) supports_tasks: bool,
     pub(super) progress_token: Option<String>,
     pub(super) traceparent: Option<String>,
     pub(super) tracestate: Option<String>,
 }
 
 impl Messages {
-    /// If one message of a batch is malformed, none runs.
-    pub(super) fn parse(body: &Bytes, headers: &HeaderMap) -> Result<Self, Fault> {
-        // Programs on Windows may begin UTF-8 with a byte order mark.
+    /// Parses a body. If any message in a batch is malformed, none of them runs.
+    pub(super) fn parse(body: &Bytes, headers: &HeaderMap) -> Result<Self, RpcError> {
+        // Windows programs may start UTF-8 with a byte order mark.
         let text = Text::parse(body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body));
-        let text = text.map_err(Fault::not_json)?;
+        let text = text.map_err(RpcError::not_json)?;
         if text.items().next().is_none() {
             return Ok(Self::One(Box::new(Message::read(text, body)?)));
         }
         let version = header_text(headers, VERSION_HEADER);
         if version.is_some_and(|version| !BATCH_VERSIONS.contains(&version.as_str())) {
-            return Err(no_request(
+            return Err(invalid_request(
                 "this protocol revision does not support batches; hint: send each message separately",
             ));
         }
         if text.items().nth(BATCH_MAX).is_some() {
-            return Err(no_request(&format!(
+            return Err(invalid_request(&format!(
                 "the batch has more than {BATCH_MAX} messages; hint: split it"
             )));
         }
@@ -102,32 +102,32 @@ impl Messages {
     }
 }
 
-fn no_request(reason: &str) -> Fault {
+fn invalid_request(reason: &str) -> RpcError {
     let reason = format!("the body is not a JSON-RPC request: {reason}");
-    Fault::request(StatusCode::BAD_REQUEST, reason)
+    RpcError::request(StatusCode::BAD_REQUEST, reason)
 }
 
-/// The values of these keys, except those that are null. Other keys are ignored.
+/// The values of the given keys, treating null as absent. Other keys are ignored.
 fn fields<'a, const N: usize>(
-    (place, map): (&str, Option<Text<'a>>),
+    (location, map): (&str, Option<Text<'a>>),
     names: [&str; N],
 ) -> Result<[Option<Text<'a>>; N], String> {
     let mut values = [None; N];
     let Some(map) = map else {
         return Ok(values);
     };
-    // Some languages write an empty map as an empty list.
+    // Some languages serialize an empty map as an empty list.
     let is_empty_list = map.kind() == JsonType::Array && map.items().next().is_none();
     if map.kind() != JsonType::Object && !is_empty_list {
-        return Err(format!("{place} is not an object"));
+        return Err(format!("{location} is not an object"));
     }
     for (key, value) in map.members() {
         let key = key.name();
         if let Some(index) = names.iter().position(|name| *name == key)
             && values[index].replace(value).is_some()
         {
-            // A proxy could read the other one.
-            return Err(format!("{place} has the duplicate key {key}"));
+            // A proxy might act on the other value.
+            return Err(format!("{location} has the duplicate key {key}"));
         }
     }
     Ok(values.map(|value| value.filter(|value| !value.is_null())))
@@ -171,7 +171,7 @@ impl Params {
             TRACEPARENT,
             TRACESTATE,
         ];
-        let [own_version, capabilities, token, parent, state] =
+        let [meta_version, capabilities, token, parent, state] =
             fields(("params._meta", meta), names)?;
         Ok(Self {
             protocol_version: short_text("params.protocolVersion", version)?,
@@ -183,13 +183,13 @@ impl Params {
                 }
                 Some(_) => return Err("params.arguments is not an object".into()),
             },
-            // What cannot be an id cancels nothing, and a wrong trace is left out.
+            // An invalid id cancels nothing, and an invalid trace context is ignored.
             request_id: id_of("", request_id).unwrap_or_default(),
             task_id: short_text("", task_id).unwrap_or_default(),
             meta: Meta {
-                version: short_text(VERSION_KEY, own_version)?,
+                version: short_text(VERSION_KEY, meta_version)?,
                 has_capabilities: capabilities.is_some(),
-                knows_tasks: capabilities
+                supports_tasks: capabilities
                     .and_then(|all| all.get("extensions")?.get(TASKS_EXTENSION))
                     .is_some_and(|settings| !settings.is_null()),
                 progress_token: id_of("progressToken", token)?,
@@ -201,44 +201,44 @@ impl Params {
 }
 
 impl Message {
-    fn read(text: Text<'_>, body: &Bytes) -> Result<Self, Fault> {
-        let invalid = |reason: String| no_request(&reason);
+    fn read(text: Text<'_>, body: &Bytes) -> Result<Self, RpcError> {
+        let invalid = |reason: String| invalid_request(&reason);
         let names = ["jsonrpc", "id", "method", "params"];
         let [version, id, method, params] = fields(("it", Some(text)), names).map_err(invalid)?;
         let id = id_of("an id", id).map_err(invalid)?;
         let read = || {
             if version.is_none_or(|version| version.name() != "2.0") {
-                return Err(no_request("jsonrpc is not \"2.0\""));
+                return Err(invalid_request("jsonrpc is not \"2.0\""));
             }
             let method = short_text("method", method).map_err(invalid)?;
-            let method = method.ok_or_else(|| no_request("it has no method"))?;
+            let method = method.ok_or_else(|| invalid_request("it has no method"))?;
             let params = Params::read(params, body);
-            Ok((
-                method,
-                params.map_err(|reason| Fault::params(StatusCode::BAD_REQUEST, reason))?,
-            ))
+            let invalid_params = |reason| RpcError::params(StatusCode::BAD_REQUEST, reason);
+            Ok((method, params.map_err(invalid_params)?))
         };
         match read() {
             Ok((method, params)) => Ok(Self { id, method, params }),
-            Err(fault) => Err(fault.with_id(id)),
+            Err(error) => Err(error.with_id(id)),
         }
     }
 
-    /// Whether the request uses the modern revision. If so, check what it says about itself.
-    pub(super) fn check_revision(&self, headers: &HeaderMap) -> Result<bool, Fault> {
+    /// Returns whether the request uses the modern revision, and if so, checks that its headers match its body.
+    pub(super) fn check_revision(&self, headers: &HeaderMap) -> Result<bool, RpcError> {
         let in_header = header_text(headers, VERSION_HEADER);
         let meta = &self.params.meta;
         let is_legacy = |version: &str| LEGACY_VERSIONS.contains(&version);
         let unknown = |version: &str| {
-            Fault::unknown_version(json!({"supported": supported_versions(), "requested": version}))
+            RpcError::unknown_version(
+                json!({"supported": supported_versions(), "requested": version}),
+            )
         };
         let incomplete = || {
             let reason = format!("params._meta lacks {VERSION_KEY} or {CAPABILITIES_KEY}");
-            Fault::params(StatusCode::BAD_REQUEST, reason)
+            RpcError::params(StatusCode::BAD_REQUEST, reason)
         };
         let version = match (meta.version.as_deref(), in_header.as_deref()) {
             (None, None) => return Ok(false),
-            // `initialize` finds a revision that both sides know.
+            // `initialize` negotiates a revision that both sides support.
             (None, Some(sent)) if is_legacy(sent) || self.method == "initialize" => {
                 return Ok(false);
             }
@@ -251,7 +251,7 @@ impl Message {
             }
             (Some(_), _) if !meta.has_capabilities => return Err(incomplete()),
             (Some(version), sent) if sent != Some(version) => {
-                return Err(Fault::header(VERSION_HEADER));
+                return Err(RpcError::header(VERSION_HEADER));
             }
             (Some(version), _) => version,
         };
@@ -259,7 +259,7 @@ impl Message {
             return Err(unknown(version));
         }
         if header_text(headers, "Mcp-Method").as_ref() != Some(&self.method) {
-            return Err(Fault::header("Mcp-Method"));
+            return Err(RpcError::header("Mcp-Method"));
         }
         let name = match self.method.as_str() {
             "tools/call" => &self.params.name,
@@ -267,20 +267,18 @@ impl Message {
             _ => return Ok(true),
         };
         if header_text(headers, "Mcp-Name") != *name {
-            return Err(Fault::header("Mcp-Name"));
+            return Err(RpcError::header("Mcp-Name"));
         }
         Ok(true)
     }
 }
 
-/// The text of a header. Clients send text beyond ASCII as `=?base64?…?=`.
+/// Decodes a header. Clients send non-ASCII text as `=?base64?…?=`.
 pub(super) fn header_text(headers: &HeaderMap, name: &str) -> Option<String> {
     let text = String::from_utf8_lossy(headers.get(name)?.as_bytes());
     let text = text.trim();
-    match text
-        .strip_prefix("=?base64?")
-        .and_then(|rest| rest.strip_suffix("?="))
-    {
+    let encoded = text.strip_prefix("=?base64?");
+    match encoded.and_then(|rest| rest.strip_suffix("?=")) {
         Some(encoded) => String::from_utf8(BASE64.decode(encoded).ok()?).ok(),
         None => Some(text.to_owned()),
     }

@@ -1,7 +1,7 @@
-//! With `x-mcp-header`, a schema asks clients to repeat an argument in a header. Proxies decide by this header, so the tool
-//! must not get another value.
+//! Validates mirrored arguments. With `x-mcp-header`, a schema asks clients to repeat an argument in a header. Proxies
+//! make decisions based on that header, so the tool must not receive a different value.
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderName};
 use jsonschema::JsonType;
 use serde_json::Value as Json;
 use snakepit_json::schema::{Mirrored, equals};
@@ -11,30 +11,28 @@ use super::message::header_text;
 
 const PREFIX: &str = "mcp-param-";
 
-/// The headers of a request that repeat arguments.
+/// The headers of a request that mirror arguments.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Mirrors {
+pub(super) struct MirroredHeaders {
     headers: HeaderMap,
-    /// Clients of the legacy revisions do not know these headers.
+    /// False for legacy clients, which don't know these headers.
     are_required: bool,
 }
 
-impl Mirrors {
+impl MirroredHeaders {
     pub(super) fn new(sent: &HeaderMap, are_required: bool) -> Self {
-        let own = sent
-            .iter()
-            .filter(|(name, _)| name.as_str().starts_with(PREFIX));
+        let is_mirror = |(name, _): &(&HeaderName, _)| name.as_str().starts_with(PREFIX);
+        let mirrors = sent.iter().filter(is_mirror);
+        let mirrors = mirrors.map(|(name, value)| (name.clone(), value.clone()));
         Self {
-            headers: own
-                .map(|(name, value)| (name.clone(), value.clone()))
-                .collect(),
+            headers: mirrors.collect(),
             are_required,
         }
     }
 
-    /// The error is the name of a header that is missing or differs.
+    /// Fails with the name of a header that is missing or doesn't match.
     pub(super) fn check(&self, mirrored: &[Mirrored], arguments: Text<'_>) -> Result<(), String> {
-        let is_right = |Mirrored { header, path }: &&Mirrored| {
+        let is_valid = |Mirrored { header, path }: &&Mirrored| {
             let value = path.iter().try_fold(arguments, |map, name| map.get(name));
             let value = value.filter(|value| !value.is_null());
             match self.headers.get_all(header).iter().count() {
@@ -44,8 +42,8 @@ impl Mirrors {
                 _ => false,
             }
         };
-        let wrong = mirrored.iter().find(|mirrored| !is_right(mirrored));
-        wrong.map_or(Ok(()), |wrong| Err(wrong.header.clone()))
+        let invalid = mirrored.iter().find(|mirrored| !is_valid(mirrored));
+        invalid.map_or(Ok(()), |invalid| Err(invalid.header.clone()))
     }
 }
 

@@ -1,9 +1,8 @@
-//! `POST /mcp`: the tools of the cluster for clients of the Model Context Protocol.
+//! `POST /mcp`: exposes the cluster's tools to Model Context Protocol clients.
 //!
-//! A node stores nothing for a client, so each node can answer each request. State is in ordinary sessions, whose ids
-//! are arguments of the tools.
+//! The endpoint is stateless, so any node can answer any request. State lives in ordinary sessions, whose ids are
+//! passed to tools as arguments.
 
-mod addresses;
 mod arguments;
 mod call;
 mod cancellation;
@@ -11,6 +10,7 @@ mod content;
 mod message;
 mod mirrors;
 mod response;
+mod routes;
 mod sessions;
 mod tasks;
 mod tools;
@@ -29,47 +29,49 @@ use serde_json::json;
 use snakepit_json::checkers::Checkers;
 use tonic::{Code, Status};
 
-pub(crate) use self::addresses::add_routes;
 use self::cancellation::Cancellations;
 use self::message::{
     LEGACY_VERSIONS, Message, Messages, SESSION_HEADER, TASKS_EXTENSION, supported_versions,
 };
-use self::mirrors::Mirrors;
+use self::mirrors::MirroredHeaders;
 use self::response::{
-    Accepted, Envelope, Fault, JSON_WAIT_MAX, Running, json_response, late_json, server_info,
+    Accepted, Envelope, JSON_WAIT_MAX, RpcError, RunningCall, deferred_json, json_response,
+    server_info,
 };
+pub(crate) use self::routes::add_routes;
 use crate::gate::{WebCaller, WebGate};
 use crate::services::Node;
 use crate::web::client::WebClient;
+use crate::web::random_id;
 
-/// What models should know about all tools.
+/// Guidance for models that applies to all tools.
 const INSTRUCTIONS: &str = "Tools that take a session_id argument keep their state in a session. Call create_session \
     once, and pass its session_id to all of them.";
-/// How long clients may keep the description of the server, in milliseconds.
+/// How long clients may cache the server's description.
 const DISCOVERY_TTL_MS: u64 = 60_000;
-/// How much a node reads from a sender whom it cannot check.
+/// How much of a body is read from a sender who can't be authenticated.
 const POLL_BYTES_MAX: usize = 16 << 10;
-/// The metadata of a tool with the JSON of its annotations.
+/// The tool metadata key that holds the tool's annotations as JSON.
 const ANNOTATIONS: &str = "mcp_annotations";
 
-/// What all requests to the endpoint share.
+/// The state that all requests share.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     node: Arc<Node>,
     gate: WebGate,
     cancellations: Cancellations,
     checkers: Arc<Checkers>,
-    /// The tools that were reported as unusable.
+    /// The tools that have already been logged as unusable.
     reported: Mutex<BTreeSet<String>>,
 }
 
-/// What a message gets.
+/// The outcome of one message.
 enum Answer {
     Nothing,
     Message(String),
-    /// The message for `initialize`.
-    Greeting(String),
-    Call(Running),
+    /// The response to `initialize`.
+    Initialized(String),
+    Call(RunningCall),
 }
 
 impl Endpoint {
@@ -83,52 +85,55 @@ impl Endpoint {
         })
     }
 
-    /// Read the body of a request that has passed the gate.
-    async fn receive(&self, head: &Parts, body: Body, user: &str) -> Result<Bytes, Fault> {
+    /// Reads the body of an authenticated request.
+    async fn receive(&self, head: &Parts, body: Body, user: &str) -> Result<Bytes, RpcError> {
         let content_type = head.headers.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok()?.split(';').next());
         if !content_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
-            // Pages of other origins can send the other types without asking.
+            // Pages from other origins can send other content types without a CORS preflight.
             let reason = "the body is not declared as JSON; hint: send the header `Content-Type: application/json`";
-            return Err(Fault::request(StatusCode::FORBIDDEN, reason));
+            return Err(RpcError::request(StatusCode::FORBIDDEN, reason));
         }
         let limits = &self.node.replica.settings.limits;
         let body = self.gate.read_body(body, user, limits).await;
-        body.map_err(|(code, status)| Fault::request(code, status.message()))
+        body.map_err(|(code, status)| RpcError::request(code, status.message()))
     }
+}
 
-    async fn answer(
-        &self,
-        headers: &HeaderMap,
-        visitor: WebCaller,
-        message: Message,
-        accepted: Accepted,
-    ) -> Result<Answer, Fault> {
+/// One authenticated HTTP request, which carries a single message or a batch.
+struct Exchange {
+    endpoint: Arc<Endpoint>,
+    headers: HeaderMap,
+    sender: WebCaller,
+}
+
+impl Exchange {
+    async fn answer(&self, message: Message, accepted: Accepted) -> Result<Answer, RpcError> {
         let Some(id) = message.id.clone() else {
             if message.method == "notifications/cancelled"
-                && let (Some(session), Some(id)) =
-                    (headers.get(SESSION_HEADER), &message.params.request_id)
+                && let Some(session) = self.headers.get(SESSION_HEADER)
+                && let Some(id) = &message.params.request_id
             {
-                self.cancellations.cancel(session, id);
+                self.endpoint.cancellations.cancel(session, id);
             }
             return Ok(Answer::Nothing);
         };
-        let answer = self.request(headers, visitor, (id.clone(), message), accepted);
-        answer.await.map_err(|fault| fault.with_id(Some(id)))
+        let answer = self.request(id.clone(), message, accepted);
+        answer.await.map_err(|error| error.with_id(Some(id)))
     }
 
     async fn request(
         &self,
-        headers: &HeaderMap,
-        visitor: WebCaller,
-        (id, mut message): (String, Message),
+        id: String,
+        mut message: Message,
         accepted: Accepted,
-    ) -> Result<Answer, Fault> {
+    ) -> Result<Answer, RpcError> {
+        let (endpoint, headers) = (&*self.endpoint, &self.headers);
         let is_modern = message.check_revision(headers)?;
         let envelope = Envelope { id, is_modern };
-        let mut client = WebClient::new(self.node.clone(), visitor, headers);
+        let mut client = WebClient::new(endpoint.node.clone(), self.sender.clone(), headers);
         let meta = &message.params.meta;
-        // The trace of the message is closer to the call than that of its HTTP request.
+        // The message's trace context is more specific than the HTTP request's.
         client.set_trace(meta.traceparent.as_deref(), meta.tracestate.as_deref());
         Ok(match (message.method.as_str(), is_modern) {
             ("server/discover", true) => Answer::Message(envelope.message(&json!({
@@ -139,9 +144,9 @@ impl Endpoint {
                 "cacheScope": "private",
             }))),
             ("initialize", false) => {
-                let wanted = message.params.protocol_version.as_deref();
-                let version = wanted.filter(|wanted| LEGACY_VERSIONS.contains(wanted));
-                Answer::Greeting(envelope.message(&json!({
+                let requested = message.params.protocol_version.as_deref();
+                let version = requested.filter(|requested| LEGACY_VERSIONS.contains(requested));
+                Answer::Initialized(envelope.message(&json!({
                     "protocolVersion": version.unwrap_or(LEGACY_VERSIONS[0]),
                     "capabilities": {"tools": {}},
                     "serverInfo": server_info(),
@@ -150,122 +155,99 @@ impl Endpoint {
             }
             ("ping", false) => Answer::Message(envelope.message(&json!({}))),
             ("tools/list", _) => {
-                Answer::Message(envelope.message(&tools::list(self, &client, is_modern).await?))
+                let list = tools::list(endpoint, client, is_modern).await?;
+                Answer::Message(envelope.message(&list))
             }
             ("tools/call", _) => {
-                let cancellation = self
-                    .cancellations
-                    .enter(headers.get(SESSION_HEADER), &envelope.id);
-                message
-                    .params
-                    .meta
-                    .progress_token
-                    .take_if(|_| !accepted.events);
-                message.params.meta.knows_tasks &= is_modern;
-                let call = (message.params, Mirrors::new(headers, is_modern));
-                call::start(self, client, call, envelope, cancellation).await?
+                let session = headers.get(SESSION_HEADER);
+                let cancellation = endpoint.cancellations.register(session, &envelope.id);
+                let meta = &mut message.params.meta;
+                meta.progress_token.take_if(|_| !accepted.events);
+                meta.supports_tasks &= is_modern;
+                let call = (message.params, MirroredHeaders::new(headers, is_modern));
+                call::start(endpoint, client, call, envelope, cancellation).await?
             }
             (method @ ("tasks/get" | "tasks/update" | "tasks/cancel"), true) => {
-                Answer::Message(tasks::serve(&client, method, &message.params, &envelope).await?)
+                Answer::Message(tasks::serve(client, method, &message.params, &envelope).await?)
             }
-            (method, _) => return Err(Fault::unknown_method(method, is_modern)),
+            (method, _) => return Err(RpcError::unknown_method(method, is_modern)),
         })
     }
 
-    async fn serve_one(
-        &self,
-        headers: &HeaderMap,
-        visitor: WebCaller,
-        message: Message,
-    ) -> Response {
-        let accepted = Accepted::of(headers);
-        match self.answer(headers, visitor, message, accepted).await {
+    async fn serve_one(&self, message: Message) -> Response {
+        let accepted = Accepted::of(&self.headers);
+        match self.answer(message, accepted).await {
             Ok(Answer::Nothing) => StatusCode::ACCEPTED.into_response(),
             Ok(Answer::Message(message)) => json_response(StatusCode::OK, message),
-            Ok(Answer::Greeting(message)) => {
+            Ok(Answer::Initialized(message)) => {
                 let mut response = json_response(StatusCode::OK, message);
-                // It only tells the requests of different clients apart when one is cancelled.
+                // The id only serves to tell different clients' requests apart when one is cancelled.
                 let session = HeaderValue::from_str(&random_id());
                 (response.headers_mut()).extend(session.map(|id| (SESSION_HEADER, id)));
                 response
             }
             Ok(Answer::Call(running)) => running.response(accepted).await,
-            Err(fault) => fault.response(),
+            Err(error) => error.response(),
         }
     }
 
-    /// The messages run at the same time, and without progress.
-    async fn serve_batch(
-        self: Arc<Self>,
-        headers: HeaderMap,
-        visitor: WebCaller,
-        messages: Vec<Message>,
-    ) -> Response {
+    /// Runs the messages concurrently, without progress notifications.
+    async fn serve_batch(self, messages: Vec<Message>) -> Response {
         let mut all = Box::pin(async move {
-            let answers = messages
-                .into_iter()
-                .map(|message| self.answer_whole(&headers, visitor.clone(), message));
+            let answers = messages.into_iter().map(|it| self.answer_in_batch(it));
             let answers: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
             format!("[{}]", answers.join(","))
         });
         match tokio::time::timeout(JSON_WAIT_MAX, &mut all).await {
             Ok(answers) if answers == "[]" => StatusCode::ACCEPTED.into_response(),
             Ok(answers) => json_response(StatusCode::OK, answers),
-            Err(_) => late_json(all),
+            Err(_) => deferred_json(all),
         }
     }
 
-    async fn answer_whole(
-        &self,
-        headers: &HeaderMap,
-        visitor: WebCaller,
-        message: Message,
-    ) -> Option<String> {
-        match self
-            .answer(headers, visitor, message, Accepted::default())
-            .await
-        {
+    async fn answer_in_batch(&self, message: Message) -> Option<String> {
+        match self.answer(message, Accepted::default()).await {
             Ok(Answer::Nothing) => None,
-            Ok(Answer::Message(message) | Answer::Greeting(message)) => Some(message),
+            Ok(Answer::Message(message) | Answer::Initialized(message)) => Some(message),
             Ok(Answer::Call(running)) => running.result().await,
-            Err(fault) => Some(fault.message()),
+            Err(error) => Some(error.message()),
         }
     }
 }
 
-/// Serve one request.
+/// Serves one HTTP request.
 async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     if head.method != Method::POST {
         let page = "this is the MCP endpoint; MCP clients send POST requests to it\n";
-        return (
-            StatusCode::METHOD_NOT_ALLOWED,
-            [(header::ALLOW, "POST")],
-            page,
-        )
-            .into_response();
+        let allow = [(header::ALLOW, "POST")];
+        return (StatusCode::METHOD_NOT_ALLOWED, allow, page).into_response();
     }
-    let visitor = match endpoint.gate.check(&mut head).await {
-        Ok(visitor) => visitor,
+    let sender = match endpoint.gate.check(&mut head).await {
+        Ok(sender) => sender,
         Err(status) => {
-            return match unchecked_poll(&head.headers, body, &status).await {
+            return match unauthenticated_poll(&head.headers, body, &status).await {
                 Some(message) => json_response(StatusCode::OK, message),
-                None => Fault::from(status).response(),
+                None => RpcError::from(status).response(),
             };
         }
     };
-    let received = endpoint.receive(&head, body, visitor.name()).await;
-    match received.and_then(|body| Messages::parse(&body, &head.headers)) {
-        Ok(Messages::One(message)) => endpoint.serve_one(&head.headers, visitor, *message).await,
-        Ok(Messages::Batch(messages)) => {
-            endpoint.serve_batch(head.headers, visitor, messages).await
-        }
-        Err(fault) => fault.response(),
+    let received = endpoint.receive(&head, body, sender.name()).await;
+    let messages = received.and_then(|body| Messages::parse(&body, &head.headers));
+    let exchange = Exchange {
+        endpoint,
+        headers: head.headers,
+        sender,
+    };
+    match messages {
+        Ok(Messages::One(message)) => exchange.serve_one(*message).await,
+        Ok(Messages::Batch(messages)) => exchange.serve_batch(messages).await,
+        Err(error) => error.response(),
     }
 }
 
-/// The message for a `tasks/get` whose token cannot be checked, because this node has had no leader for long.
-async fn unchecked_poll(headers: &HeaderMap, body: Body, status: &Status) -> Option<String> {
+/// Answers a `tasks/get` whose token can't be verified because this node has been without a leader for too long.
+async fn unauthenticated_poll(headers: &HeaderMap, body: Body, status: &Status) -> Option<String> {
     if status.code() != Code::Unavailable || headers.get("Mcp-Method")? != "tasks/get" {
         return None;
     }
@@ -273,7 +255,7 @@ async fn unchecked_poll(headers: &HeaderMap, body: Body, status: &Status) -> Opt
     let Messages::One(message) = Messages::parse(&body.await.ok()?.ok()?, headers).ok()? else {
         return None;
     };
-    // This also compares the method with the header.
+    // This also checks the method against its header.
     let is_modern = message.check_revision(headers).ok()?;
     let envelope = Envelope {
         id: message.id?,
@@ -281,9 +263,4 @@ async fn unchecked_poll(headers: &HeaderMap, body: Body, status: &Status) -> Opt
     };
     let id = message.params.task_id.filter(|_| is_modern)?;
     Some(envelope.message(&tasks::unknown_state(&id, status)))
-}
-
-/// 128 random bits as text. Nobody can guess them.
-fn random_id() -> String {
-    format!("{:032x}", rand::random::<u128>())
 }

@@ -1,4 +1,4 @@
-//! Writes JSON-RPC messages, and sends them as JSON or as a stream of events.
+//! Builds JSON-RPC responses, and sends them as plain JSON or as server-sent events.
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -15,30 +15,30 @@ use tonic::{Code, Status};
 use super::content::Content;
 use crate::web::event_stream;
 
-/// The response to a longer call begins before its end, because clients and proxies close silent connections.
+/// If a call takes longer than this, its response starts early, because clients and proxies close idle connections.
 pub(super) const JSON_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Maximum time without data on a stream.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The longest that a stream stays silent.
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) fn server_info() -> Json {
     json!({"name": "snakepit", "version": env!("CARGO_PKG_VERSION")})
 }
 
-/// Makes the result of one request.
+/// Wraps the result of one request in a JSON-RPC response.
 #[derive(Debug)]
 pub(super) struct Envelope {
-    /// The JSON of the request's id.
+    /// The request's id, as JSON.
     pub(super) id: String,
     pub(super) is_modern: bool,
 }
 
 impl Envelope {
-    /// The message with a result, which is the text of a JSON object.
+    /// The response for `result`, which must be the text of a JSON object.
     pub(super) fn message(&self, result: &impl Display) -> String {
         self.typed_message(result, "complete")
     }
 
-    /// Like [`Self::message`]. The modern revision says what kind of result it is.
+    /// Like [`Self::message`], with the result type that the modern revision requires.
     pub(super) fn typed_message(&self, result: &impl Display, kind: &str) -> String {
         let mut message = format!(r#"{{"jsonrpc":"2.0","id":{},"result":{result}"#, self.id);
         if self.is_modern {
@@ -52,12 +52,8 @@ impl Envelope {
 }
 
 pub(super) fn json_response(status: StatusCode, message: String) -> Response {
-    (
-        status,
-        [(header::CONTENT_TYPE, "application/json")],
-        message,
-    )
-        .into_response()
+    let content_type = [(header::CONTENT_TYPE, "application/json")];
+    (status, content_type, message).into_response()
 }
 
 /// A message about a running call.
@@ -67,7 +63,7 @@ pub(super) enum Update {
     Result(Content),
 }
 
-/// The forms of a response that a client reads.
+/// The response formats that a client accepts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Accepted {
     json: bool,
@@ -87,15 +83,15 @@ impl Accepted {
     }
 }
 
-/// A call that runs while its updates are read. They end without a result if the client cancels it.
-pub(super) struct Running {
+/// A call that makes progress while its updates are polled. They end without a result if the client cancels it.
+pub(super) struct RunningCall {
     pub(super) envelope: Envelope,
     pub(super) updates: BoxStream<'static, Update>,
     pub(super) has_progress: bool,
 }
 
-impl Running {
-    /// The message with the result; `None` if the call is cancelled.
+impl RunningCall {
+    /// Waits for the final response. Returns `None` if the call is cancelled.
     pub(super) async fn result(mut self) -> Option<String> {
         while let Some(update) = self.updates.next().await {
             if let Update::Result(content) = update {
@@ -105,7 +101,8 @@ impl Running {
         None
     }
 
-    /// The response: a stream of events if there is progress, otherwise JSON. The call ends when it is dropped.
+    /// Responds with an event stream if there is progress to report, otherwise with JSON. Dropping the response cancels
+    /// the call.
     pub(super) async fn response(mut self, accepted: Accepted) -> Response {
         let first = match accepted.events {
             true => tokio::time::timeout(JSON_WAIT_MAX, self.updates.next()).await,
@@ -115,10 +112,10 @@ impl Running {
             Ok(Some(Update::Result(content))) => {
                 return json_response(StatusCode::OK, self.envelope.message(&content));
             }
-            // Clients limit the size of events, but not that of JSON.
+            // Clients limit the size of events, but not of JSON responses.
             Err(_) if accepted.json && !self.has_progress => {
-                let cancelled = Fault::cancelled().with_id(Some(self.envelope.id.clone()));
-                return late_json(async move {
+                let cancelled = RpcError::cancelled().with_id(Some(self.envelope.id.clone()));
+                return deferred_json(async move {
                     self.result().await.unwrap_or_else(|| cancelled.message())
                 });
             }
@@ -136,39 +133,41 @@ impl Running {
             Event::default().data(event_stream::one_line(&message))
         };
         let events = stream::iter(first).chain(self.updates).map(event);
-        event_stream::response(events, SILENCE_MAX)
+        event_stream::response(events, KEEP_ALIVE_INTERVAL)
     }
 }
 
-/// Otherwise, nginx collects the parts of a response.
+/// Otherwise, nginx buffers the response.
 const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 
-/// A response that begins now, and has white space until its JSON is there.
-pub(super) fn late_json(json: impl Future<Output = String> + Send + 'static) -> Response {
+/// A response that starts immediately, and sends whitespace until its JSON is ready.
+pub(super) fn deferred_json(json: impl Future<Output = String> + Send + 'static) -> Response {
     let later = stream::unfold(Some(Box::pin(json)), |json| async move {
         let mut json = json?;
-        Some(match tokio::time::timeout(SILENCE_MAX, &mut json).await {
-            Ok(json) => (json, None),
-            Err(_) => (" ".to_owned(), Some(json)),
-        })
+        Some(
+            match tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut json).await {
+                Ok(json) => (json, None),
+                Err(_) => (" ".to_owned(), Some(json)),
+            },
+        )
     });
     let parts = stream::iter([" ".to_owned()]).chain(later);
     let body = Body::from_stream(parts.map(Ok::<_, Infallible>));
     ([("content-type", "application/json"), UNBUFFERED], body).into_response()
 }
 
-/// An error of the protocol. Errors of tools are results, so that models can read them.
+/// A protocol error. Tool errors are sent as results instead, so that the model can read them.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct RpcError {
     status: StatusCode,
     pub(super) code: i32,
     message: String,
     data: Option<Box<Json>>,
-    /// The JSON of the request's id, if it is known.
+    /// The request's id as JSON, if known.
     id: Option<String>,
 }
 
-impl Fault {
+impl RpcError {
     fn new(status: StatusCode, code: i32, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -183,7 +182,7 @@ impl Fault {
         Self { id, ..self }
     }
 
-    /// JSON cannot end without a message. Clients ignore this one.
+    /// A JSON response can't end without a message. Clients ignore this one.
     fn cancelled() -> Self {
         Self::new(StatusCode::OK, -32800, "the client has cancelled the call")
     }
@@ -193,12 +192,12 @@ impl Fault {
         Self::new(StatusCode::BAD_REQUEST, -32700, message)
     }
 
-    /// The request cannot be accepted.
+    /// JSON-RPC's "invalid request".
     pub(super) fn request(status: StatusCode, message: impl Into<String>) -> Self {
         Self::new(status, -32600, message)
     }
 
-    /// The parameters are wrong.
+    /// JSON-RPC's "invalid params".
     pub(super) fn params(status: StatusCode, message: impl Into<String>) -> Self {
         Self::new(status, -32602, message)
     }
@@ -228,7 +227,7 @@ impl Fault {
     }
 
     pub(super) fn unknown_method(method: &str, is_modern: bool) -> Self {
-        // For legacy clients, 404 means that their session has ended.
+        // To a legacy client, 404 means that its session has ended.
         let status = match is_modern {
             true => StatusCode::NOT_FOUND,
             false => StatusCode::OK,
@@ -249,20 +248,18 @@ impl Fault {
 
     pub(super) fn response(self) -> Response {
         let mut response = json_response(self.status, self.message());
+        let headers = response.headers_mut();
         if matches!(self.status.as_u16(), 429 | 503) {
-            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
+            headers.insert(header::RETRY_AFTER, 1.into());
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            let scheme = HeaderValue::from_static("Bearer");
-            response
-                .headers_mut()
-                .insert(header::WWW_AUTHENTICATE, scheme);
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response
     }
 }
 
-impl From<Status> for Fault {
+impl From<Status> for RpcError {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::Unauthenticated => Self::request(StatusCode::UNAUTHORIZED, status.message()),

@@ -1,6 +1,4 @@
-//! The tools with which MCP clients create and end sessions.
-
-use std::sync::Arc;
+//! The built-in tools with which MCP clients create and end sessions.
 
 use serde_json::json;
 use snakepit_proto::bridge::{
@@ -14,19 +12,17 @@ use tonic::Status;
 use super::content::Content;
 use super::{ANNOTATIONS, random_id};
 use crate::replica::is_sealed;
-use crate::request::VerifiedUser;
-use crate::services::Node;
 use crate::services::bridge::sessions::{cleanup_session, initialize_session};
-use crate::services::serve::Method;
+use crate::services::{Method, Node};
 use crate::web::client::{WebClient, bridge_method};
 
 pub(super) const CREATE: Method = bridge_method("InitializeSession");
 pub(super) const END: Method = bridge_method("CleanupSession");
 const DAY_S: u64 = 24 * 3_600;
-/// Time to live of a session, unless the default of the node is longer.
+/// The default session TTL, unless the node's own default is longer.
 const TTL_S: u64 = 30 * DAY_S;
 
-/// The shortest, the default and the longest time to live that this node allows, in seconds.
+/// The minimum, default and maximum TTL on this node, in seconds.
 fn ttls_s(node: &Node) -> [u64; 3] {
     let limits = &node.replica.settings.limits;
     let (min, max) = (limits.ttl_min_ms.div_ceil(1_000), limits.ttl_max_ms / 1_000);
@@ -34,10 +30,10 @@ fn ttls_s(node: &Node) -> [u64; 3] {
     [min, default.max(min).min(max), max]
 }
 
-/// The descriptions of both tools.
+/// The specs of both tools.
 pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
     let [min, default, max] = ttls_s(node);
-    let life = match default {
+    let lifetime = match default {
         TTL_S => format!("{} days", TTL_S / DAY_S),
         seconds => format!("{seconds} seconds"),
     };
@@ -56,7 +52,7 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
         }
     };
     let create = format!(
-        "Create a session in which other tools keep their state. Pass the returned session_id to them, and use the same one for the whole task. The session expires {life} after its last use."
+        "Create a session in which other tools keep their state. Pass the returned session_id to them, and use the same one for the whole task. The session expires {lifetime} after its last use."
     );
     let ttl = json!({"ttl_s": {
         "type": "integer",
@@ -74,9 +70,10 @@ pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
 
 pub(super) async fn create(
     client: &WebClient,
-    user: Option<&Arc<VerifiedUser>>,
+
     call: &ExecuteToolRequest,
 ) -> Result<Content, Status> {
+    let user = client.user();
     let patterns = user.map_or(&[][..], |user| &user.sessions);
     let session_id = new_id(patterns, &format!("mcp-{}", random_id())).ok_or_else(|| {
         let sessions = patterns.join(", ");
@@ -85,11 +82,11 @@ pub(super) async fn create(
         ))
     })?;
     let ttl_s = any_to_json(call.parameters.get("ttl_s"), &[]).unwrap_or_default();
-    // The schema has checked that this is a whole number in a safe range.
+    // The schema guarantees an integer in a safe range.
     let ttl_s = ttl_s
         .as_f64()
         .map_or(ttls_s(&client.node)[1] as i64, |ttl_s| ttl_s as i64);
-    // A model must not choose whose data these are.
+    // A model must not get to choose the data subject.
     let owner = user.filter(|_| is_sealed(&session_id));
     let request = InitializeSessionRequest {
         subject: owner.map(|user| user.name.clone()).unwrap_or_default(),
@@ -100,35 +97,29 @@ pub(super) async fn create(
         }),
         ..InitializeSessionRequest::default()
     };
-    client
-        .request(user, (CREATE, true), request, initialize_session)
-        .await?;
-    Ok(Content::of_json(
-        &json!({"session_id": session_id}).to_string(),
-    ))
+    client.request(CREATE, request, initialize_session).await?;
+    let result = json!({"session_id": session_id});
+    Ok(Content::of_json(&result.to_string()))
 }
 
-/// An id with this unique part that matches one of the patterns of a user. Without patterns, all ids match.
+/// Builds an id that contains `unique` and matches one of the user's session patterns. Without patterns, any id
+/// matches.
 fn new_id(patterns: &[String], unique: &str) -> Option<String> {
     if patterns.is_empty() {
         return Some(unique.to_owned());
     }
-    let open = patterns.iter().filter(|pattern| pattern.contains('*'));
-    let pattern = open.min_by_key(|pattern| is_sealed(pattern))?;
+    let wildcards = patterns.iter().filter(|pattern| pattern.contains('*'));
+    let pattern = wildcards.min_by_key(|pattern| is_sealed(pattern))?;
     let id = pattern.replacen('*', unique, 1);
     Some(id.replace('*', "").replace('?', "0"))
 }
 
-pub(super) async fn end(
-    client: &WebClient,
-    user: Option<&Arc<VerifiedUser>>,
-    call: &ExecuteToolRequest,
-) -> Result<Content, Status> {
+pub(super) async fn end(client: &WebClient, call: &ExecuteToolRequest) -> Result<Content, Status> {
     let request = CleanupSessionRequest {
         session_id: call.session_id.clone(),
         force: false,
     };
-    let response = client.request(user, (END, true), request, cleanup_session);
+    let response = client.request(END, request, cleanup_session);
     let ended = response.await?.resources_cleaned > 0;
     Ok(Content::of_json(&json!({"ended": ended}).to_string()))
 }

@@ -1,7 +1,6 @@
-//! Calls of durable tools are jobs. A client that knows tasks gets the job as a task. Others wait for some time, and then
-//! continue with a tool that the node adds.
+//! Calls to durable tools, which run as jobs. A client that supports tasks gets the job as a task. Any other client
+//! waits for a while, and can then keep waiting through a built-in tool.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -20,26 +19,24 @@ use tonic::{Code, Status};
 
 use super::content::Content;
 use super::message::{Params, TASKS_EXTENSION};
-use super::response::{Envelope, Fault, JSON_WAIT_MAX};
+use super::response::{Envelope, JSON_WAIT_MAX, RpcError};
 use super::{ANNOTATIONS, random_id};
 use crate::jobs::{JobExt as _, get_job_request, response_of, split_job_id, submit_of};
 use crate::messages::convert::expires_ms;
-use crate::request::VerifiedUser;
-use crate::services::serve::Method;
-use crate::services::{Node, jobs};
+use crate::services::{Method, Node, jobs};
 use crate::web::client::{WebClient, jobs_method};
 
 pub(super) const WAIT_FOR_JOB: &str = "wait_for_job";
 const GET: Method = jobs_method("GetJob");
 const COMMIT: Method = jobs_method("CommitJobs");
 const CANCEL: Method = jobs_method("CancelJobs");
-/// Many clients give up a call after a minute.
+/// Many clients abandon a call after a minute.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(50);
 const POLL_INTERVAL_MS: u64 = 1_000;
-/// Maximum length of the progress in a message, in characters.
+/// The maximum length of a status message.
 const PROGRESS_CHARS_MAX: usize = 1_000;
 
-/// The description of the tool that waits. `None` if a pool has a tool with its name.
+/// The spec of the built-in tool that waits for a job, or `None` if a pool has a tool with that name.
 pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
     if node.catalog.tool_spec(WAIT_FOR_JOB, "").is_some() {
         return None;
@@ -67,18 +64,18 @@ pub(super) fn wait_spec(node: &Node) -> Option<ToolSpec> {
     })
 }
 
-/// The job of a call or a task, as a client with its rights sees it.
+/// The job behind a call or task, accessed with the client's permissions.
 pub(super) struct Task<'a> {
     client: &'a WebClient,
-    user: Option<&'a Arc<VerifiedUser>>,
+
     id: JobId,
 }
 
 impl<'a> Task<'a> {
-    /// Submits a call. Nobody can guess the name of its job.
+    /// Submits a call as a job with an unguessable name.
     pub(super) async fn submit(
         client: &'a WebClient,
-        user: Option<&'a Arc<VerifiedUser>>,
+
         call: ExecuteToolRequest,
     ) -> Result<Self, Status> {
         let name = random_id();
@@ -87,22 +84,15 @@ impl<'a> Task<'a> {
             submits: vec![submit_of(call, name.clone())],
             ..CommitRequest::default()
         };
-        let response = client.request(user, (COMMIT, true), request, jobs::commit_jobs);
-        let response = response.await;
+        let response = client.request(COMMIT, request, jobs::commit_jobs).await;
         let response = response.map_err(|status| with_job_hint(&client.node, status))?;
         let id = JobId::new(name, response.session_id);
-        Ok(Self { client, user, id })
+        Ok(Self { client, id })
     }
 
-    fn with_id(
-        client: &'a WebClient,
-        user: Option<&'a Arc<VerifiedUser>>,
-        id: &str,
-    ) -> Result<Self, Status> {
+    fn with_id(client: &'a WebClient, id: &str) -> Result<Self, Status> {
         match split_job_id(id) {
-            Some(id) if !id.name.is_empty() && !id.session.is_empty() => {
-                Ok(Self { client, user, id })
-            }
+            Some(id) if !id.name.is_empty() && !id.session.is_empty() => Ok(Self { client, id }),
             _ => Err(Status::not_found(format!(
                 "there is no job {id:.100}; hint: pass the whole id, which has the form NAME@SESSION"
             ))),
@@ -110,17 +100,17 @@ impl<'a> Task<'a> {
     }
 
     /// The job that a call of [`WAIT_FOR_JOB`] names, and how long to wait for it.
-    pub(super) fn of_wait(
+    pub(super) fn for_wait(
         client: &'a WebClient,
-        user: Option<&'a Arc<VerifiedUser>>,
+
         call: &ExecuteToolRequest,
     ) -> Result<(Self, Duration), Status> {
-        // The schema has checked both arguments.
+        // The schema has validated both arguments.
         let argument = |name: &str| any_to_json(call.parameters.get(name), &[]).unwrap_or_default();
         let wait_s = argument("wait_s").as_f64();
         let limit = wait_s.map_or(WAIT_MAX, |wait_s| Duration::from_secs(wait_s as u64));
         let id = argument("job_id");
-        let task = Self::with_id(client, user, id.as_str().unwrap_or_default())?;
+        let task = Self::with_id(client, id.as_str().unwrap_or_default())?;
         Ok((task, limit))
     }
 
@@ -129,34 +119,32 @@ impl<'a> Task<'a> {
             wait_ms: wait.as_millis() as u64,
             ..get_job_request(&self.id)
         };
-        self.client
-            .request(self.user, (GET, true), request, jobs::get_job)
-            .await
+        self.client.request(GET, request, jobs::get_job).await
     }
 
-    /// The result of the job, or after `limit` a result that says how to go on. `report` gets the seconds so far, and the
-    /// state of the job.
+    /// Returns the job's result or, after `limit`, a result that tells the model how to keep waiting. `report` receives
+    /// the elapsed seconds and the job's status.
     pub(super) async fn wait(
         &self,
         limit: Duration,
         report: impl Fn(f64, &str),
     ) -> Result<Content, Status> {
-        let began_at = Instant::now();
+        let started = Instant::now();
         loop {
-            let left = limit.saturating_sub(began_at.elapsed());
+            let left = limit.saturating_sub(started.elapsed());
             let job = match self.get(left.min(JSON_WAIT_MAX)).await {
                 Ok(job) if !job.is_open() => return Ok(self.result(job)),
                 Ok(job) => job,
-                // After a mere error, a model would call the tool again.
-                Err(status) if is_passing(&status) => {
+                // After a plain error, the model would call the tool again.
+                Err(status) if is_transient(&status) => {
                     return Ok(self.unfinished("unknown", status.message()));
                 }
                 Err(status) => return Err(status),
             };
-            if began_at.elapsed() >= limit {
+            if started.elapsed() >= limit {
                 return Ok(self.unfinished(&job.state, &status_message(&job)));
             }
-            report(began_at.elapsed().as_secs_f64(), &status_message(&job));
+            report(started.elapsed().as_secs_f64(), &status_message(&job));
         }
     }
 
@@ -174,7 +162,8 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The task of a job that was just submitted. It cannot fail, because after an error the client would lack the id.
+    /// Describes a job that was just submitted. This can't fail, because an error would leave the client without the
+    /// id.
     pub(super) fn created(&self) -> Json {
         let now_ms = wall_clock_ms();
         let mut task = describe(&self.id.to_string(), "working", now_ms, now_ms);
@@ -182,20 +171,21 @@ impl<'a> Task<'a> {
         task
     }
 
-    /// How long after its creation the job is kept at least. `None` if this node does not have its session yet.
+    /// The minimum time for which the job is retained, from its creation. `None` if this node doesn't have its session
+    /// yet.
     fn ttl_ms(&self, created_ms: u64, ended_ms: Option<u64>) -> Option<u64> {
         let (rows, now_ms) = (self.client.node.replica.state.rows(), wall_clock_ms());
         let session = rows.session(&self.id.session).ok()??;
         let session_end_ms = match ended_ms {
             Some(_) => expires_ms(&session, &rows, now_ms).ok()?,
-            // An open job keeps its session, and its end is a use.
+            // An unfinished job keeps its session alive, and finishing renews the TTL.
             None => now_ms.saturating_add(session.ttl_ms),
         };
         let end_ms = session_end_ms.min(ended_ms.unwrap_or(now_ms) + ENDED_JOBS_KEPT_MS);
         Some(end_ms.max(now_ms).saturating_sub(created_ms))
     }
 
-    /// The result of `tasks/get`. A failed job is a completed task, because `failed` is only for errors of the protocol.
+    /// The result of `tasks/get`. A failed job is a completed task, because MCP reserves `failed` for protocol errors.
     async fn state(&self) -> Result<String, Status> {
         let job = self.get(Duration::ZERO).await?;
         let status = match JobState::from_name(&job.state) {
@@ -222,37 +212,33 @@ impl<'a> Task<'a> {
             names: vec![self.id.name.clone()],
             position: 0,
         };
-        let cancel = jobs::cancel_jobs;
-        let response = self
-            .client
-            .request(self.user, (CANCEL, true), request, cancel);
+        let response = self.client.request(CANCEL, request, jobs::cancel_jobs);
         response.await.map(drop)
     }
 }
 
-/// The message that answers `tasks/get`, `tasks/update` or `tasks/cancel`.
+/// Answers `tasks/get`, `tasks/update` or `tasks/cancel`.
 pub(super) async fn serve(
-    client: &WebClient,
+    mut client: WebClient,
     method: &str,
     params: &Params,
     envelope: &Envelope,
-) -> Result<String, Fault> {
-    if !params.meta.knows_tasks {
-        return Err(Fault::missing_extension(TASKS_EXTENSION));
+) -> Result<String, RpcError> {
+    if !params.meta.supports_tasks {
+        return Err(RpcError::missing_extension(TASKS_EXTENSION));
     }
-    let needed = if method == "tasks/cancel" {
-        CANCEL
-    } else {
-        GET
+    let needed = match method {
+        "tasks/cancel" => CANCEL,
+        _ => GET,
     };
     let id = params.task_id.as_deref().unwrap_or_default();
     let result = async {
-        let user = client.admit(needed).await?.user;
-        let task = Task::with_id(client, user.as_ref(), id)?;
+        drop(client.admit(needed).await?);
+        let task = Task::with_id(&client, id)?;
         match method {
             "tasks/get" => return task.state().await,
             "tasks/cancel" => task.cancel().await?,
-            // A job never asks for input, so there is nothing to do with any.
+            // A job never asks for input, so any input is ignored.
             _ => drop(task.get(Duration::ZERO).await?),
         }
         Ok("{}".to_owned())
@@ -260,17 +246,17 @@ pub(super) async fn serve(
     match result.await {
         Ok(result) => Ok(envelope.message(&result)),
         Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
-            Err(Fault::params(StatusCode::OK, status.message()))
+            Err(RpcError::params(StatusCode::OK, status.message()))
         }
-        Err(status) if method == "tasks/get" && is_passing(&status) => {
+        Err(status) if method == "tasks/get" && is_transient(&status) => {
             Ok(envelope.message(&unknown_state(id, &status)))
         }
         Err(status) => Err(status.into()),
     }
 }
 
-/// The result of a `tasks/get` that this node cannot answer now. After an error, clients give up the task while its job
-/// goes on. It says nothing about the job, so it needs no rights.
+/// The result of a `tasks/get` that this node can't answer right now. An error would make clients abandon the task
+/// while its job keeps running. This reveals nothing about the job, so it needs no permission.
 pub(super) fn unknown_state(id: &str, status: &Status) -> Json {
     let now_ms = wall_clock_ms();
     let mut task = describe(id, "working", now_ms, now_ms);
@@ -298,7 +284,7 @@ fn how_to_wait(node: &Node) -> String {
     }
 }
 
-/// If a submit may have taken effect, tell the model how to find out. Another call would be a second job.
+/// If a submit may have taken effect, tells the model how to find out, since calling again would create a second job.
 fn with_job_hint(node: &Node, status: Status) -> Status {
     let Ok(Some(id)) = headers::text(status.metadata().as_ref(), headers::JOB) else {
         return status;
@@ -309,14 +295,14 @@ fn with_job_hint(node: &Node, status: Status) -> Status {
     ))
 }
 
-fn is_passing(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted
     )
 }
 
-/// The progress of a job, or the reason for its state.
+/// A job's progress, or else the reason for its state.
 fn status_message(job: &Job) -> String {
     let text = match any_to_json(job.progress.as_ref(), &job.binary_progress) {
         Ok(Json::String(text)) => text,

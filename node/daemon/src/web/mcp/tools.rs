@@ -1,4 +1,4 @@
-//! `tools/list`: the tools of the cluster, as MCP clients see them.
+//! `tools/list`: the cluster's tools, as MCP clients see them.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,16 @@ use tonic::Status;
 
 use super::{ANNOTATIONS, Endpoint, sessions, tasks};
 use crate::locks::Locked as _;
-use crate::services::Node;
-use crate::services::serve::Method;
+use crate::services::{Method, Node};
 use crate::web::client::{WebClient, cluster_method};
 
-/// How long clients may keep the list, in milliseconds. Pools can change at any time.
+/// How long clients may cache the list. Pools can change at any time.
 const LIST_TTL_MS: u64 = 5_000;
-/// Maximum number of unusable tools that a node reports.
+/// The most unusable tools that a node logs.
 const REPORTED_MAX: usize = 1_000;
-/// The APIs of models refuse all tools if one has such a keyword at the top of its schema.
-const NOT_AT_TOP: [&str; 3] = ["anyOf", "oneOf", "allOf"];
-/// Clients refuse the whole list if an annotation has another type.
+/// Model APIs reject the whole tool list if any schema has one of these keywords at its top level.
+const FORBIDDEN_AT_TOP_LEVEL: [&str; 3] = ["anyOf", "oneOf", "allOf"];
+/// Clients reject the whole list if an annotation has the wrong type.
 const ANNOTATION_TYPES: [(&str, JsonType); 5] = [
     ("title", JsonType::String),
     ("readOnlyHint", JsonType::Boolean),
@@ -35,17 +34,14 @@ const LIST_TOOLS: Method = cluster_method("ListTools", true);
 /// The result of `tools/list`.
 pub(super) async fn list(
     endpoint: &Endpoint,
-    client: &WebClient,
+    mut client: WebClient,
     is_modern: bool,
 ) -> Result<String, Status> {
-    let user = client.admit(LIST_TOOLS).await?.user;
+    drop(client.admit(LIST_TOOLS).await?);
     client.wait_for_tools().await?;
-    let listed = client.request(
-        user.as_ref(),
-        (LIST_TOOLS, true),
-        (),
-        |scope, ()| async move { Ok((0, scope.node.catalog.tools(ToolSpec::clone))) },
-    );
+    let listed = client.request(LIST_TOOLS, (), |scope, ()| async move {
+        Ok((0, scope.node.catalog.tools(ToolSpec::clone)))
+    });
     let mut specs = sessions::specs(&client.node).to_vec();
     for spec in listed.await?.into_iter().map(|tool| tool.spec) {
         match spec.mcp_problem() {
@@ -73,12 +69,11 @@ fn report(endpoint: &Endpoint, tool: String, problem: &str) {
     }
 }
 
-/// The description of a tool that MCP clients can call. It waits for pools that start.
+/// The spec of a tool that MCP clients can call. Waits for pools that are still starting.
 pub(super) async fn find(node: &Node, name: &str) -> Result<Option<ToolSpec>, Status> {
     if [CREATE_SESSION, END_SESSION].contains(&name) {
-        return Ok(sessions::specs(node)
-            .into_iter()
-            .find(|spec| spec.name == name));
+        let mut specs = sessions::specs(node).into_iter();
+        return Ok(specs.find(|spec| spec.name == name));
     }
     let mut spec = node.catalog.tool_spec(name, "");
     if spec.is_none() {
@@ -103,15 +98,12 @@ fn annotations(spec: &ToolSpec) -> Option<String> {
         let value = given.get(name).filter(|value| value.kind() == kind)?;
         Some(format!(r#""{name}":{}"#, value.as_str()))
     };
-    let known: Vec<_> = ANNOTATION_TYPES
-        .into_iter()
-        .filter_map(annotation)
-        .collect();
+    let known = Vec::from_iter(ANNOTATION_TYPES.into_iter().filter_map(annotation));
     Some(format!("{{{}}}", known.join(",")))
 }
 
-/// The schema of a tool, with the argument for its session. Models write arguments in the order of the schema, so its
-/// properties keep their text.
+/// A tool's input schema, with the session argument added. Models write arguments in schema order, so the properties
+/// keep their original text.
 fn schema_with_session(spec: &ToolSpec) -> String {
     let (text, schema) = spec.input_schema();
     let parts: BTreeMap<String, &RawValue> = serde_json::from_str(&text).unwrap_or_default();
@@ -119,17 +111,17 @@ fn schema_with_session(spec: &ToolSpec) -> String {
         .into_iter()
         .map(|(key, part)| (key, part.to_string()))
         .collect();
-    parts.retain(|key, _| !NOT_AT_TOP.contains(&key.as_str()));
-    let own = schema["properties"]
+    parts.retain(|key, _| !FORBIDDEN_AT_TOP_LEVEL.contains(&key.as_str()));
+    let declared = schema["properties"]
         .as_object()
-        .filter(|own| !own.is_empty());
-    let mut properties = own
+        .filter(|declared| !declared.is_empty());
+    let mut properties = declared
         .and(parts.remove("properties"))
         .unwrap_or_else(|| "{}".into());
-    if spec.uses_session() && own.is_none_or(|own| !own.contains_key(SESSION_ID)) {
+    if spec.uses_session() && declared.is_none_or(|declared| !declared.contains_key(SESSION_ID)) {
         let property =
             json!({"type": "string", "description": "The id returned by create_session."});
-        let comma = if own.is_some() { "," } else { "" };
+        let comma = if declared.is_some() { "," } else { "" };
         properties.pop();
         properties += &format!(r#"{comma}"{SESSION_ID}":{property}}}"#);
     }

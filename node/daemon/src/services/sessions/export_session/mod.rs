@@ -1,4 +1,4 @@
-//! Exports a session in one message, or in parts if it is too large for that.
+//! Exports a session, either in one message or as a stream of parts.
 
 use snakepit_machine::types::ANY;
 use snakepit_machine::{self as machine, ListKey, ProgramRow, SessionRow, VariableRow};
@@ -12,18 +12,19 @@ use crate::failure::Failure;
 use crate::messages::convert::{self, ResponseStream, ViewContext};
 use crate::messages::readable::Readable;
 use crate::services::{Reply, Scope, row_streams};
+use crate::tasks;
 
-mod earlier;
+mod past;
 
-/// Format version of exports.
+/// The export format version.
 pub(super) const FORMAT: u32 = 1;
 
-/// Receives each part of an export that ends before the session does.
+/// Receives every part of an export except the last.
 type SendPart = Box<dyn FnMut(SessionExport) -> Result<(), Failure> + Send>;
 
-/// How an export is divided into messages.
-struct Parts {
-    /// Maximum size of a part. A larger value has a part of its own.
+/// Where the parts of an export go, and how large they may be.
+struct PartSink {
+    /// The size limit for a part. A larger value gets a part to itself.
     bytes_max: u64,
     send: SendPart,
 }
@@ -39,17 +40,21 @@ pub(crate) async fn export_session(
         );
         Err(Failure::response_too_large(message))
     };
-    let parts = Parts {
+    let parts = PartSink {
         bytes_max,
         send: Box::new(refuse),
     };
     read(&scope, request, parts).await
 }
 
-/// Read a session, and send all parts except the last one, which is returned.
-async fn read(scope: &Scope, request: ExportSessionRequest, parts: Parts) -> Reply<SessionExport> {
+/// Reads a session. Sends every part except the last, which it returns.
+async fn read(
+    scope: &Scope,
+    request: ExportSessionRequest,
+    parts: PartSink,
+) -> Reply<SessionExport> {
     if request.at_position > 0 || request.at_ms > 0 {
-        return earlier::read(scope, request, parts).await;
+        return past::read(scope, request, parts).await;
     }
     let read = scope.read_session(&request.session_id, move |state, session, view| {
         state.with_view(|state| export(state, session, view, parts))
@@ -57,12 +62,12 @@ async fn read(scope: &Scope, request: ExportSessionRequest, parts: Parts) -> Rep
     read.await
 }
 
-/// Export a session from one view of the state. Fails if the caller may not read one of the variables.
+/// Exports a session from one snapshot. Fails if the caller may not read one of its variables.
 fn export(
     state: &StateView<'_>,
     session: &SessionRow,
     view: &ViewContext,
-    parts: Parts,
+    parts: PartSink,
 ) -> Result<SessionExport, Failure> {
     let mut builder = ExportBuilder::new(session.clone(), parts);
     let session_id = &session.id;
@@ -83,16 +88,16 @@ fn export(
     Ok(builder.export)
 }
 
-/// An export to which rows are added.
+/// Collects rows into an export, and sends each part as it fills up.
 struct ExportBuilder {
-    /// Its present part.
+    /// The current part.
     export: SessionExport,
     bytes: u64,
-    parts: Parts,
+    parts: PartSink,
 }
 
 impl ExportBuilder {
-    fn new(session: SessionRow, parts: Parts) -> Self {
+    fn new(session: SessionRow, parts: PartSink) -> Self {
         let export = SessionExport {
             format: FORMAT,
             created_at: Some(times::timestamp(session.created_ms)),
@@ -110,8 +115,8 @@ impl ExportBuilder {
         }
     }
 
-    /// Add a variable. If it is a list with rows, `next_items` gets the number of items that it has returned so far, and
-    /// the size after which it stops.
+    /// Adds a variable. For a list that is stored as rows, `next_items` is called with the number of items returned so
+    /// far and a size limit.
     fn add_variable(
         &mut self,
         readable: Readable<'_>,
@@ -133,7 +138,7 @@ impl ExportBuilder {
                 convert::variable(readable, row, &row.value)?
             }
         };
-        // A lock is temporary and not part of an export.
+        // Locks are temporary, so they aren't exported.
         variable.optimization_status = None;
         self.export.variables.push(variable);
         while exported < span.map_or(0, |span| span.length()) {
@@ -153,7 +158,7 @@ impl ExportBuilder {
         Ok(())
     }
 
-    /// Count a value that is added next. If it does not fit into the present part, begin another one.
+    /// Accounts for the next value, starting a new part if it doesn't fit into the current one.
     fn add_bytes(&mut self, value_bytes: u64) -> Result<(), Failure> {
         let bytes = value_bytes + 256;
         if self.bytes + bytes >= self.parts.bytes_max {
@@ -173,9 +178,9 @@ impl ExportBuilder {
     }
 }
 
-/// Maximum size of a part with several values, in bytes.
+/// The size limit for a part with more than one value.
 const PART_BYTES_MAX: u64 = 4 << 20;
-/// Maximum number of parts that wait for the client.
+/// How many parts are buffered for the client.
 const PART_BUFFER: usize = 2;
 
 pub(crate) async fn export_parts(
@@ -183,11 +188,11 @@ pub(crate) async fn export_parts(
     request: ExportSessionRequest,
 ) -> Reply<ResponseStream<SessionExport>> {
     scope.context.check_session(&request.session_id)?;
-    let permit = row_streams::allow(&scope)?;
+    let permit = row_streams::acquire_permit(&scope)?;
     let (messages, outgoing) = mpsc::channel(PART_BUFFER);
-    tokio::spawn(async move {
-        let complete = messages.clone();
-        let send = move |part| match row_streams::send(&complete, part) {
+    tasks::spawn(async move {
+        let sender = messages.clone();
+        let send = move |part| match row_streams::send(&sender, part) {
             true => Ok(()),
             false => Err(Failure::FellBehind(
                 "the client is reading the export too slowly; hint: retry".into(),
@@ -195,8 +200,8 @@ pub(crate) async fn export_parts(
             )),
         };
         let message_bytes_max = scope.node.replica.settings.limits.message_bytes_max as u64;
-        let parts = Parts {
-            // Metadata and the like need some space too.
+        let parts = PartSink {
+            // Leave space for metadata and other fields.
             bytes_max: PART_BYTES_MAX.min(message_bytes_max / 2),
             send: Box::new(send),
         };

@@ -1,4 +1,4 @@
-//! What an export contains, as the state machine imports it.
+//! Converts an export's variables and programs into the form that the state machine imports.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use snakepit_proto::values;
 
 use crate::failure::Failure;
 
-/// The contents of an export.
+/// The decoded contents of an export.
 pub(super) struct Contents {
     /// By name.
     pub variables: BTreeMap<String, ImportedVariable>,
     /// By id.
     pub programs: BTreeMap<String, ImportedProgram>,
-    /// Items to add to lists afterwards, as JSON texts: the lists are too large for one value.
+    /// Items to append afterwards, as JSON texts, for lists that are too large for one value.
     pub lists: Vec<(String, Vec<String>)>,
 }
 
 impl Contents {
     pub fn new(
         export: &SessionExport,
-        keeps_free: bool,
+        keeps_any: bool,
         value_bytes_max: u64,
     ) -> Result<Self, Failure> {
-        let mut variables = variables(export, keeps_free)?;
+        let mut variables = variables(export, keeps_any)?;
         let mut lists = Vec::new();
         for (name, variable) in &mut variables {
             if let Value::List(text) = &mut variable.value
@@ -56,17 +56,17 @@ impl Contents {
     }
 }
 
-/// The variables of an export. Until all nodes know free variables, these get the type of their value.
+/// Decodes an export's variables. Without `keeps_any`, those of type `any` get the type of their value.
 fn variables(
     export: &SessionExport,
-    keeps_free: bool,
+    keeps_any: bool,
 ) -> Result<BTreeMap<String, ImportedVariable>, Failure> {
     let mut variables = BTreeMap::new();
     for variable in &export.variables {
         let value = decode_value(variable.value.as_ref(), &variable.binary_value)
             .map_err(|error| Failure::Invalid(format!("variable {}: {error}", variable.name)))?;
         let imported = ImportedVariable {
-            type_name: match variable.free_type && keeps_free {
+            type_name: match variable.free_type && keeps_any {
                 true => ANY.to_owned(),
                 false => variable.r#type.clone(),
             },
@@ -90,19 +90,15 @@ fn variables(
 fn programs(export: &SessionExport) -> Result<BTreeMap<String, ImportedProgram>, Failure> {
     let mut programs = BTreeMap::new();
     for program in &export.programs {
-        let value =
-            decode_value(program.value.as_ref(), &program.binary_value).map_err(|error| {
-                Failure::Invalid(format!("program {}: {error}", program.program_id))
-            })?;
+        let id = &program.program_id;
+        let value = decode_value(program.value.as_ref(), &program.binary_value)
+            .map_err(|error| Failure::Invalid(format!("program {id}: {error}")))?;
         let imported = ImportedProgram {
             value,
             metadata: program.metadata.clone(),
         };
-        if programs
-            .insert(program.program_id.clone(), imported)
-            .is_some()
-        {
-            return Err(duplicate("program", &program.program_id));
+        if programs.insert(id.clone(), imported).is_some() {
+            return Err(duplicate("program", id));
         }
     }
     Ok(programs)

@@ -1,6 +1,6 @@
 //! Imports a session from an export.
 
-use snakepit_machine::{COMMITS_SINCE, ImportSession};
+use snakepit_machine::ImportSession;
 use snakepit_proto::session::{ImportSessionRequest, ImportSessionResponse};
 
 use self::contents::Contents;
@@ -14,10 +14,10 @@ use crate::services::{Reply, Scope};
 mod contents;
 mod steps;
 
-/// Format version of a part of an export. Earlier releases refuse it.
+/// The format version of a multi-part export. Older releases reject it.
 const PART_FORMAT: u32 = 2;
 
-/// The source of the new session: the exported session, and the position if an earlier state was exported.
+/// The new session's provenance: the exported session, plus the position if a past state was exported.
 fn imported_from(session_id: &str, position: u64) -> String {
     match position {
         0 => session_id.to_owned(),
@@ -57,7 +57,7 @@ pub(crate) async fn import_session(
             "session_id contains control characters; hint: use letters, digits and punctuation";
         return Err(Failure::Invalid(message.into()));
     }
-    // Otherwise, a request that is refused later could create a key.
+    // Check access first, so that a request that will be denied can't create a key.
     scope.context.check_session(&session_id)?;
     if !export.subject.is_empty() && !is_sealed(&session_id) {
         return Err(Failure::Invalid(format!(
@@ -69,19 +69,13 @@ pub(crate) async fn import_session(
         if subject.is_empty() {
             subject.clone_from(&export.subject);
         }
-        scope
-            .node
-            .subjects
-            .subject_key(&scope.context, &subject)
-            .await?;
+        let subjects = &scope.node.subjects;
+        subjects.subject_key(&scope.context, &subject).await?;
     }
-    let has_free = export.variables.iter().any(|variable| variable.free_type);
-    let keeps_free = has_free
-        && replica
-            .supports(&scope.context, &session_id, COMMITS_SINCE)
-            .await;
+    let has_any = export.variables.iter().any(|variable| variable.free_type);
+    let keeps_any = has_any && scope.supports_any_type(&session_id).await;
     let value_bytes_max = replica.settings.limits.value_bytes_max;
-    let contents = Contents::new(&export, keeps_free, value_bytes_max)?;
+    let contents = Contents::new(&export, keeps_any, value_bytes_max)?;
     let config = export.config.unwrap_or_default();
     let default_ttl_s = replica.settings.session.default_ttl_s;
     let body = ImportSession {

@@ -1,31 +1,30 @@
-//! Imports sessions that are too large for one command or one request.
+//! Splits an import into several commands when it is too large for one, or arrives in several requests.
 
 use std::sync::Arc;
 
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Commit, DeleteSession, ID_BYTES_MAX, ImportPart, ImportSession,
-    ListChange, ListItems, Rejection, RejectionKind, RowsExt as _, SetTtl, VariableChange,
-    incomplete,
+    Answer, Body, DeleteSession, ID_BYTES_MAX, ImportPart, ImportSession, Rejection, RejectionKind,
+    RowsExt as _, SetTtl, incomplete,
 };
 use snakepit_raft::ProposeError;
 
 use crate::failure::{Failure, request_id_reused};
-use crate::services::Scope;
+use crate::services::{Scope, list_commit};
 
-/// The source of a session whose export has no id. Only a session with a source can be incomplete.
+/// The provenance recorded for an export without a session id. Only sessions with a provenance can be incomplete.
 const UNNAMED: &str = "an export without an id";
 
-/// The place of a request among those of the same import.
+/// A request's position within a multi-part import.
 #[derive(Clone, Copy)]
 pub(super) struct Part {
     pub is_first: bool,
     pub is_last: bool,
-    /// From the request; 0 if the client does not know ids.
+    /// From the request; 0 if the client predates import ids.
     pub import_id: u64,
 }
 
-/// Import what a request contains, in as many steps as necessary. Returns the last log index, and the id of the
-/// import if it has one.
+/// Imports one request's contents in as many commands as needed. Returns the last log index and the import's id, or 0
+/// if it has none.
 pub(super) async fn import(
     scope: &mut Scope,
     body: ImportSession,
@@ -42,7 +41,7 @@ pub(super) async fn import(
             (Some(first), rest)
         }
         false => {
-            import_id = begun_import(scope, &body, part).await?;
+            import_id = started_import(scope, &body, part).await?;
             let body = ImportPart {
                 session_id: body.session_id,
                 variables: body.variables,
@@ -57,8 +56,9 @@ pub(super) async fn import(
     });
     let mut steps: Vec<_> = rest.into_iter().map(Body::ImportPart).collect();
     for (name, items) in lists {
-        let changes = pieces(items, limits.change_bytes_max / 2);
-        steps.extend(changes.map(|items| add_items(&session_id, &name, items)));
+        for batch in batches(items, limits.change_bytes_max / 2) {
+            steps.push(Body::Commit(list_commit(&session_id, &name, 0, batch)));
+        }
     }
     let is_whole = part.is_first && part.is_last && steps.is_empty();
     let can_end = !is_whole
@@ -69,7 +69,7 @@ pub(super) async fn import(
     if let Some(mut first) = first {
         if can_end {
             let is_anonymous = !part.is_last && part.import_id == 0;
-            import_id = incomplete::new_id(ttl_ms, random(scope), is_anonymous, &limits);
+            import_id = incomplete::new_id(ttl_ms, stable_random(scope), is_anonymous, &limits);
             first.ttl_ms = import_id.unwrap_or(ttl_ms);
             if first.imported_from.is_empty() {
                 first.imported_from = UNNAMED.into();
@@ -87,12 +87,12 @@ pub(super) async fn import(
     if let Some(id) = import_id {
         Arc::make_mut(&mut scope.context.origin).optimization_id = incomplete::lock(id);
     }
-    let last = run(scope, &session_id, steps, part.is_first).await?;
+    let last = propose_steps(scope, &session_id, steps, part.is_first).await?;
     Ok((last.unwrap_or(index), import_id.unwrap_or(0)))
 }
 
-/// A random number that is the same for each attempt of a request.
-fn random(scope: &Scope) -> u64 {
+/// A random number that is the same for every retry of a request.
+fn stable_random(scope: &Scope) -> u64 {
     let origin = &scope.context.origin;
     if origin.request_id.is_empty() {
         return rand::random();
@@ -101,52 +101,27 @@ fn random(scope: &Scope) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
 }
 
-/// Divide items into groups that are small enough for one command each.
-fn pieces(items: Vec<String>, bytes_max: u64) -> impl Iterator<Item = Vec<String>> {
+/// Splits items into batches that each fit into one command.
+fn batches(items: Vec<String>, bytes_max: u64) -> impl Iterator<Item = Vec<String>> {
     let mut items = items.into_iter().peekable();
     std::iter::from_fn(move || {
-        let mut piece = vec![items.next()?];
-        let mut bytes = bytes_of(&piece[0]);
-        while let Some(item) = items.next_if(|item| bytes + bytes_of(item) <= bytes_max) {
-            bytes += bytes_of(&item);
-            piece.push(item);
+        let mut batch = vec![items.next()?];
+        let mut bytes = item_bytes(&batch[0]);
+        while let Some(item) = items.next_if(|item| bytes + item_bytes(item) <= bytes_max) {
+            bytes += item_bytes(&item);
+            batch.push(item);
         }
-        Some(piece)
+        Some(batch)
     })
 }
 
-/// Size of an item in a command, in bytes. Encryption adds to it.
-fn bytes_of(item: &str) -> u64 {
+/// An item's size in a command, allowing for encryption overhead.
+fn item_bytes(item: &str) -> u64 {
     item.len() as u64 + 128
 }
 
-/// The command that adds items to a list.
-fn add_items(session_id: &str, name: &str, items: Vec<String>) -> Body {
-    let items = ListItems {
-        json: items,
-        sealed: Vec::new(),
-    };
-    let change = VariableChange {
-        name: name.to_owned(),
-        action: ChangeAction::List(ListChange {
-            remove_last: 0,
-            items: Ok(items),
-            expected_length: None,
-            return_removed: false,
-            opened: None,
-        }),
-        rules_position: 0,
-        written_at: String::new(),
-    };
-    Body::Commit(Commit {
-        session_id: session_id.to_owned(),
-        changes: vec![change],
-        ..Commit::default()
-    })
-}
-
-/// Check that an earlier part of the same export has created the session. Returns the id of its import.
-async fn begun_import(
+/// Checks that an earlier part of the same export created the session, and returns that import's id.
+async fn started_import(
     scope: &Scope,
     body: &ImportSession,
     part: Part,
@@ -168,16 +143,16 @@ async fn begun_import(
     if part.import_id > 0 {
         return Ok(Some(part.import_id));
     }
-    // No import has the id 0. With it, a part gets only the stored answers of its first attempt.
+    // No import has id 0, so a part that uses it can only get the stored answers of its first attempt.
     let has_ids =
         incomplete::new_id(0, 0, true, &replica.settings.limits.machine_limits()).is_some();
     let id = incomplete::import_id(&session).filter(|id| incomplete::is_anonymous(*id));
     Ok(id.or(has_ids.then_some(0)))
 }
 
-/// Propose the steps after the first one. If the cluster refuses one, delete the session if this request has created it.
-/// Returns the last log index, if there are steps.
-async fn run(
+/// Proposes the steps after the first. If one is rejected and this request created the session, deletes the session
+/// again. Returns the last log index, if there were any steps.
+async fn propose_steps(
     scope: &mut Scope,
     session_id: &str,
     steps: Vec<Body>,
@@ -186,7 +161,7 @@ async fn run(
     let request_id = scope.context.origin.request_id.clone();
     let mut last_index = None;
     for (number, step) in (2..).zip(steps) {
-        // With an id of its own, a step that a repeated request has already made is not made again.
+        // Each step has its own request id, so a retry skips the steps that were already applied.
         let step_id = format!("{request_id}/{number}");
         let has_id = !request_id.is_empty() && step_id.len() <= ID_BYTES_MAX;
         let step_id = if has_id { step_id } else { String::new() };
@@ -196,8 +171,8 @@ async fn run(
             Err(Failure::Rejected(rejection)) if rejection == incomplete::replaced(session_id) => {
                 return Err(rejection.into());
             }
-            // A repeated request must not delete what the first one has completed.
-            Err(failure) if is_final(&failure) && !scope.context.origin.is_repeat => {
+            // A retry must not delete what the first attempt completed.
+            Err(failure) if is_permanent(&failure) && !scope.context.origin.is_repeat => {
                 if is_new {
                     Arc::make_mut(&mut scope.context.origin).request_id.clear();
                     let deletion = DeleteSession {
@@ -217,14 +192,14 @@ async fn run(
     Ok(last_index)
 }
 
-/// Whether the import has failed for good, so that its incomplete session can be deleted.
-fn is_final(failure: &Failure) -> bool {
+/// Whether the import has failed permanently, so that its incomplete session can be deleted.
+fn is_permanent(failure: &Failure) -> bool {
     match failure {
         Failure::Propose(error) => matches!(
             error,
             ProposeError::TooLarge(_) | ProposeError::Unsupported(_)
         ),
-        // An earlier attempt may have imported the part, and the session may be complete and in use.
+        // An earlier attempt may have imported this part, so the session may be complete and in use.
         Failure::Rejected(rejection) => rejection.kind != RejectionKind::AlreadyExists,
         Failure::Read(_) | Failure::Unavailable(_) => false,
         _ => true,

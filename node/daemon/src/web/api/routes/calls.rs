@@ -1,4 +1,4 @@
-//! Calls of tools.
+//! Routes that call tools and list running calls.
 
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
@@ -10,13 +10,10 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::cluster::ListCallsRequest;
 
 use super::tools::Target;
+use super::{Caller, Problem, Result, Value, some};
 use crate::services::bridge::tools::execute_tool;
 use crate::services::cluster::list_calls;
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
 use crate::web::api::input::Object;
-use crate::web::api::problem::Problem;
-use crate::web::api::value::{Value, some};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -56,7 +53,7 @@ impl CallQuery {
         mut request: ExecuteToolRequest,
     ) -> ExecuteToolRequest {
         if let Some(ms) = self.timeout_ms {
-            caller.client.limit_time(ms.get());
+            caller.client.set_timeout(ms.get());
         }
         let options = [
             ("timeout_ms", self.timeout_ms.map(|ms| ms.to_string())),
@@ -114,9 +111,7 @@ pub(super) async fn call(
     arguments: Object,
 ) -> Result<Json<CallResult>> {
     let request = query.request(&mut caller, arguments).await?;
-    let response = caller
-        .client
-        .call(caller.user.as_ref(), caller.method, request, execute_tool);
+    let response = caller.client.call(caller.method, request, execute_tool);
     Ok(Json(response.await?.try_into()?))
 }
 

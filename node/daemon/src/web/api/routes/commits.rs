@@ -1,4 +1,4 @@
-//! Changes variables. A single change is a commit too.
+//! Routes that change variables. Even a single change is sent as a commit.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,16 @@ use snakepit_proto::bridge::DeleteVariableRequest;
 use snakepit_proto::session::change::Change as Action;
 use snakepit_proto::session::{self, CommitRequest, ListChange, Seen, Submit, TrimmedListChange};
 
-use super::COMMIT_JOBS;
 use super::sessions::SessionQuery;
 use super::submits::NewJob;
 use super::variables::{VariableQuery, Written};
+use super::{COMMIT_JOBS, Caller, Problem, Result, Tagged, Value};
 use crate::services::bridge::writes::delete_variable;
-use crate::services::{jobs, sessions};
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
+use crate::services::jobs::commit_jobs;
+use crate::services::sessions::variables::commit as commit_changes;
 use crate::web::api::condition::{Choice, Condition};
-use crate::web::api::etag::Tags;
+use crate::web::api::etag::Etags;
 use crate::web::api::input::Body;
-use crate::web::api::output::Tagged;
-use crate::web::api::problem::Problem;
-use crate::web::api::value::Value;
 
 /// Exactly one of `set`, `add` and `delete`, or a list operation.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -55,16 +51,12 @@ struct Change {
 }
 
 impl Change {
-    fn is_of_list(&self) -> bool {
-        self.append.is_some()
-            || self
-                .remove_last
-                .or(self.keep_last)
-                .or(self.expected_length)
-                .is_some()
+    fn is_list_change(&self) -> bool {
+        let counts = [self.remove_last, self.keep_last, self.expected_length];
+        self.append.is_some() || counts.iter().any(Option::is_some)
     }
 
-    fn message(&self, room: &mut u64) -> Result<session::Change> {
+    fn message(&self, bytes_left: &mut u64) -> Result<session::Change> {
         let mut message = session::Change {
             name: self.name.clone(),
             ..Default::default()
@@ -77,28 +69,27 @@ impl Change {
                 self.name
             )));
         }
-        message.change = Some(
-            match (&self.set, &self.add, is_deletion, self.is_of_list()) {
-                (Some(value), None, false, false) => {
-                    let (value, payload) = value.typed(name, dtype, room)?;
-                    message.binary = payload;
-                    Action::Set(value)
-                }
-                (None, Some(amount), false, false) => Action::Add(amount.item()),
-                (None, None, true, false) => Action::Delete(true),
-                (None, None, false, true) => self.list_action(),
-                _ => {
-                    return Err(Problem::invalid(format!(
-                        "the change to {} must have exactly one action; hint: use set, add, delete, or the list fields",
-                        self.name
-                    )));
-                }
-            },
-        );
+        let action = match (&self.set, &self.add, is_deletion, self.is_list_change()) {
+            (Some(value), None, false, false) => {
+                let (value, payload) = value.typed(name, dtype, bytes_left)?;
+                message.binary = payload;
+                Action::Set(value)
+            }
+            (None, Some(amount), false, false) => Action::Add(amount.item()),
+            (None, None, true, false) => Action::Delete(true),
+            (None, None, false, true) => self.list_action(),
+            _ => {
+                return Err(Problem::invalid(format!(
+                    "the change to {} must have exactly one action; hint: use set, add, delete, or the list fields",
+                    self.name
+                )));
+            }
+        };
+        message.change = Some(action);
         Ok(message)
     }
 
-    /// Free the values once the message has them. The response needs only the kind of the change.
+    /// Frees the values once they are in the message. The response only needs the kind of change.
     fn drop_values(&mut self) {
         self.set = None;
         self.append = self.append.as_ref().map(|_| Vec::new());
@@ -120,14 +111,12 @@ impl Change {
         }
     }
 
-    fn written(&self, changed: &session::Changed, tags: Tags) -> Result<Written> {
-        let mut written = Written::new(&changed.variable_id, changed.version, tags);
-        written.sum = changed
-            .sum
-            .as_ref()
-            .map(|sum| Value::stored(Some(sum), &[]))
-            .transpose()?;
-        written.length = self.is_of_list().then_some(changed.length);
+    fn written(&self, changed: &session::Changed, etags: Etags) -> Result<Written> {
+        let mut written = Written::new(&changed.variable_id, changed.version, etags);
+        if let Some(sum) = &changed.sum {
+            written.sum = Some(Value::stored(Some(sum), &[])?);
+        }
+        written.length = self.is_list_change().then_some(changed.length);
         if self.return_removed == Some(true) {
             written.removed = Some(Value::items(&changed.removed)?);
         }
@@ -142,8 +131,8 @@ async fn send(
     mut changes: Vec<Change>,
     submits: Vec<Submit>,
 ) -> Result<BTreeMap<String, Written>> {
-    let mut room = caller.api.node.replica.settings.limits.change_bytes_max;
-    let messages = changes.iter().map(|change| change.message(&mut room));
+    let mut bytes_left = caller.api.node.replica.settings.limits.change_bytes_max;
+    let messages = changes.iter().map(|change| change.message(&mut bytes_left));
     let request = CommitRequest {
         session_id: session.to_owned(),
         seen,
@@ -152,36 +141,25 @@ async fn send(
         ..Default::default()
     };
     changes.iter_mut().for_each(Change::drop_values);
-    let tags = caller.tags;
-    let mut changed = match (choice, request.submits.is_empty()) {
-        (Some(choice), _) => {
-            let handle = |scope, mut request: CommitRequest, seen| {
-                request.seen.push(seen);
-                sessions::variables::commit(scope, request)
-            };
-            choice
-                .write(caller, session, request, handle)
-                .await?
-                .changed
-        }
-        (None, true) => {
-            caller
-                .write(session, request, sessions::variables::commit)
-                .await?
-                .changed
-        }
-        (None, false) => {
-            caller
-                .write(session, request, jobs::commit_jobs)
-                .await?
-                .changed
-        }
+    let etags = caller.etags;
+    let mut changed = if let Some(choice) = choice {
+        let handle = |scope, mut request: CommitRequest, seen| {
+            request.seen.push(seen);
+            commit_changes(scope, request)
+        };
+        let response = choice.write(caller, session, request, handle).await?;
+        response.changed
+    } else if request.submits.is_empty() {
+        let response = caller.write(session, request, commit_changes).await?;
+        response.changed
+    } else {
+        caller.write(session, request, commit_jobs).await?.changed
     };
     let kept = changes
         .into_iter()
         .filter(|change| change.delete != Some(true));
     let written = kept.map(|change| {
-        let written = change.written(&changed.remove(&change.name).unwrap_or_default(), tags)?;
+        let written = change.written(&changed.remove(&change.name).unwrap_or_default(), etags)?;
         Ok((change.name, written))
     });
     written.collect()
@@ -259,10 +237,8 @@ pub(super) async fn delete(caller: Caller, query: VariableQuery, (): ()) -> Resu
         session_id: query.session.clone(),
         variable_identifier: query.name,
     };
-    caller
-        .write(&query.session, request, delete_variable)
-        .await
-        .map(drop)
+    let response = caller.write(&query.session, request, delete_variable);
+    response.await.map(drop)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -287,24 +263,19 @@ pub(super) async fn commit(
     SessionQuery { session }: SessionQuery,
     Body(commit): Body<Commit>,
 ) -> Result<Json<Committed>> {
-    let seen = commit
-        .seen
-        .iter()
-        .flatten()
-        .map(|(name, tag)| caller.tags.seen(name, tag.as_deref()));
+    let seen = commit.seen.iter().flatten();
+    let seen = seen.map(|(name, tag)| caller.etags.seen(name, tag.as_deref()));
     let seen = seen.collect::<Result<_>>()?;
     let (jobs, mut submits) = (commit.jobs.unwrap_or_default(), Vec::new());
     if !jobs.is_empty() {
-        caller.client.admit(COMMIT_JOBS).await?;
+        drop(caller.client.admit(COMMIT_JOBS).await?);
         caller.method = COMMIT_JOBS;
     }
     for job in jobs {
         submits.push(job.into_submit(&caller, &session).await?);
     }
-    let jobs = submits
-        .iter()
-        .map(|job| format!("{}@{session}", job.name))
-        .collect();
+    let id = |job: &Submit| format!("{}@{session}", job.name);
+    let jobs = submits.iter().map(id).collect();
     let changes = commit.changes.unwrap_or_default();
     let changed = send(caller, &session, (seen, None), changes, submits).await?;
     Ok(Json(Committed { changed, jobs }))

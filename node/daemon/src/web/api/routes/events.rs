@@ -1,4 +1,4 @@
-//! The event log.
+//! Routes that search and follow the event log.
 
 use std::borrow::Cow;
 use std::num::NonZeroU64;
@@ -12,19 +12,14 @@ use snakepit_evidence::filter;
 use snakepit_proto::cluster::{EventFilter, ReadEventsRequest, StoredEvent};
 use snakepit_proto::{events, hex};
 
+use super::{Caller, Event, Events, Limit, Paged, Problem, Result, Time, page, parse_id};
 use crate::failure::{Failure, invalid_data, unavailable};
 use crate::services::Scope;
 use crate::services::audit::read_events;
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
-use crate::web::api::output::{Limit, Paged, page};
-use crate::web::api::problem::Problem;
-use crate::web::api::sse::{Event, Events, parse_id};
-use crate::web::api::value::Time;
 
-/// Total size of stored events after which a page ends.
+/// A page ends once its stored events reach this size.
 const PAGE_BYTES: usize = 8 << 20;
-/// Time between two checks whether this node still gets new events.
+/// How often to check that this node is still receiving new events.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogEvent(snakepit_machine::Event, bytes::Bytes);
@@ -65,7 +60,7 @@ impl JsonSchema for LogEvent {
     }
 }
 
-/// Defines a query with its own parameters and those that select events.
+/// Defines a query type with the event filter's parameters plus its own.
 macro_rules! with_filter {
     ($name:ident { $($fields:tt)* }) => {
         #[derive(Default, Deserialize, JsonSchema)]
@@ -124,7 +119,7 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
     let mut request = query.request(since_ms, until_ms)?;
     request.from_position = query.after.saturating_add(1);
     request.newest_first = query.newest_first;
-    // One more event shows where the next page begins.
+    // One extra event shows where the next page starts.
     request.limit = u64::from(query.limit.0) + 1;
     match query.page {
         Some(first) if query.newest_first => request.to_position = first.get(),
@@ -132,7 +127,7 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
         None => {}
     }
     let read = |scope: Scope, request| async move {
-        // The service would also answer without a leader, and the last page would look complete.
+        // The service would also answer without a leader, which would make the last page look complete.
         scope.node.replica.barrier(&scope.context).await?;
         read_events(scope, request).await
     };
@@ -158,12 +153,12 @@ with_filter!(FollowQuery {
     event_source: bool,
 });
 
-/// After a restore, a position can belong to another event. So an id has a part of the hash.
+/// An event id includes part of the hash, because after a restore the same position can hold a different event.
 fn event_id(position: u64, hash: &[u8]) -> String {
     format!("{position}.{:.16}", hex(hash))
 }
 
-/// The position after which a stream begins, and its id. Fails if the log lacks the event that the client names.
+/// The position and id after which a stream starts. Fails if the event that the client names isn't in the log.
 async fn find_start(
     scope: &Scope,
     after: Option<u64>,
@@ -207,7 +202,7 @@ pub(super) async fn follow(
     let events = stored.map(|stored| {
         let stored = stored?;
         let id = event_id(stored.position, &stored.hash);
-        Ok(Event::Message(Some(id), LogEvent::of(stored)?))
+        Ok(Event::message(Some(id), &LogEvent::of(stored)?))
     });
     let api = caller.api;
     let cut_off = async move {
@@ -218,8 +213,8 @@ pub(super) async fn follow(
         {}
     };
     let end = unavailable("this node is stopping, or has no contact with a leader");
-    let events = stream::iter([Ok(Event::Ready(id))])
+    let events = stream::iter([Ok(Event::ready(id))])
         .chain(events.take_until(cut_off))
         .chain(stream::iter([Err(end.into())]));
-    Ok(Events::of_read(events.boxed(), query.event_source))
+    Ok(Events::for_read(events.boxed(), query.event_source))
 }

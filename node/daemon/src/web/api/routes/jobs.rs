@@ -1,34 +1,32 @@
-//! Reads, follows, stops, cancels and retries jobs.
+//! Routes that read, follow, stop, cancel and retry jobs.
 
 use std::collections::BTreeMap;
 
 use axum::Json;
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use snakepit_client::JobId;
-use snakepit_machine::{JobState, Rejection, RejectionKind};
+use snakepit_machine::JobState;
 use snakepit_proto::session::{
     self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest, StopJobRequest,
 };
 
 use super::calls::CallResult;
 use super::submits::{Submitted, accepted};
-use crate::failure::{ErrorKind, Failure, unavailable};
+use super::{
+    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, page, parse_id,
+    some,
+};
+use crate::failure::{ErrorKind, unavailable};
 use crate::jobs::{JobExt as _, get_job_request, response_of, split_job_id};
 use crate::services::jobs;
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
-use crate::web::api::output::{Accepted, Limit, Paged, page};
-use crate::web::api::problem::Problem;
-use crate::web::api::sse::{Event, Events, parse_id};
-use crate::web::api::value::{Time, Value, some};
 
-/// Time between two looks at the progress of a running job, and at a job that waits. The end is noticed at once.
+/// How often to poll a running job's progress, and a waiting job's state. A job's end is noticed immediately.
 const RUNNING_POLL_MS: u64 = 250;
 const WAITING_POLL_MS: u64 = 1_000;
-/// A node that needs longer for one look sends its client to another one.
-const LOOK_LIMIT_MS: u32 = 5_000;
+/// If one poll takes longer than this, the client is sent to another node.
+const POLL_TIMEOUT_MS: u32 = 5_000;
 
 /// A job id: `NAME@SESSION`.
 #[derive(Deserialize, JsonSchema)]
@@ -101,12 +99,9 @@ pub(super) struct Job {
 fn arguments(submit: &session::Submit) -> Result<BTreeMap<String, Value>> {
     let mut arguments = BTreeMap::new();
     for (name, value) in &submit.parameters {
-        let payload = submit
-            .binary_parameters
-            .get(name)
-            .cloned()
-            .unwrap_or_default();
-        arguments.insert(name.clone(), Value::of_tool(Some(value), &payload)?);
+        let payload = submit.binary_parameters.get(name);
+        let value = Value::of_tool(Some(value), payload.map_or(&[], |bytes| bytes))?;
+        arguments.insert(name.clone(), value);
     }
     Ok(arguments)
 }
@@ -138,22 +133,20 @@ impl Job {
     }
 
     pub(super) fn with_values(job: session::Job) -> Self {
-        let mut shown = Self::without_values(&job);
+        let mut output = Self::without_values(&job);
         if job.is_open() {
             let progress = job
                 .progress
                 .map(|value| Value::of_tool(Some(&value), &job.binary_progress));
-            shown.progress = progress.and_then(Result::ok);
-            return shown;
+            output.progress = progress.and_then(Result::ok);
+            return output;
         }
-        match response_of(job)
-            .map_err(Problem::from)
-            .and_then(CallResult::try_from)
-        {
-            Ok(call) => shown.result = Some(call.result),
-            Err(problem) => shown.error = Some(problem),
+        let response = response_of(job).map_err(Problem::from);
+        match response.and_then(CallResult::try_from) {
+            Ok(call) => output.result = Some(call.result),
+            Err(problem) => output.error = Some(problem),
         }
-        shown
+        output
     }
 }
 
@@ -183,7 +176,8 @@ pub(super) struct FollowQuery {
     event_source: bool,
 }
 
-/// Each message has the whole state, so a stream continues with the current one. Its id names the job's submit.
+/// Every message carries the whole state, so a resumed stream simply starts with the current one. Event ids include the
+/// submit position, to detect a new job with the same name.
 pub(super) async fn follow(
     mut caller: Caller,
     FollowQuery { id, event_source }: FollowQuery,
@@ -192,29 +186,23 @@ pub(super) async fn follow(
     let last = caller.last_event_id(None)?;
     let last = last.as_deref().map(parse_id::<u32>).transpose()?;
     let first = id.read(&caller, 0, false).await?;
-    check_is_same(
-        &first,
-        last.map_or(first.position, |(position, _)| position),
-    )?;
-    caller.client.limit_time(LOOK_LIMIT_MS);
-    let later = stream::try_unfold(
-        (caller, id, first.clone()),
-        |(caller, id, last)| async move {
-            let next = next_state(&caller, &id, &last).await?;
-            Ok(next.map(|job| (job.clone(), (caller, id, job))))
-        },
-    );
-    let events = stream::iter([Ok(first)])
-        .chain(later)
-        .map(|job: Result<session::Job>| {
-            let job = job?;
-            let id = format!("{}.{}", job.position, job.attempt);
-            Ok(Event::Message(Some(id), Job::with_values(job)))
-        });
-    Ok(Events::of_read(events.boxed(), event_source))
+    if let Some((position, _)) = last {
+        check_same_job(&first, position)?;
+    }
+    caller.client.set_timeout(POLL_TIMEOUT_MS);
+    let state = (caller, id, first.clone());
+    let later = stream::try_unfold(state, |(caller, id, last)| async move {
+        let next = next_state(&caller, &id, &last).await?;
+        Ok::<_, Problem>(next.map(|job| (job.clone(), (caller, id, job))))
+    });
+    let events = stream::iter([Ok(first)]).chain(later).map_ok(|job| {
+        let id = format!("{}.{}", job.position, job.attempt);
+        Event::message(Some(id), &Job::with_values(job))
+    });
+    Ok(Events::for_read(events.boxed(), event_source))
 }
 
-/// `None` after the end of the job.
+/// Waits for the job to change. Returns `None` once it has finished.
 async fn next_state(
     caller: &Caller,
     id: &JobIdParam,
@@ -231,7 +219,7 @@ async fn next_state(
             }
             job => job?,
         };
-        check_is_same(&job, last.position)?;
+        check_same_job(&job, last.position)?;
         if job != *last {
             return Ok(Some(job));
         }
@@ -239,12 +227,12 @@ async fn next_state(
     Ok(None)
 }
 
-fn check_is_same(job: &session::Job, position: u64) -> Result<(), Failure> {
+fn check_same_job(job: &session::Job, position: u64) -> Result<()> {
     let message = "the job has finished, and a new job was submitted under its name; hint: follow the new job without \
         Last-Event-ID";
     match job.position == position {
         true => Ok(()),
-        false => Err(Rejection::new(RejectionKind::Conflict, message).into()),
+        false => Err(Problem::conflict(message)),
     }
 }
 
@@ -277,10 +265,8 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job>
         with_submit: query.arguments,
     };
     let found = caller.read(request, jobs::list_jobs).await?;
-    page(
-        found.jobs.iter().map(Job::without_values).map(Ok),
-        found.next_page_token,
-    )
+    let jobs = found.jobs.iter().map(Job::without_values);
+    page(jobs.map(Ok), found.next_page_token)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -296,12 +282,9 @@ pub(super) async fn cancel(caller: Caller, query: JobQuery, (): ()) -> Result<Js
         names: vec![id.name],
         position: 0,
     };
-    let response = caller
-        .write(&id.session, request, jobs::cancel_jobs)
-        .await?;
-    Ok(Json(JobCancelled {
-        cancelled: !response.cancelled.is_empty(),
-    }))
+    let response = caller.write(&id.session, request, jobs::cancel_jobs);
+    let cancelled = !response.await?.cancelled.is_empty();
+    Ok(Json(JobCancelled { cancelled }))
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -1,4 +1,5 @@
-//! The table of all routes. Each file has the types and functions of one subject.
+//! The route table. Each submodule has the request types and handlers for one subject, and takes the API's common types
+//! from here.
 
 mod calls;
 mod commits;
@@ -16,23 +17,19 @@ use std::sync::LazyLock;
 use snakepit_proto::cluster::audit_server;
 use snakepit_proto::session::sessions_server;
 
-use super::caller::{IF_MATCH, IF_NONE_MATCH, KEY, LAST_EVENT_ID};
+use super::Result;
+use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, KEY, LAST_EVENT_ID};
+use super::output::{Accepted, Limit, Paged, Tagged, page};
+use super::problem::Problem;
 use super::route::{CALL, Route, STREAM, SUBMIT};
-use crate::services::serve::Method;
+use super::sse::{Event, Events, parse_id};
+use super::value::{Time, Value, some};
+use crate::services::Method;
 use crate::web::client::{bridge_method as bridge, cluster_method as cluster, jobs_method as job};
 
-const COMMIT: Method = Method {
-    service: sessions_server::SERVICE_NAME,
-    ..bridge("Commit")
-};
-const READ_LIST: Method = Method {
-    name: "ReadList",
-    ..COMMIT
-};
-const READ_EVENTS: Method = Method {
-    service: audit_server::SERVICE_NAME,
-    ..bridge("ReadEvents")
-};
+const COMMIT: Method = Method::new(sessions_server::SERVICE_NAME, "Commit");
+const READ_LIST: Method = Method::new(sessions_server::SERVICE_NAME, "ReadList");
+const READ_EVENTS: Method = Method::new(audit_server::SERVICE_NAME, "ReadEvents");
 const COMMIT_JOBS: Method = job("CommitJobs");
 const CONDITIONS: &[&str] = &[KEY, IF_MATCH, IF_NONE_MATCH];
 

@@ -1,4 +1,4 @@
-//! Sessions.
+//! Routes that create, read, list, change and delete sessions.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -7,25 +7,20 @@ use axum::Json;
 use axum::http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_machine::Rejection;
 use snakepit_proto::bridge::{
     CleanupSessionRequest, GetSessionRequest, GetSessionResponse, HeartbeatRequest,
     InitializeSessionRequest, SessionConfig,
 };
 use snakepit_proto::cluster::ListSessionsRequest;
 
-use crate::failure::Failure;
+use super::{Caller, Limit, Paged, Problem, Result, Time, page, some};
 use crate::services::bridge::sessions::{
     cleanup_session, get_session, heartbeat, initialize_session,
 };
 use crate::services::cluster::list_sessions;
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
 use crate::web::api::condition::only_creates;
 use crate::web::api::input::Body;
-use crate::web::api::output::{Limit, Paged, page};
-use crate::web::api::problem::Problem;
-use crate::web::api::value::{Time, some};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -88,10 +83,8 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Sess
         ..Default::default()
     };
     let found = caller.read(request, list_sessions).await?;
-    page(
-        found.sessions.into_iter().map(Session::from).map(Ok),
-        found.next_page_token,
-    )
+    let sessions = found.sessions.into_iter().map(Session::from);
+    page(sessions.map(Ok), found.next_page_token)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -127,17 +120,11 @@ pub(super) async fn create(
         ttl_is_minimum: false,
     };
     let must_be_new = only_creates(&caller)?;
-    let created = caller
-        .write(&id, request, initialize_session)
-        .await?
-        .created;
+    let response = caller.write(&id, request, initialize_session).await?;
+    let created = response.created;
     if must_be_new && !created {
         let message = format!("session {id} exists; hint: use it, or choose another id");
-        let problem = Problem::from(Failure::from(Rejection::new(
-            RejectionKind::Conflict,
-            message,
-        )));
-        return Err(problem.with_status(StatusCode::PRECONDITION_FAILED));
+        return Err(Problem::conflict(message).with_status(StatusCode::PRECONDITION_FAILED));
     }
     Ok(Json(SessionCreated { id, created }))
 }
@@ -161,7 +148,7 @@ pub(super) async fn change(
     let response = caller.write(&session, request, heartbeat).await?;
     match response.session_valid {
         true => Ok(()),
-        false => Err(Failure::from(Rejection::no_session(&session)).into()),
+        false => Err(Rejection::no_session(&session).into()),
     }
 }
 
@@ -188,10 +175,7 @@ pub(super) async fn delete(
         session_id: query.session.clone(),
         force: query.force,
     };
-    let response = caller
-        .write(&query.session, request, cleanup_session)
-        .await?;
-    Ok(Json(SessionDeleted {
-        existed: response.resources_cleaned > 0,
-    }))
+    let response = caller.write(&query.session, request, cleanup_session);
+    let existed = response.await?.resources_cleaned > 0;
+    Ok(Json(SessionDeleted { existed }))
 }

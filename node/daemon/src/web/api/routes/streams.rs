@@ -1,8 +1,10 @@
-//! The items of tools and jobs, as server-sent events.
+//! Routes that stream the items of tools and jobs as server-sent events.
+
+use std::collections::BTreeMap;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use snakepit_json::results::chunk_text;
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolChunk};
@@ -11,16 +13,12 @@ use tonic::Status;
 
 use super::calls::{CallQuery, CallResult};
 use super::jobs::{Job, JobIdParam};
+use super::{Caller, Event, Events, Problem, Result, Value, parse_id, some};
 use crate::calls::CallStream;
 use crate::jobs::split_job_id;
 use crate::services::bridge::tools::stream_tool;
 use crate::services::jobs;
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
 use crate::web::api::input::Object;
-use crate::web::api::problem::Problem;
-use crate::web::api::sse::{Event, Events, parse_id};
-use crate::web::api::value::{Value, some};
 
 pub(super) async fn tool(
     mut caller: Caller,
@@ -38,11 +36,11 @@ pub(super) async fn tool(
         let updates = updates.map_err(|problem| problem.maybe_done_if(true))?;
         let prefix = format!("{name}@");
         let events = updates.flat_map(move |update| update_events(update, &prefix));
-        return Ok(Events::of_call(events.boxed()));
+        return Ok(Events::for_call(events.boxed()));
     }
     let mut request = match last.as_deref().map(parse_id).transpose()? {
         None => query.request(&mut caller, arguments).await?,
-        // The log has the arguments.
+        // The arguments are already in the log.
         Some((resume_from, resume_call_id)) => {
             let request = ExecuteToolRequest {
                 tool_name: query.tool.clone(),
@@ -55,12 +53,13 @@ pub(super) async fn tool(
         }
     };
     (request.with_result, request.with_job) = (true, true);
-    let (client, user) = (&caller.client, caller.user.as_ref());
-    let response = client.call(user, caller.method, request, stream_tool);
-    let response = response
-        .await
-        .map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
-    Ok(Events::of_call(match response {
+    let response = caller
+        .client
+        .call(caller.method, request, stream_tool)
+        .await;
+    let response =
+        response.map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
+    Ok(Events::for_call(match response {
         CallStream::Chunks(chunks) => chunks
             .flat_map(|chunk| stream::iter(chunk_event(chunk)))
             .boxed(),
@@ -80,21 +79,22 @@ pub(super) async fn tool(
     }))
 }
 
-/// Each value has an id, also if its stream cannot continue. Without one, a client that connects again would start the
-/// tool again.
+/// Every item gets an id, even if its stream can't be resumed. Otherwise, a client that reconnects would run the tool
+/// again.
 fn chunk_event(chunk: Result<ToolChunk, Status>) -> Option<Result<Event<Value>>> {
     let chunk = match chunk {
         Ok(chunk) => chunk,
         Err(status) => return Some(Err(status.into())),
     };
     if let Some(returned) = chunk.result {
-        return Some(CallResult::try_from(*returned).map(|call| Event::End(call.result)));
+        let result = CallResult::try_from(*returned).map(|call| [("result", call.result)]);
+        return Some(result.map(|data| Event::named("end", None, &BTreeMap::from(data))));
     }
     let call_id = some(chunk.call_id.as_str())
         .unwrap_or("unrecorded")
         .escape_default();
     let id = format!("{}.{call_id}", chunk.number.saturating_add(1));
-    Some(Value::plain(&chunk_text(&chunk)?).map(|value| Event::Message(Some(id), value)))
+    Some(Value::plain(&chunk_text(&chunk)?).map(|value| Event::message(Some(id), &value)))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -113,15 +113,15 @@ pub(super) async fn job(caller: Caller, query: StreamQuery, (): ()) -> Result<Ev
     let request = StreamJobRequest {
         session_id: query.id.0.session,
         name: query.id.0.name,
-        // The stream of a serial tool puts the job's name before it.
+        // A serial tool's stream prefixes its ids with the job's name.
         offset: last.rsplit('@').next().unwrap_or_default().to_owned(),
     };
     let updates = caller.read(request, jobs::stream_job).await?;
     let events = updates.flat_map(|update| update_events(update, ""));
-    Ok(Events::of_read(events.boxed(), query.event_source))
+    Ok(Events::for_read(events.boxed(), query.event_source))
 }
 
-/// The events of an update. Their ids are their offsets, after `prefix`.
+/// Converts a job update into events, whose ids are `prefix` followed by the offset.
 fn update_events(
     update: Result<JobUpdate, Status>,
     prefix: &str,
@@ -130,23 +130,18 @@ fn update_events(
     let events = match update {
         Err(status) => vec![Err(status.into())],
         Ok(update) if update.items.is_empty() => {
-            let id = id(&update.offset);
-            vec![match update.end {
-                Some(job) => named("end", id, &Job::with_values(*job)),
-                None if update.restart => named("restart", id, &json!({})),
-                None if update.gap => named("gap", id, &json!({})),
-                None => named("job", id, &json!({"id": update.job_id})),
-            }]
+            let id = Some(id(&update.offset));
+            vec![Ok(match update.end {
+                Some(job) => Event::named("end", id, &Job::with_values(*job)),
+                None if update.restart => Event::named("restart", id, &json!({})),
+                None if update.gap => Event::named("gap", id, &json!({})),
+                None => Event::named("job", id, &json!({"id": update.job_id})),
+            })]
         }
         Ok(update) => Vec::from_iter(update.items.iter().map(|item| {
             let value = Value::of_tool(item.value.as_ref(), &item.binary_value)?;
-            Ok::<_, Problem>(Event::Message(Some(id(&item.offset)), value))
+            Ok::<_, Problem>(Event::message(Some(id(&item.offset)), &value))
         })),
     };
     stream::iter(events)
-}
-
-fn named(name: &'static str, id: String, data: &impl Serialize) -> Result<Event<Value>> {
-    let data = Value::of_text(serde_json::to_string(data).unwrap_or_default())?;
-    Ok(Event::Named(name, id, data))
 }

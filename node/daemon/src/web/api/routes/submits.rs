@@ -1,4 +1,4 @@
-//! Submits jobs.
+//! The route that submits a job, and the job options that it shares with commits.
 
 use percent_encoding::utf8_percent_encode;
 use schemars::JsonSchema;
@@ -7,16 +7,13 @@ use snakepit_client::JobId;
 use snakepit_proto::session::{CommitRequest, Submit};
 
 use super::tools::Target;
+use super::{Accepted, Caller, Result, Time, Value};
 use crate::jobs::submit_of;
 use crate::services::jobs;
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
 use crate::web::api::input::{Input as _, Object};
 use crate::web::api::openapi::RESERVED;
-use crate::web::api::output::Accepted;
-use crate::web::api::value::{Time, Value};
 
-/// Defines a type with its own fields and the options of a job. With `flatten`, serde could not read numbers in queries.
+/// Defines a type with the job options plus its own fields. With `flatten`, serde couldn't parse numbers in queries.
 macro_rules! with_job_options {
     ($name:ident { $($fields:tt)* }) => {
         #[derive(Deserialize, JsonSchema)]
@@ -85,13 +82,10 @@ with_job_options!(NewJob {
 
 impl NewJob {
     pub(super) async fn into_submit(mut self, caller: &Caller, session: &str) -> Result<Submit> {
-        let text = self
-            .arguments
-            .take()
-            .map_or_else(String::new, |json| json.text().into());
+        let text = self.arguments.take().map(|json| json.text().to_owned());
+        let arguments = Object::read(text.unwrap_or_default().into())?;
         let name = self.name.clone();
-        self.message(caller, (session, name), Object::read(text.into())?)
-            .await
+        self.message(caller, (session, name), arguments).await
     }
 }
 

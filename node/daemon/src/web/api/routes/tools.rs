@@ -1,4 +1,4 @@
-//! The tools of the cluster, and the check of their arguments.
+//! Routes that list and describe the cluster's tools, and the validation of tool arguments.
 
 use std::time::Instant;
 
@@ -9,18 +9,16 @@ use snakepit_json::arguments::Arguments;
 use snakepit_json::schema::Checker;
 use snakepit_proto::bridge::{ExecuteToolRequest, SessionUse};
 use snakepit_proto::cluster::{ListToolsRequest, ListToolsResponse};
+use tokio::task::JoinError;
 use tonic::Status;
 
-use super::ROUTES;
+use super::{Caller, Paged, Problem, ROUTES, Value, page};
 use crate::services::cluster::list_tools;
-use crate::web::api::caller::Caller;
+use crate::tasks;
 use crate::web::api::input::{Nothing, Object};
-use crate::web::api::output::{Paged, page};
-use crate::web::api::problem::Problem;
-use crate::web::api::value::Value;
 use crate::web::api::{Result, openapi};
 
-/// Where a call or a job goes. The session and the pool may be empty.
+/// Where a call or job should run. The session and pool may be empty.
 pub(super) struct Target<'a> {
     pub(super) tool: &'a str,
     pub(super) session: &'a str,
@@ -28,7 +26,7 @@ pub(super) struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// The request with these arguments, if they fit the schema of the tool.
+    /// Validates the arguments against the tool's schema, and builds the request.
     pub(super) async fn request(
         &self,
         caller: &Caller,
@@ -97,9 +95,8 @@ pub(super) struct Tool {
 
 async fn find(caller: &Caller, page_token: String) -> Result<ListToolsResponse> {
     caller.client.wait_for_tools().await?;
-    caller
-        .read(ListToolsRequest { page_token }, list_tools)
-        .await
+    let request = ListToolsRequest { page_token };
+    caller.read(request, list_tools).await
 }
 
 pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool> {
@@ -125,19 +122,15 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool
 
 pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<Value>> {
     let found = find(&caller, String::new()).await?;
-    let described = tokio::task::spawn_blocking(move || {
-        let mut document = openapi::describe(
-            &ROUTES,
-            found.tools.into_iter().filter_map(|tool| tool.spec),
-        );
+    let described = tasks::spawn_blocking(move || {
+        let specs = found.tools.into_iter().filter_map(|tool| tool.spec);
+        let mut document = openapi::describe(&ROUTES, specs);
         if !found.next_page_token.is_empty() {
             document["info"]["description"] =
                 "Some tools were omitted to limit the size of this document. GET /v1/tools lists them all.".into();
         }
         Value::of_text(document.to_string())
     });
-    described
-        .await
-        .map_err(|error| Status::internal(error.to_string()))?
-        .map(Json)
+    let panicked = |error: JoinError| Status::internal(error.to_string());
+    described.await.map_err(panicked)?.map(Json)
 }

@@ -1,26 +1,23 @@
-//! Reads and registers variables.
+//! Routes that read and register variables.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use snakepit_machine::{Rejection, RejectionKind, RowsExt as _};
+use snakepit_machine::RowsExt as _;
 use snakepit_proto::bridge::{
     self, GetVariableRequest, ListVariablesRequest, RegisterVariableRequest,
 };
 use snakepit_proto::session::ReadListRequest;
 
-use crate::failure::Failure;
+use super::{Limit, Paged, Problem, Result, Tagged, Time, Value, page, some};
 use crate::services::bridge::reads::{get_variable, list_variables};
 use crate::services::bridge::writes::{create_variable, register_variable};
 use crate::services::sessions::read_list::read_list;
-use crate::web::api::Result;
 use crate::web::api::caller::{Caller, IF_NONE_MATCH};
 use crate::web::api::condition::only_creates;
-use crate::web::api::etag::{Tags, is_among};
+use crate::web::api::etag::{Etags, matches_any};
 use crate::web::api::input::Body;
-use crate::web::api::output::{Limit, Paged, Tagged, page};
-use crate::web::api::value::{Time, Value, some};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -62,7 +59,7 @@ pub(super) struct LongList {
 }
 
 impl Variable {
-    pub(super) fn new(variable: bridge::Variable, tags: Tags) -> Result<Self> {
+    pub(super) fn new(variable: bridge::Variable, etags: Etags) -> Result<Self> {
         let value = variable
             .value
             .map(|value| Value::with_dtype(&value, &variable.binary_value));
@@ -75,7 +72,7 @@ impl Variable {
             long_list: some(variable.unsent_items).map(|length| LongList { length, at }),
             r#type: variable.r#type,
             version: variable.version,
-            etag: tags.etag(&variable.id, variable.version),
+            etag: etags.etag(&variable.id, variable.version),
             updated_at: Time::of(variable.last_updated_at),
             metadata: variable.metadata,
             constraints: Value::document(variable.constraints_json)?,
@@ -104,11 +101,11 @@ pub(super) struct Written {
 }
 
 impl Written {
-    pub(super) fn new(variable_id: &str, version: i32, tags: Tags) -> Self {
+    pub(super) fn new(variable_id: &str, version: i32, etags: Etags) -> Self {
         let version = some(version);
         Self {
             version,
-            etag: version.map(|version| tags.etag(variable_id, version)),
+            etag: version.map(|version| etags.etag(variable_id, version)),
             ..Self::default()
         }
     }
@@ -134,18 +131,18 @@ pub(super) async fn get(
         allow_unsent: true,
     };
     let response = caller.read(request, get_variable).await?;
-    let variable = Variable::new(response.variable.unwrap_or_default(), caller.tags)?;
-    let is_known = caller.header(IF_NONE_MATCH)?.is_some_and(|tags| {
-        is_among(&variable.etag, tags)
-            && (tags == "*" || !has_newer_rules(&caller, &query.session, &variable.name))
+    let variable = Variable::new(response.variable.unwrap_or_default(), caller.etags)?;
+    let is_cached = caller.header(IF_NONE_MATCH)?.is_some_and(|etags| {
+        matches_any(&variable.etag, etags)
+            && (etags == "*" || !has_newer_rules(&caller, &query.session, &variable.name))
     });
     Ok(Tagged {
         etag: Some(variable.etag.clone()),
-        body: (!is_known).then_some(variable),
+        body: (!is_cached).then_some(variable),
     })
 }
 
-/// Whether the access rules may have changed since the version was written. Its tag does not cover them.
+/// Whether the access rules may have changed since the version was written. The ETag doesn't cover them.
 fn has_newer_rules(caller: &Caller, session_id: &str, name: &str) -> bool {
     let rows = caller.api.node.replica.state.rows();
     let row = rows.variable_named(session_id, name).ok().flatten();
@@ -178,13 +175,9 @@ pub(super) async fn list(mut caller: Caller, query: ListQuery, (): ()) -> Paged<
         without_values: query.without_values,
     };
     let found = caller.read(request, list_variables).await?;
-    page(
-        found
-            .variables
-            .into_iter()
-            .map(|variable| Variable::new(variable, caller.tags)),
-        found.next_page_token,
-    )
+    let convert = |variable| Variable::new(variable, caller.etags);
+    let variables = found.variables.into_iter().map(convert);
+    page(variables, found.next_page_token)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -209,11 +202,11 @@ pub(super) async fn register(
 ) -> Result<Tagged<Written>> {
     let text =
         |document: Option<Value>| document.map_or_else(String::new, |json| json.text().into());
-    let tags = caller.tags;
+    let etags = caller.etags;
     let dtype = new.dtype.as_deref();
     let name = dtype.and(Some(new.r#type.as_str()));
-    let mut room = caller.api.node.replica.settings.limits.change_bytes_max;
-    let (value, payload) = new.value.typed(name, dtype, &mut room)?;
+    let mut bytes_left = caller.api.node.replica.settings.limits.change_bytes_max;
+    let (value, payload) = new.value.typed(name, dtype, &mut bytes_left)?;
     let request = RegisterVariableRequest {
         session_id: query.session.clone(),
         name: query.name,
@@ -230,7 +223,7 @@ pub(super) async fn register(
         true => caller.write(session, request, create_variable).await?,
         false => caller.write(session, request, register_variable).await?,
     };
-    let mut written = Written::new(&response.variable_id, response.version, tags);
+    let mut written = Written::new(&response.variable_id, response.version, etags);
     written.etag.take_if(|_| response.variable_id.is_empty());
     Ok(written.tagged())
 }
@@ -266,13 +259,10 @@ pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Va
         at_position: query.at,
         page_token: String::new(),
     };
-    // Forwards, a token has the number of items before its page, and the tag of the list.
+    // When paging forwards, the token holds the number of items before the page and the list's ETag.
     let mut first_tag = None;
-    match query
-        .page
-        .split_once('-')
-        .map(|(from, tag)| (from.parse(), tag))
-    {
+    let token = query.page.split_once('-');
+    match token.map(|(from, tag)| (from.parse(), tag)) {
         Some((Ok(from), tag)) if !query.newest_first => {
             (request.from, first_tag) = (from, Some(tag))
         }
@@ -280,18 +270,16 @@ pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Va
     }
     let from = request.from;
     let mut part = caller.read(request, read_list).await?;
-    let tag = caller.tags.etag(&part.variable_id, part.version);
-    if first_tag.is_some_and(|first| !is_among(&tag, first)) {
+    let tag = caller.etags.etag(&part.variable_id, part.version);
+    if first_tag.is_some_and(|first| !matches_any(&tag, first)) {
         let message = "the list has changed since the first page; hint: start over, or use newest_first=true, which \
             reads all pages from one version";
-        return Err(Failure::from(Rejection::new(RejectionKind::Conflict, message)).into());
+        return Err(Problem::conflict(message));
     }
     let end = from.saturating_add(part.items.len() as u64);
     if !query.newest_first && end < part.length {
         part.next_page_token = format!("{end}-{}", tag.trim_matches('"'));
     }
-    page(
-        Value::items(&part.items)?.into_iter().map(Ok),
-        part.next_page_token,
-    )
+    let items = Value::items(&part.items)?;
+    page(items.into_iter().map(Ok), part.next_page_token)
 }

@@ -1,4 +1,4 @@
-//! The versions of variables: earlier ones, and new ones as they come.
+//! Routes for variable versions: history, rollback and watches.
 
 use std::num::NonZeroI32;
 
@@ -13,16 +13,14 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::jobs::Job;
 use super::variables::{Variable, VariableQuery, Written};
+use super::{
+    Caller, Event, Events, Limit, Paged, Result, Tagged, Time, Value, page, parse_id, some,
+};
 use crate::services;
 use crate::services::bridge::versions::{get_variable_history, rollback_variable};
-use crate::web::api::Result;
-use crate::web::api::caller::Caller;
 use crate::web::api::condition::Condition;
-use crate::web::api::etag::Tags;
+use crate::web::api::etag::Etags;
 use crate::web::api::input::Body;
-use crate::web::api::output::{Limit, Paged, Tagged, page};
-use crate::web::api::sse::{Event, Events, parse_id};
-use crate::web::api::value::{Time, Value, some};
 
 /// Who made a change.
 #[derive(Serialize, JsonSchema)]
@@ -62,25 +60,19 @@ pub(super) struct ListStep {
 }
 
 impl ListStep {
-    /// Takes the value if it has only the new items. Nobody can then mistake them for the list.
+    /// Moves the value out if it holds only the new items, so that nobody mistakes them for the whole list.
     fn take(
         step: Option<bridge::ListStep>,
         value: &mut Option<prost_types::Any>,
     ) -> Result<Option<Self>> {
-        let Some(bridge::ListStep {
-            removed,
-            dropped,
-            length,
-        }) = step
-        else {
+        let Some(step) = step else {
             return Ok(None);
         };
-        let appended = Value::stored(value.take().as_ref(), &[])?;
         Ok(Some(Self {
-            removed,
-            appended,
-            dropped,
-            length,
+            removed: step.removed,
+            appended: Value::stored(value.take().as_ref(), &[])?,
+            dropped: step.dropped,
+            length: step.length,
         }))
     }
 }
@@ -152,14 +144,14 @@ pub(super) async fn roll_back(
     query: VariableQuery,
     Body(target): Body<Rollback>,
 ) -> Result<Tagged<Written>> {
-    let (condition, tags) = (Condition::of(&caller, &query.name)?, caller.tags);
+    let (condition, etags) = (Condition::of(&caller, &query.name)?, caller.etags);
     let request = RollbackVariableRequest {
         session_id: query.session.clone(),
         variable_identifier: query.name,
         target_version: target.version.get(),
         ..Default::default()
     };
-    let only_from = |request: RollbackVariableRequest, seen: Seen| RollbackVariableRequest {
+    let if_version = |request: RollbackVariableRequest, seen: Seen| RollbackVariableRequest {
         variable_identifier: seen.variable_id,
         expected_version: seen.version,
         ..request
@@ -168,17 +160,16 @@ pub(super) async fn roll_back(
     let response = match condition {
         Condition::None => caller.write(session, request, handle).await?,
         Condition::Exact(seen) => {
-            caller
-                .write(session, only_from(request, seen), handle)
-                .await?
+            let request = if_version(request, seen);
+            caller.write(session, request, handle).await?
         }
         Condition::Choice(choice) => {
-            let handle = |scope, request, seen| handle(scope, only_from(request, seen));
+            let handle = |scope, request, seen| handle(scope, if_version(request, seen));
             choice.write(caller, session, request, handle).await?
         }
     };
     let variable = response.variable.unwrap_or_default();
-    Ok(Written::new(&variable.id, variable.version, tags).tagged())
+    Ok(Written::new(&variable.id, variable.version, etags).tagged())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -213,27 +204,27 @@ pub(super) struct Update {
     author: Option<Author>,
 }
 
-/// An id has a position and a log index. By the index, a restored cluster notices that the client has seen undone changes.
+/// An event id has a position and a log index. The index lets a restored cluster notice that the client has seen
+/// changes that were undone.
 fn event(
     WatchUpdate { update, job }: WatchUpdate,
     index: u64,
-    tags: Tags,
+    etags: Etags,
 ) -> Result<Event<Update>> {
     let update = update.unwrap_or_default();
     let id = some(update.position)
         .map(|position| format!("{position}.{}", index.max(update.raft_index)));
     if let Some(job) = job {
-        let text = serde_json::to_string(&Job::with_values(*job)).unwrap_or_default();
-        return Ok(Event::Job(id, Value::of_text(text)?));
+        return Ok(Event::named("job", id, &Job::with_values(*job)));
     }
     let mut variable = update.variable.unwrap_or_default();
     let update = Update {
         kind: update.update_type,
         list_change: ListStep::take(update.list_step, &mut variable.value)?,
-        variable: Variable::new(variable, tags)?,
+        variable: Variable::new(variable, etags)?,
         author: update.cause.map(Author::from),
     };
-    Ok(Event::Message(id, update))
+    Ok(Event::message(id, &update))
 }
 
 pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Result<Events<Update>> {
@@ -254,20 +245,15 @@ pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Resu
         Ok((0, services::watch::watch(scope, request, jobs).await?))
     };
     let (index, started) = caller.read(request, start).await?;
-    let (count, position, tags) = (started.initial_count, started.position, caller.tags);
+    let (count, position, etags) = (started.initial_count, started.position, caller.etags);
     let ready_after =
-        move |sent| (sent == count).then(|| Ok(Event::Ready(format!("{position}.{index}"))));
-    let updates =
-        ReceiverStream::new(started.updates)
-            .enumerate()
-            .flat_map(move |(number, update)| {
-                let event = update
-                    .map_err(Into::into)
-                    .and_then(|update| event(update, index, tags));
-                stream::iter([event].into_iter().chain(ready_after(number + 1)))
-            });
-    Ok(Events::of_read(
-        stream::iter(ready_after(0)).chain(updates).boxed(),
-        query.event_source,
-    ))
+        move |sent| (sent == count).then(|| Ok(Event::ready(format!("{position}.{index}"))));
+    let updates = ReceiverStream::new(started.updates).enumerate();
+    let updates = updates.flat_map(move |(number, update)| {
+        let update = update.map_err(Into::into);
+        let event = update.and_then(|update| event(update, index, etags));
+        stream::iter([event].into_iter().chain(ready_after(number + 1)))
+    });
+    let events = stream::iter(ready_after(0)).chain(updates);
+    Ok(Events::for_read(events.boxed(), query.event_source))
 }

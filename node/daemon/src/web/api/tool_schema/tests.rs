@@ -1,6 +1,6 @@
 use super::*;
 
-/// The copies of these schemas, and the components. A tool with the name `result` stands for the result of another.
+/// The rewritten schemas, and their components. A tool named `result` stands for another tool's result.
 fn moved(roots: &[(&str, Value)]) -> (Vec<Value>, Value) {
     let sources = Vec::from_iter(roots.iter().map(|(tool, root)| Source {
         tool,
@@ -20,7 +20,7 @@ fn model(title: &str, field: &Value) -> Value {
 }
 
 fn to(name: &str) -> Value {
-    json!({"$ref": address(name)})
+    json!({"$ref": component_ref(name)})
 }
 
 fn arguments(value: &Value) -> Value {
@@ -57,7 +57,7 @@ fn only_equal_models_share_a_component() {
     ]);
     let expected = [
         arguments(&to("Address")),
-        arguments(&json!({"$ref": address("Address"), "description": "Where to."})),
+        arguments(&json!({"$ref": component_ref("Address"), "description": "Where to."})),
         arguments(&to("AddressOfPingHost")),
         to("Address"),
         to("AddressOutput"),

@@ -6,7 +6,7 @@ use super::*;
 
 const META: &str = r#""_meta":{"io.modelcontextprotocol/protocolVersion":"2026-07-28","io.modelcontextprotocol/clientCapabilities":{}}"#;
 
-fn parse(body: impl Into<Bytes>) -> Result<Vec<Message>, Fault> {
+fn parse(body: impl Into<Bytes>) -> Result<Vec<Message>, RpcError> {
     Ok(match Messages::parse(&body.into(), &HeaderMap::new())? {
         Messages::One(message) => vec![*message],
         Messages::Batch(messages) => messages,
@@ -68,12 +68,12 @@ fn only_requests_are_accepted() {
     }
 }
 
-/// A string of JSON with all kinds of escapes, and with the characters that end values.
+/// A JSON string with every kind of escape, and with the characters that delimit values.
 fn any_string() -> impl Strategy<Value = String> {
     r#""([\]\[{},: aä😀]|\\["\\/bfnrt]|\\u00[0-9a-f]{2}|\\ud83d\\uDE00){0,6}""#
 }
 
-/// The text of any value, with white space at all places.
+/// Any JSON value, with whitespace wherever it is allowed.
 fn any_text() -> impl Strategy<Value = String> {
     const SPACE: &str = "[ \t\r\n]{0,2}";
     let number = r"-?(0|[1-9][0-9]{0,25})(\.[0-9]{1,3})?(e[+-][0-9]{1,3})?";

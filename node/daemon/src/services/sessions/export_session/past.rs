@@ -1,4 +1,4 @@
-//! Exports a session as it was at an earlier time, restored from the log. The session may have ended since then.
+//! Exports a past state of a session by replaying its events. The session may have ended since.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use snakepit_proto::session::{ExportSessionRequest, SessionExport};
 use snakepit_storage::StateStore;
 use snakepit_storage::state_store::{ListCursor, PastSession};
 
-use super::{ExportBuilder, Parts};
+use super::{ExportBuilder, PartSink};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
 use crate::replica::last_rules::{LastRules, PastVariable};
@@ -19,7 +19,7 @@ use crate::services::{Reply, Scope};
 pub(super) async fn read(
     scope: &Scope,
     request: ExportSessionRequest,
-    parts: Parts,
+    parts: PartSink,
 ) -> Reply<SessionExport> {
     if request.at_position > 0 && request.at_ms > 0 {
         let message = "at_position and at_ms are both set; hint: set only one of them";
@@ -29,11 +29,8 @@ pub(super) async fn read(
     context.check_session(&request.session_id)?;
     let barrier = replica.barrier(context).await?;
     let view = context.view(barrier.time_ms);
-    scope
-        .node
-        .subjects
-        .copy_past_keys(context, &request.session_id)
-        .await?;
+    let (subjects, session_id) = (&scope.node.subjects, &request.session_id);
+    subjects.copy_past_keys(context, session_id).await?;
     let read = replica.read_blocking(move |state| export(state, &request, &view, parts));
     Ok((barrier.index, read.await?))
 }
@@ -42,7 +39,7 @@ fn export(
     state: &StateStore,
     request: &ExportSessionRequest,
     view: &ViewContext,
-    parts: Parts,
+    parts: PartSink,
 ) -> Result<SessionExport, Failure> {
     let position = match request.at_ms {
         0 => request.at_position,
@@ -57,11 +54,10 @@ fn export(
     let id = &request.session_id;
     let past = state.session_at(id, position)?;
     let Some(session) = past.rows.session(id)? else {
-        return Err(Rejection::new(
-            RejectionKind::NotFound,
-            format!("there was no session {id} at event {position}; hint: find it with `snakepit log replay`"),
-        )
-        .into());
+        let message = format!(
+            "there was no session {id} at event {position}; hint: find it with `snakepit log replay`"
+        );
+        return Err(Rejection::new(RejectionKind::NotFound, message).into());
     };
     if incomplete::import_id(&session).is_some() {
         return Err(incomplete::refusal(id).into());
@@ -72,8 +68,8 @@ fn export(
     Ok(builder.export)
 }
 
-/// Add the variables and programs of the earlier session. The caller must be allowed to read each variable by its rules
-/// at that time, by its last ones, and by those of the variable that has its name now.
+/// Adds the past session's variables and programs. The caller must be allowed to read each variable under three sets of
+/// rules: those at the time, its last ones, and those of the variable that has its name now.
 fn add_rows(
     state: &StateStore,
     past: PastSession,
@@ -94,7 +90,7 @@ fn add_rows(
                     now.as_ref().map_or("", |now| &now.access_json),
                 ];
                 let readable = view.readable_by(&id, &row.name, &rules)?;
-                let mut items = EarlierItems::new(state, row, builder.parts.bytes_max / 4)?;
+                let mut items = PastItems::new(state, row, builder.parts.bytes_max / 4)?;
                 builder.add_variable(readable, row, |_, bytes_max| Ok(items.next(bytes_max)?))?;
             }
             Row::Program(program) => builder.add_program(ProgramRow::clone(program), view)?,
@@ -104,30 +100,26 @@ fn add_rows(
     Ok(())
 }
 
-/// Maximum size of a page with several items, in bytes.
+/// The size limit for a page with more than one item.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads an earlier version of a list in its order. Events lead only backwards, so a first pass notes where each page
-/// begins. Only these places stay in memory.
-struct EarlierItems<'a> {
+/// Reads a past version of a list from front to back. Events only link backwards, so a first pass records the page
+/// boundaries, and only those stay in memory.
+struct PastItems<'a> {
     state: &'a StateStore,
-    /// The end of each page that was not returned yet, and its number of items. The oldest page is the last one.
+    /// The end and item count of each page that is still to be returned, oldest last.
     pages: Vec<(ListCursor, u64)>,
 }
 
-impl<'a> EarlierItems<'a> {
-    /// The items of a variable; none if it is no list with rows.
+impl<'a> PastItems<'a> {
+    /// Prepares to read a variable's items. Yields none unless it is a list that is stored as rows.
     fn new(state: &'a StateStore, row: &VariableRow, page_bytes: u64) -> io::Result<Self> {
         let length = row.value.list_span().map_or(0, |span| span.length());
         let mut cursor = ListCursor::at_end(row.position(), length);
-        let mut pages = Vec::new();
+        let (mut pages, page_bytes) = (Vec::new(), page_bytes.clamp(1, PAGE_BYTES_MAX));
         while cursor.remaining > 0 {
             let end = cursor;
-            let items = state.list_items_back(
-                &mut cursor,
-                u64::MAX,
-                page_bytes.clamp(1, PAGE_BYTES_MAX),
-            )?;
+            let items = state.list_items_back(&mut cursor, u64::MAX, page_bytes)?;
             if !items.is_empty() {
                 pages.push((end, items.len() as u64));
             }
@@ -135,7 +127,7 @@ impl<'a> EarlierItems<'a> {
         Ok(Self { state, pages })
     }
 
-    /// The next items, and no more after `bytes_max` bytes.
+    /// Returns the next items, stopping once they reach `bytes_max`.
     fn next(&mut self, bytes_max: u64) -> io::Result<ListItems> {
         let (mut items, mut bytes) = (ListItems::default(), 0);
         while bytes < bytes_max

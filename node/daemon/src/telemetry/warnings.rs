@@ -1,6 +1,6 @@
-//! Reports tools that may undo the changes of other callers.
+//! Rate-limited warnings about likely mistakes in how tools are written or called.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -8,20 +8,20 @@ use metrics::counter;
 
 use crate::locks::Locked as _;
 
-/// Values that a tool call has replaced, although it had only read an earlier version.
+/// Counts values that a tool overwrote after reading only an older version.
 const LOST_UPDATES: &str = "snakepit_lost_updates_total";
-/// Minimum time between two log lines about the same tool.
+/// The minimum time between two lost-update warnings for the same tool.
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
-/// Maximum number of tools in the log in this time. Callers can choose the names of some tools.
+/// The most tools to warn about per interval. Callers can choose some tool names, so this must be bounded.
 const TOOLS_MAX: usize = 100;
 
-/// When each tool was last in the log.
+/// When each tool's last warning was logged.
 type Logged = BTreeMap<String, Instant>;
 
 static LOGGED: Mutex<Logged> = Mutex::new(Logged::new());
 
-/// Count a lost update, and write a log line unless the tool had one recently.
-pub(crate) fn report(tool: &str, variable: &str) {
+/// Counts a lost update, and logs a warning unless the tool has had one recently.
+pub(crate) fn lost_update(tool: &str, variable: &str) {
     counter!(LOST_UPDATES).increment(1);
     let mut logged = LOGGED.locked();
     if is_due(&mut logged, tool, Instant::now()) {
@@ -42,12 +42,29 @@ fn is_due(logged: &mut Logged, tool: &str, now: Instant) -> bool {
     true
 }
 
+/// The most tools that a node warns about for shared options.
+const SHARED_OPTION_TOOLS_MAX: usize = 1_000;
+
+static SHARED_OPTION_TOOLS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Warns, once per tool, that a keyword is both an option of the call and an argument of the tool.
+pub(crate) fn shared_option(tool: &str, option: &str) {
+    let mut reported = SHARED_OPTION_TOOLS.locked();
+    if reported.len() < SHARED_OPTION_TOOLS_MAX && reported.insert(tool.to_owned()) {
+        tracing::warn!(
+            tool,
+            option,
+            "a keyword was used both as an option of the call and as an argument of the tool; hint: to keep them apart, pass `options=`, or use call_with, stream_with or submit_with"
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn each_tool_has_a_line_from_time_to_time() {
+    fn warnings_are_rate_limited_per_tool() {
         let (mut logged, now) = (Logged::new(), Instant::now());
         assert!(is_due(&mut logged, "a", now));
         assert!(!is_due(&mut logged, "a", now + LOG_INTERVAL / 2));

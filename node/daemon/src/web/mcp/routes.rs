@@ -1,4 +1,4 @@
-//! The addresses of the endpoint, and those at which clients look for it in vain.
+//! Routes for the MCP endpoint, and helpful errors at the paths where clients commonly look for it by mistake.
 
 use std::sync::Arc;
 
@@ -8,30 +8,28 @@ use axum::response::Response;
 use axum::routing::{any, post};
 use serde_json::json;
 
-use super::response::{Fault, json_response};
+use super::response::{RpcError, json_response};
 use super::{Endpoint, serve};
 
-/// Add the addresses to those of the console. The wrong ones say the same to everybody, so they need no gate.
+/// Adds the MCP routes. The error routes give everyone the same answer, so they need no authentication.
 pub(crate) fn add_routes(router: Router, endpoint: Arc<Endpoint>) -> Router {
     let endpoint = any(serve).with_state(endpoint);
+    let wrong_root = async || wrong_path(StatusCode::METHOD_NOT_ALLOWED);
     router
         .route("/mcp", endpoint.clone())
         .route("/mcp/", endpoint)
-        .route(
-            "/",
-            post(async || elsewhere(StatusCode::METHOD_NOT_ALLOWED)),
-        )
-        .route("/sse", any(async || elsewhere(StatusCode::NOT_FOUND)))
-        .route("/mcp/sse", any(async || elsewhere(StatusCode::NOT_FOUND)))
+        .route("/", post(wrong_root))
+        .route("/sse", any(async || wrong_path(StatusCode::NOT_FOUND)))
+        .route("/mcp/sse", any(async || wrong_path(StatusCode::NOT_FOUND)))
         .route("/register", post(async || no_oauth()))
 }
 
-fn elsewhere(status: StatusCode) -> Response {
+fn wrong_path(status: StatusCode) -> Response {
     let reason = "this is not the MCP endpoint; hint: use /mcp with the Streamable HTTP transport";
-    Fault::request(status, reason).response()
+    RpcError::request(status, reason).response()
 }
 
-/// After status 401, clients try to register for OAuth. They show their users only the error of this attempt.
+/// After a 401, clients try OAuth client registration, and show their users only the error from that attempt.
 fn no_oauth() -> Response {
     let error = json!({
         "error": "invalid_client_metadata",

@@ -1,4 +1,4 @@
-//! The end of a node's own certificate. Clients refuse the certificate after it, but the node keeps running.
+//! Tracks when the node's custom certificate expires. Clients reject it after that, but the node keeps running.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,15 +9,15 @@ use x509_parser::parse_x509_certificate;
 use crate::telemetry::CERTIFICATE_DAYS;
 
 const DAY_S: i64 = 24 * 60 * 60;
-/// With fewer days left, the node warns. Most programs renew certificates earlier, so one of them has failed.
-const ENOUGH_DAYS: i64 = 14;
+/// The node warns when fewer days remain. Most tools renew earlier than this, so renewal has probably failed.
+const WARNING_DAYS: i64 = 14;
 
-/// When a certificate ends, in seconds since 1970.
+/// When a certificate expires, as a Unix timestamp.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CertificateEnd(i64);
+pub(super) struct Expiry(i64);
 
-impl CertificateEnd {
-    /// `None` if the certificate cannot be read.
+impl Expiry {
+    /// Returns `None` if the certificate can't be parsed.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, certificate) = parse_x509_certificate(certificate).ok()?;
         Some(Self(certificate.validity().not_after.timestamp()))
@@ -30,17 +30,17 @@ impl CertificateEnd {
     }
 }
 
-/// Whole days until a certificate ends; negative after its end.
+/// Whole days until a certificate expires; negative once it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DaysLeft(i64);
 
 impl DaysLeft {
-    /// Whether there is no need to warn.
+    /// Whether expiry is far enough away not to warn.
     pub(crate) fn is_enough(self) -> bool {
-        self.0 >= ENOUGH_DAYS
+        self.0 >= WARNING_DAYS
     }
 
-    /// Report the days in the metric, and a change in the log if they are too few. So the log has one record each day.
+    /// Updates the metric, and warns if expiry is near and the count has changed, which happens once a day.
     pub(super) fn report(self, reported: Option<Self>) {
         metrics::gauge!(CERTIFICATE_DAYS).set(self.0 as f64);
         if !self.is_enough() && reported != Some(self) {
@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// A certificate that ends at a time.
+    /// A certificate that expires at `end`.
     fn certificate(end: SystemTime) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.not_after = end.into();
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_days_are_whole_and_negative_after_the_end() {
+    fn days_left_round_down_and_go_negative() {
         let now = SystemTime::now();
         let hours = |hours: u64| Duration::from_secs(hours * 60 * 60);
         for (end, days, is_enough, text) in [
@@ -95,11 +95,11 @@ mod tests {
             (now + hours(1), 0, false, "expires today; hint"),
             (now - hours(1), -1, false, "has expired, so clients"),
         ] {
-            let left = CertificateEnd::of(&certificate(end)).unwrap();
+            let left = Expiry::of(&certificate(end)).unwrap();
             let left = left.days_left();
             assert_eq!((left.0, left.is_enough()), (days, is_enough));
             assert!(left.to_string().starts_with(text), "{left}");
         }
-        assert!(CertificateEnd::of(&vec![0_u8; 100].into()).is_none());
+        assert!(Expiry::of(&vec![0_u8; 100].into()).is_none());
     }
 }

@@ -122,7 +122,7 @@ pub fn blocks_of(value: Text<'_>) -> Option<Result<Vec<String>, String>> {
 
 /// Validates a block, renames its fields to their MCP names, and removes nulls.
 pub fn block(value: Text<'_>) -> Result<String, String> {
-    let block = with_fields_of_mcp(value, true);
+    let block = with_mcp_field_names(value, true);
     let text = Text::trusted(&block);
     let kind = text.get("type").map(Text::name).unwrap_or_default();
     let resource = text.get("resource").unwrap_or(text);
@@ -152,15 +152,15 @@ pub fn block(value: Text<'_>) -> Result<String, String> {
     Ok(block)
 }
 
-fn with_fields_of_mcp(map: Text<'_>, is_block: bool) -> String {
+fn with_mcp_field_names(map: Text<'_>, is_block: bool) -> String {
     let field = |(key, value): (Text<'_>, Text<'_>)| {
         let name = key.name();
         let value = match (&*name, value.kind()) {
             ("resource" | "annotations", JsonType::Object) if is_block => {
-                with_fields_of_mcp(value, false)
+                with_mcp_field_names(value, false)
             }
             ("icons", JsonType::Array) if is_block => {
-                let icons = value.items().map(|icon| with_fields_of_mcp(icon, false));
+                let icons = value.items().map(|icon| with_mcp_field_names(icon, false));
                 format!("[{}]", icons.collect::<Vec<_>>().join(","))
             }
             _ => without_markers(value),

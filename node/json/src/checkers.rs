@@ -13,7 +13,7 @@ use crate::schema::Checker;
 use crate::schema::budget::{Budget, STACK_BYTES_MAX};
 
 /// The cache is cleared when it exceeds this size or reaches this number of schemas.
-const KEPT_BYTES_MAX: usize = 256 << 20;
+const CACHE_BYTES_MAX: usize = 256 << 20;
 const KEPT_MAX: usize = 4_096;
 /// Larger arguments and schemas are always checked on a dedicated thread.
 const QUICK_BYTES_MAX: usize = 16 << 10;
@@ -101,7 +101,7 @@ impl Checkers {
             return schema.clone();
         }
         let bytes: usize = kept.values().map(|schema| schema.bytes()).sum();
-        if bytes > KEPT_BYTES_MAX || kept.len() >= KEPT_MAX {
+        if bytes > CACHE_BYTES_MAX || kept.len() >= KEPT_MAX {
             kept.clear();
         }
         let schema = Arc::new(Schema {

@@ -41,7 +41,7 @@ struct Files {
 enum Content {
     Key(Key),
     /// Leftovers from a crash while a key was being created or destroyed.
-    Remains,
+    Leftover,
     Unknown(&'static str),
 }
 
@@ -63,13 +63,13 @@ impl KeyStore {
                 entry.path(),
             );
             let content = read(&path, &name).and_then(|content| {
-                if let Content::Remains = content {
+                if let Content::Leftover = content {
                     destroy(&path)?;
                 }
                 Ok(content)
             });
             let reason = match content {
-                Ok(Content::Remains) => continue,
+                Ok(Content::Leftover) => continue,
                 Ok(Content::Key(key)) => {
                     files.keys.insert(key.id().clone(), Arc::new(key));
                     continue;
@@ -105,7 +105,7 @@ impl KeyStore {
         let name = format!("{id}{SUFFIX}");
         match read(&folder.join(&name), &name) {
             Ok(Content::Key(key)) => Ok(Some(key)),
-            Ok(Content::Remains | Content::Unknown(_)) => Ok(None),
+            Ok(Content::Leftover | Content::Unknown(_)) => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -234,7 +234,7 @@ fn read(path: &Path, name: &str) -> io::Result<Content> {
         ));
     }
     if suffix.ends_with(TEMPORARY_SUFFIX) {
-        return Ok(Content::Remains);
+        return Ok(Content::Leftover);
     }
     if suffix != SUFFIX {
         return Ok(Content::Unknown("its suffix is not recognized"));
@@ -244,7 +244,7 @@ fn read(path: &Path, name: &str) -> io::Result<Content> {
     Ok(match key {
         Some(key) => Content::Key(key),
         // The key was zeroed, but its file wasn't removed.
-        None if bytes.iter().all(|byte| *byte == 0) => Content::Remains,
+        None if bytes.iter().all(|byte| *byte == 0) => Content::Leftover,
         None => Content::Unknown("its content does not match the key id in its name"),
     })
 }

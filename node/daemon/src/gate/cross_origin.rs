@@ -27,7 +27,7 @@ fn text<'a>(request: &'a Parts, header: &str) -> Option<&'a str> {
 }
 
 /// Whether the browser's headers show that the request comes from a cross-origin page.
-pub(super) fn has_other_origin(request: &Parts) -> bool {
+pub(super) fn is_cross_origin(request: &Parts) -> bool {
     let text = |header| text(request, header);
     // Links to the node are harmless: the page can't read the response, and a GET changes nothing.
     let is_link = request.method == Method::GET && text("sec-fetch-dest") == Some("document");
@@ -50,7 +50,7 @@ pub(super) fn rejection_reason(request: &Parts, own_address: &str) -> Option<&'s
             "without a token, this address accepts only requests for localhost, IP addresses and the name in advertise.web; hint: use one of them in the URL, or send a token",
         );
     }
-    has_other_origin(request).then_some(
+    is_cross_origin(request).then_some(
         "cross-origin request rejected; hint: web pages on another origin cannot use a node; a reverse proxy must forward the Host header, in nginx with `proxy_set_header Host $http_host;`",
     )
 }

@@ -21,6 +21,7 @@ use super::{denied, invalid_token};
 use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::replica::Replica;
 use crate::request::{Permission, VerifiedUser, is_allowed, roles_with};
+use crate::tasks;
 
 /// How often to reload the users in the background.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,9 +31,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
 /// after the change, on a node that hadn't applied it yet, and so be legitimate.
 const SESSIONS_GRACE: Duration = Duration::from_secs(1);
 /// Minimum time between catch-ups with the leader, so that invalid tokens can't overload it.
-const LATEST_INTERVAL: Duration = Duration::from_millis(50);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for catching up with the leader.
-const LATEST_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this long without confirmation from a leader, the node rejects all tokens, because it can't tell which ones
 /// were revoked.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
@@ -84,7 +85,7 @@ impl Users {
             cache: watch::Sender::default(),
             last_read: Mutex::default(),
         });
-        tokio::spawn(stop.run_until_cancelled_owned(users.clone().follow()));
+        tasks::spawn_until(&stop, users.clone().follow());
         users
     }
 
@@ -178,10 +179,10 @@ impl Users {
             return is_latest;
         }
         if let Some((started, _)) = last_read.latest {
-            tokio::time::sleep_until((started + LATEST_INTERVAL).into()).await;
+            tokio::time::sleep_until((started + CATCH_UP_INTERVAL).into()).await;
         }
         let started = Instant::now();
-        let is_latest = self.replica.confirm_leader(LATEST_TIMEOUT).await;
+        let is_latest = self.replica.confirm_leader(CATCH_UP_TIMEOUT).await;
         self.read(&mut last_read).await;
         last_read.latest = Some((started, is_latest));
         is_latest
@@ -203,7 +204,7 @@ impl Users {
                 }
             }
         }
-        let deadline = tokio::time::Instant::now() + LATEST_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
         let now = replica.group.barrier(Consistency::Stale, deadline);
         let Ok(now) = now.await else {
             return;

@@ -32,14 +32,14 @@ impl WebGate {
         if http_body::Body::size_hint(&body).lower() > bytes_max as u64 {
             return Err(too_large(bytes_max));
         }
-        let silence_max = Duration::from_millis(limits.request_timeout_ms);
+        let idle_timeout = Duration::from_millis(limits.request_timeout_ms);
         let body = count_body(tonic::body::Body::new(body), &self.receive_limit, user);
-        read(Body::new(body), bytes_max, silence_max).await
+        read(Body::new(body), bytes_max, idle_timeout).await
     }
 }
 
 /// Reads a body into one contiguous buffer, dropping each chunk once it is copied.
-async fn read(body: Body, bytes_max: usize, silence_max: Duration) -> Result<Bytes, Refusal> {
+async fn read(body: Body, bytes_max: usize, idle_timeout: Duration) -> Result<Bytes, Refusal> {
     let expected = http_body::Body::size_hint(&body).lower() as usize;
     let (mut parts, mut whole) = (body.into_data_stream(), Vec::new());
     // Reserve up front: the OS only commits pages as data arrives, whereas growing would leave copies behind.
@@ -48,7 +48,7 @@ async fn read(body: Body, bytes_max: usize, silence_max: Duration) -> Result<Byt
         let status = Failure::Exhausted(reason.into(), None).into_status();
         return Err((StatusCode::TOO_MANY_REQUESTS, status));
     }
-    let mut deadline = Instant::now() + silence_max;
+    let mut deadline = Instant::now() + idle_timeout;
     loop {
         let part = tokio::time::timeout_at(deadline, parts.next()).await;
         let Some(part) = part.map_err(|_| too_slow())? else {
@@ -60,7 +60,7 @@ async fn read(body: Body, bytes_max: usize, silence_max: Duration) -> Result<Byt
         }
         whole.extend_from_slice(&part);
         let earned = TIME_PER_BYTE * u32::try_from(part.len()).unwrap_or(u32::MAX);
-        deadline = (deadline + earned).min(Instant::now() + silence_max);
+        deadline = (deadline + earned).min(Instant::now() + idle_timeout);
     }
 }
 

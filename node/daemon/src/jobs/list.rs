@@ -24,7 +24,7 @@ const OPEN: &str = "open";
 /// The default number of jobs per page.
 const PAGE_SIZE: usize = 100;
 /// Maximum number of jobs scanned for one page.
-const SEARCHED_MAX: usize = 10_000;
+const SCANNED_MAX: usize = 10_000;
 /// Maximum number of tools in the per-tool job counts.
 const TOOLS_MAX: usize = 1_000;
 /// Maximum size of the jobs on a page, in bytes.
@@ -238,7 +238,7 @@ impl Search {
             let job = job.transpose()?;
             let overflows = |job: &Job| page.jobs.len() == self.size || !budget.take(job);
             let is_full = job.as_ref().is_some_and(overflows);
-            if is_full || searched == SEARCHED_MAX {
+            if is_full || searched == SCANNED_MAX {
                 page.next_page_token = cursor.token();
                 return Ok(sources);
             }

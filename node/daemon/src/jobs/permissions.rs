@@ -48,7 +48,7 @@ impl Jobs {
                 // The session may have just been created or deleted through another node.
                 self.replica.barrier(context).await?;
             }
-            let is_free = self.is_free_for_jobs(&session_id)?;
+            let is_free = self.is_usable_for_jobs(&session_id)?;
             if requested.is_empty() && !is_free {
                 return Err(session_id_taken(&own));
             }
@@ -63,7 +63,7 @@ impl Jobs {
     }
 
     /// Whether this id can be used for a jobs session, which is true unless an ordinary session has it.
-    pub(super) fn is_free_for_jobs(&self, session_id: &str) -> Result<bool, Failure> {
+    pub(super) fn is_usable_for_jobs(&self, session_id: &str) -> Result<bool, Failure> {
         Ok(has_jobs_config(&self.replica.state, session_id)? != Some(false))
     }
 

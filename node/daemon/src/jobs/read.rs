@@ -39,7 +39,7 @@ pub(super) fn job_message(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsErr
         Some(wait @ JobWait::NextAttempt(_)) if !last_reason.is_empty() => {
             format!("{wait}: {last_reason}")
         }
-        Some(wait) => with_failed_run(row, &wait),
+        Some(wait) => describe_wait(row, &wait),
         None if row.is_stopped() && row.state().is_open() => "it was asked to stop".to_owned(),
         None if row.is_stopped() && last_reason.is_empty() => "it was stopped".to_owned(),
         None if row.state().is_open() => String::new(),
@@ -94,7 +94,7 @@ pub(crate) fn explained_job(
 
 /// Describes what a job is waiting for. If a cron job's last run failed, that comes first, because listings truncate
 /// long reasons.
-fn with_failed_run(row: &JobRow, wait: &JobWait) -> String {
+fn describe_wait(row: &JobRow, wait: &JobWait) -> String {
     let is_between_runs = !row.cron.is_empty() && row.attempts == 0;
     let last = row.ending.as_ref().filter(|_| is_between_runs);
     let Some(failed) = last.filter(|ending| !ended_as(ending, LoggedOutcome::Ok)) else {
@@ -498,7 +498,7 @@ mod tests {
                 }),
                 ..JobRow::default()
             };
-            with_failed_run(&row, &JobWait::Time(1))
+            describe_wait(&row, &JobWait::Time(1))
         };
         assert_eq!(
             reason("* * * * *", 0, "deadline", "too slow; hint: hurry"),

@@ -127,7 +127,7 @@ impl Jobs {
         let proposed = self.replica.propose_with_origin(context, origin, body);
         let (index, _) = proposed.await?;
         self.replica.wait_until_applied(context, index).await?;
-        match self.is_free_for_jobs(session_id)? {
+        match self.is_usable_for_jobs(session_id)? {
             true => Ok(()),
             false => Err(session_id_taken(session_id)),
         }

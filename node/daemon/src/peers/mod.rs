@@ -38,6 +38,7 @@ pub(crate) use self::requests::KEYS_PER_REQUEST_MAX;
 use self::requests::with_timeout;
 use crate::failure::{ErrorKind, marked_status, unavailable};
 use crate::locks::Locked as _;
+use crate::tasks;
 
 /// How often to poll each node's capacity.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// are bound to its workers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// For this long, a node that doesn't report is assumed to be busy rather than down.
-const LATE_MAX: Duration = Duration::from_secs(5);
+const UNRESPONSIVE_GRACE: Duration = Duration::from_secs(5);
 
 /// Another node of the cluster.
 #[derive(Debug)]
@@ -83,10 +84,10 @@ impl PeerLoad {
         pools.find(|pool| pool.name == name)
     }
 
-    /// Returns the last report of a peer that stopped responding less than [`LATE_MAX`] ago.
+    /// Returns the last report of a peer that stopped responding less than [`UNRESPONSIVE_GRACE`] ago.
     fn late_report(&self) -> Option<&CapacityResponse> {
         let (since, report) = self.unresponsive.as_ref()?;
-        (since.elapsed() < LATE_MAX).then_some(report)
+        (since.elapsed() < UNRESPONSIVE_GRACE).then_some(report)
     }
 }
 
@@ -158,7 +159,7 @@ impl Peers {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(follow_members));
+        tasks::spawn_until(stop, follow_members);
         peers
     }
 
@@ -196,7 +197,7 @@ impl Peers {
                 .max_encoding_message_size(message_bytes_max),
             load: Mutex::default(),
         });
-        tokio::spawn(poll_capacity(Arc::downgrade(&peer), self.polled.clone()));
+        tasks::spawn(poll_capacity(Arc::downgrade(&peer), self.polled.clone()));
         peer
     }
 
@@ -285,7 +286,7 @@ impl Peers {
 
     /// Waits until no other node is draining. Each check waits for fresh reports, because several nodes may be stopped
     /// at once.
-    pub async fn wait_until_none_drains(&self) {
+    pub async fn wait_until_none_draining(&self) {
         let is_draining = |peer: &Arc<Peer>| {
             let load = peer.load.locked();
             let report = load.report.as_ref().or(load.late_report());

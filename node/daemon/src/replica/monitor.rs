@@ -71,7 +71,7 @@ impl Replica {
     }
 
     /// Whether the leader can reach this node. A firewall may only allow connections in the other direction.
-    pub(crate) fn is_reached(&self) -> bool {
+    pub(crate) fn is_reached_by_leader(&self) -> bool {
         let limit = CONFIRMATION_MAX_AGE
             + Duration::from_millis(self.settings.raft.election_timeout_max_ms);
         self.group

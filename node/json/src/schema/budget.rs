@@ -22,7 +22,7 @@ const MATCH_WORK_MAX: u64 = 1 << 33;
 /// Maximum number of errors that `jsonschema` may create. A union keeps the errors of all its branches.
 const ERRORS_MAX: u32 = 200;
 /// How often a check tests whether its caller is still waiting, in steps.
-const LOOK_STEPS: u64 = 1 << 10;
+const CANCEL_CHECK_STEPS: u64 = 1 << 10;
 
 /// How much work a check may do.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ pub(super) fn spend(steps: u64) -> bool {
     STATE.with(|state| {
         let before = state.steps.get();
         let mut after = before.saturating_sub(steps);
-        if before / LOOK_STEPS != after / LOOK_STEPS
+        if before / CANCEL_CHECK_STEPS != after / CANCEL_CHECK_STEPS
             && (state.caller.borrow().as_ref()).is_some_and(|caller| caller.strong_count() == 0)
         {
             after = 0;

@@ -100,11 +100,11 @@ impl Checker {
         (self.wrong_members(part, value).next())
             .or_else(wrong_item)
             .or_else(|| part.all.iter().find_map(|id| self.mismatch(*id, value)))
-            .or_else(|| (part.unions.iter()).find_map(|choices| self.no_choice(choices, value)))
+            .or_else(|| (part.unions.iter()).find_map(|choices| self.explain_union(choices, value)))
             .unwrap_or_else(|| self.ask(part, value))
     }
 
-    fn no_choice(&self, choices: &[PartId], value: Text<'_>) -> Option<Mismatch> {
+    fn explain_union(&self, choices: &[PartId], value: Text<'_>) -> Option<Mismatch> {
         if choices.iter().any(|id| self.is_valid(*id, value)) {
             return None;
         }

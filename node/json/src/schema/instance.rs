@@ -160,7 +160,7 @@ impl<'a> Object<'a, Texts> for Instance<'a> {
 
 impl<'a> Array<'a, Texts> for Instance<'a> {
     type Node = Self;
-    type ElementsIter = std::iter::Map<Paid<Items<'a>>, fn(Text<'a>) -> Self>;
+    type ElementsIter = std::iter::Map<Metered<Items<'a>>, fn(Text<'a>) -> Self>;
 
     fn len(&self) -> usize {
         items(self.text).count()
@@ -179,7 +179,7 @@ impl<'a> Array<'a, Texts> for Instance<'a> {
 /// An iterator over the members of an [`Instance`].
 pub(super) enum Entries<'a> {
     One(Option<(&'a str, Text<'a>)>),
-    All(Paid<Members<'a>>),
+    All(Metered<Members<'a>>),
 }
 
 impl<'a> Iterator for Entries<'a> {
@@ -198,17 +198,17 @@ impl<'a> Iterator for Entries<'a> {
 }
 
 /// An iterator over items or members that charges the budget, and ends early once it is exhausted.
-pub(super) struct Paid<I>(I);
+pub(super) struct Metered<I>(I);
 
-pub(super) fn items(list: Text<'_>) -> Paid<Items<'_>> {
-    Paid(list.items())
+pub(super) fn items(list: Text<'_>) -> Metered<Items<'_>> {
+    Metered(list.items())
 }
 
-pub(super) fn members(map: Text<'_>) -> Paid<Members<'_>> {
-    Paid(map.members())
+pub(super) fn members(map: Text<'_>) -> Metered<Members<'_>> {
+    Metered(map.members())
 }
 
-impl<'a> Iterator for Paid<Items<'a>> {
+impl<'a> Iterator for Metered<Items<'a>> {
     type Item = Text<'a>;
 
     fn next(&mut self) -> Option<Text<'a>> {
@@ -218,7 +218,7 @@ impl<'a> Iterator for Paid<Items<'a>> {
     }
 }
 
-impl<'a> Iterator for Paid<Members<'a>> {
+impl<'a> Iterator for Metered<Members<'a>> {
     type Item = (Text<'a>, Text<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {

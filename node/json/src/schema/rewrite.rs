@@ -15,7 +15,7 @@ use crate::text::{Edits, Text};
 use crate::{digits, markers};
 
 /// Maximum number of members in a map with duplicate keys.
-const REPEATING_MEMBERS_MAX: usize = 10_000;
+const DEDUPLICATED_MEMBERS_MAX: usize = 10_000;
 /// Markers may grow the arguments by this much, plus a quarter of their size.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
@@ -70,7 +70,7 @@ impl Tidy {
         let state = RandomState::new();
         let mut last = HashMap::new();
         if !are_distinct(members(map).map(|(key, _)| state.hash_one(key.name()))) {
-            if members(map).count() > REPEATING_MEMBERS_MAX {
+            if members(map).count() > DEDUPLICATED_MEMBERS_MAX {
                 return Err(named("the call", "has a key twice".to_owned()));
             }
             last.extend(
@@ -100,7 +100,7 @@ impl Tidy {
 impl Checker {
     /// Repairs common mistakes by language models, where the schema would reject them. Returns `None` if nothing
     /// changed. The result may need another pass.
-    pub fn forgive(&self, arguments: Text<'_>) -> Option<String> {
+    pub fn repair_arguments(&self, arguments: Text<'_>) -> Option<String> {
         let mut edits = Edits::new(arguments);
         self.repair(self.root, arguments, true, &mut edits);
         edits.finish()

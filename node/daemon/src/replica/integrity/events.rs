@@ -31,7 +31,7 @@ pub(super) struct Damage {
 
 /// The progress of the scrubber, which checks a batch of events per round and pauses after each full pass.
 #[derive(Debug, Default)]
-pub(super) struct EventChecks {
+pub(super) struct Scrubber {
     check: EventCheck,
     /// When the last full pass finished.
     completed: Option<Instant>,
@@ -40,7 +40,7 @@ pub(super) struct EventChecks {
     unsaved_rounds: u32,
 }
 
-impl EventChecks {
+impl Scrubber {
     /// Resumes the scrub of a previous process. Starts over if the saved position can't be read.
     pub(super) fn resume(data_dir: &Path) -> Self {
         let file = data_dir.join("checked.json");
@@ -79,7 +79,7 @@ impl EventChecks {
 /// Checks the next batch of events against their hashes. Returns any damage that fetching a segment can't repair.
 pub(super) async fn check_stored_events(
     replica: &Replica,
-    checks: &mut EventChecks,
+    checks: &mut Scrubber,
 ) -> Option<Damage> {
     let mut running = std::mem::take(checks);
     let result = replica.read_blocking(move |state| {
@@ -203,7 +203,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         create_sessions(&state, 300);
-        let mut checks = EventChecks::resume(dir.path());
+        let mut checks = Scrubber::resume(dir.path());
         let start = Instant::now();
         for round in 0..700 {
             let now = start + Duration::from_secs(5 * round);
@@ -221,13 +221,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         create_sessions(&state, 300);
-        let mut checks = EventChecks::resume(dir.path());
+        let mut checks = Scrubber::resume(dir.path());
         for _ in 0..280 {
             checks.run(&state, 1, Instant::now()).unwrap();
         }
-        let mut checks = EventChecks::resume(dir.path());
+        let mut checks = Scrubber::resume(dir.path());
         assert_eq!(checks.check.next_position(), 257);
         checks.run(&state, ROUND_BYTES, Instant::now()).unwrap();
-        assert_eq!(EventChecks::resume(dir.path()).check.next_position(), 1);
+        assert_eq!(Scrubber::resume(dir.path()).check.next_position(), 1);
     }
 }

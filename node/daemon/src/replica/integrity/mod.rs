@@ -14,7 +14,7 @@ use snakepit_raft::{CopyClient, TreeHead, Trust};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::events::{Damage, EventChecks, check_stored_events, repair};
+use self::events::{Damage, Scrubber, check_stored_events, repair};
 pub use self::heal_record::HealRecord;
 use self::verdict::{Verdict, majority_verdict};
 use crate::failure::Failure;
@@ -113,7 +113,7 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     let replica = &*replica;
     let interval = Duration::from_millis(replica.settings.audit.compare_interval_ms);
     let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
-    let mut checks = EventChecks::resume(&replica.settings.node.data_dir);
+    let mut checks = Scrubber::resume(&replica.settings.node.data_dir);
     let mut damage: Option<Damage> = None;
     // Export zeros, so that monitoring can tell a healthy node from a missing metric.
     metrics::gauge!("snakepit_log_differs").set(0.0);

@@ -1,13 +1,24 @@
-"""Iterates over a stream until the current job is asked to stop."""
+"""Waits for a stream, a result or a context manager until the current job is asked to stop."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import contextvars
+import functools
 import inspect
 import threading
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterable, Iterator
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+)
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from queue import SimpleQueue
 from typing import Any, TypeVar, overload
 
@@ -17,30 +28,166 @@ T = TypeVar("T")
 
 
 @overload
-def until_stopped(stream: AsyncIterable[T] | Awaitable[AsyncIterable[T]], /) -> AsyncIterator[T]: ...
+def until_stopped(  # type: ignore[overload-overlap]
+    stream: AsyncIterable[T] | Awaitable[AsyncIterable[T]], /
+) -> AsyncIterator[T]: ...
 @overload
 def until_stopped(stream: Iterable[T], /) -> Iterator[T]: ...
+@overload
+def until_stopped(stream: Awaitable[T], /) -> Awaitable[T | None]: ...
+@overload
+def until_stopped(stream: AbstractAsyncContextManager[T], /) -> AbstractAsyncContextManager[T]: ...
+@overload
+def until_stopped(stream: AbstractContextManager[T], /) -> AbstractContextManager[T]: ...
+@overload
+def until_stopped(stream: Callable[[], T], /) -> T | None: ...
 def until_stopped(stream: Any, /) -> Any:
-    """Iterate over a stream until it ends or `Job.stop` is called for the current job, and then close it.
+    """Wait for a stream, a result or a context manager, until `Job.stop` is called for the current job.
 
-    A stop ends the loop without an exception, even while it is waiting for an item, so the tool carries on
-    and commits as usual. Outside a job, this just iterates.
+    A stop ends the wait without an exception, so the tool carries on and commits as usual. Outside a job,
+    nothing is interrupted.
 
-    Use `async for` with an async iterable, or with an awaitable that returns one, such as a model request
-    that you haven't awaited yet. In a job, a sync iterable is read on a separate thread.
+    - `for` or `async for` over an iterable: a stop ends the loop. The stream is closed either way.
+      `async for` also takes an awaitable that returns one, such as a request that you haven't awaited yet.
+    - `await` with any awaitable: a stop cancels it, and the result is None.
+    - `with` or `async with` and a context manager: a stop ends loops over its value and that value's
+      streams. If it interrupts the entry or a method of the value, the rest of the block is skipped.
+    - A function without arguments is called: after a stop, the result is None.
+
+    In a job, sync code runs on a separate thread, which a stop abandons.
     """
+    is_async = isinstance(stream, AsyncIterable | AbstractAsyncContextManager) or inspect.isawaitable(stream)
+    if is_async and isinstance(stream, Iterable | AbstractContextManager):
+        # Some libraries have one class for both kinds of code.
+        is_async = asyncio._get_running_loop() is not None
     call = current.get()
     request = None if call is None else call.stop_request
-    is_async = isinstance(stream, AsyncIterable) or inspect.isawaitable(stream)
-    if is_async and isinstance(stream, Iterable):
-        # Some libraries have one class for both kinds of loops.
-        is_async = asyncio._get_running_loop() is not None
-    if is_async:
+    if is_async and isinstance(stream, AsyncIterable):
         return _read_async(stream, request or StopRequest())
+    if is_async and inspect.isawaitable(stream):
+        return _Pending(stream, request or StopRequest())
+    if is_async and not isinstance(stream, Iterable):
+        return _enter_async(stream)
+    if not isinstance(stream, Iterable):
+        if isinstance(stream, AbstractContextManager):
+            return _enter(stream)
+        if callable(stream):
+            return _call(stream, None)
     return _read(stream) if request is None else _read_on_thread(stream, request)
 
 
-async def _read_async(stream: Any, request: StopRequest) -> AsyncIterator[Any]:
+class _Pending(AsyncGenerator[Any, None]):
+    """An awaitable. Only its use tells whether the caller wants its result, or the items of that."""
+
+    def __init__(self, awaitable: Any, request: StopRequest) -> None:
+        self._awaitable = awaitable
+        self._items = _read_async(awaitable, request)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return _wait(self._awaitable, None).__await__()
+
+    def __aiter__(self) -> AsyncIterator[Any]:
+        return self._items
+
+    def asend(self, value: None) -> Any:
+        return self._items.asend(value)
+
+    def athrow(self, *error: Any) -> Any:
+        return self._items.athrow(*error)
+
+    def aclose(self) -> Any:
+        return self._items.aclose()
+
+
+async def _wait(awaitable: Awaitable[Any], default: object) -> Any:
+    async def once() -> AsyncIterator[Any]:
+        yield await awaitable
+
+    results = [result async for result in until_stopped(once())]
+    # After an earlier stop, nothing has awaited it.
+    if inspect.iscoroutine(awaitable):
+        awaitable.close()
+    elif asyncio.isfuture(awaitable):
+        awaitable.cancel()
+    return results[0] if results else default
+
+
+def _call(function: Callable[[], Any], default: object) -> Any:
+    results = list(until_stopped(function() for _ in range(1)))
+    return results[0] if results else default
+
+
+class _Stopped(BaseException):
+    """Leaves the block of a context manager. The class also stands for the result that a stop prevented."""
+
+
+@contextlib.asynccontextmanager
+async def _enter_async(manager: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
+    async def inside() -> AsyncIterator[Any]:
+        async with manager as value:
+            yield value
+
+    entered: Any = until_stopped(inside())
+    async with contextlib.aclosing(entered):
+        with contextlib.suppress(_Stopped):
+            yield _Entered(await anext(entered, _Stopped), is_async=True)
+            await anext(entered, None)
+
+
+@contextlib.contextmanager
+def _enter(manager: AbstractContextManager[Any]) -> Iterator[Any]:
+    def inside() -> Iterator[Any]:
+        with manager as value:
+            yield value
+
+    entered: Any = until_stopped(inside())
+    with contextlib.closing(entered), contextlib.suppress(_Stopped):
+        yield _Entered(next(entered, _Stopped), is_async=False)
+        next(entered, None)
+
+
+class _Entered:
+    """A proxy for the value of a context manager, whose waits a stop interrupts.
+
+    Cancelling the whole block would be simpler. But if the block yields, that could hit its consumer instead.
+    """
+
+    def __init__(self, value: Any, *, is_async: bool) -> None:
+        self.__value = value
+        self.__is_async = is_async
+
+    def __iter__(self) -> Any:
+        return until_stopped(iter(_or_leave(self.__value)))
+
+    def __aiter__(self) -> Any:
+        return until_stopped(aiter(_or_leave(self.__value)))
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(_or_leave(self.__value), name)
+
+        def method(*positional: Any, **named: Any) -> Any:
+            call = functools.partial(member, *positional, **named)
+            return _interruptible(call() if self.__is_async else _or_leave(_call(call, _Stopped)))
+
+        return method if inspect.ismethod(member) else _interruptible(member)
+
+
+def _interruptible(value: Any) -> Any:
+    async def wait() -> Any:
+        return _or_leave(await _wait(value, _Stopped))
+
+    if inspect.isawaitable(value):
+        return wait()
+    return until_stopped(value) if isinstance(value, Iterator | AsyncIterator) else value
+
+
+def _or_leave(value: Any) -> Any:
+    if value is _Stopped:
+        raise _Stopped
+    return value
+
+
+async def _read_async(stream: Any, request: StopRequest) -> AsyncGenerator[Any, None]:
     loop = asyncio.get_running_loop()
     items: Any = None
     # The task that is waiting for an item, and the one that a stop has cancelled. `asyncio.timeout` does the

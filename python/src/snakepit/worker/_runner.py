@@ -8,7 +8,7 @@ import functools
 import inspect
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, Final, TypeVar
 
 from snakepit._client._sent_values import Sent
@@ -176,7 +176,7 @@ class Runner:
         """The final value of a call. Awaits awaitables, and sends the items of generators."""
         if type(value) in _PLAIN_TYPES and not invocation.call.stream:
             return value
-        if inspect.isawaitable(value):
+        if _must_await(value):
             value = self._tools.run(_await(value))
         if invocation.job is not None and _jobs.is_other_iterator(value):
             self._tools.run(_discard(value))
@@ -270,7 +270,7 @@ class Runner:
                 await self._run_hook_async(getattr(instance, "cleanup", None))
 
     async def _resolve_async(self, invocation: Invocation, value: Any) -> Any:
-        if inspect.isawaitable(value):
+        if _must_await(value):
             value = await value
         if invocation.job is not None and _jobs.is_other_iterator(value):
             await _discard(value)
@@ -471,6 +471,11 @@ def _explain_stream(entry: Entry) -> str:
 async def _call(function: Callable[..., T], /, *arguments: Any) -> T:
     """Like `asyncio.to_thread`, but on this thread."""
     return function(*arguments)
+
+
+def _must_await(value: object) -> bool:
+    """What `until_stopped` makes of a request can be awaited too, but a tool returns it for its items."""
+    return inspect.isawaitable(value) and not isinstance(value, AsyncGenerator)
 
 
 async def _await(value: Any) -> Any:

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from snakepit._local._cluster import LocalCluster, Node
     from snakepit._local._script import run_as_script
     from snakepit._offers.service import AsyncService, Service, serve, serve_async
-    from snakepit._tools._durable import CurrentJob, RetryLater, current_job, durable
+    from snakepit._tools._durable import CurrentJob, RetryLater, current_job, durable, set_result
     from snakepit._tools._tool import tool
     from snakepit._tools._until_stopped import until_stopped
     from snakepit._values._change import Cause, Update, Version
@@ -130,6 +130,7 @@ __all__ = [
     "run_as_script",
     "serve",
     "serve_async",
+    "set_result",
     "step",
     "tool",
     "until_stopped",
@@ -167,7 +168,7 @@ _NAMES = {
     "_local._cluster": ["LocalCluster", "Node"],
     "_local._script": ["run_as_script"],
     "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
-    "_tools._durable": ["CurrentJob", "RetryLater", "current_job", "durable"],
+    "_tools._durable": ["CurrentJob", "RetryLater", "current_job", "durable", "set_result"],
     "_tools._tool": ["tool"],
     "_tools._until_stopped": ["until_stopped"],
     "_values._change": ["Cause", "Update", "Version"],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -72,9 +73,23 @@ class Running(Protocol):
         """Record printed text."""
         ...
 
+    def set_result(self, value: object) -> None:
+        """Record the result of a generator."""
+        ...
+
     def before_request(self) -> None:
         """Note a request that is not one of the call's transaction. Raises Conflict if it must run again."""
         ...
+
+
+# The warnings so far. `setdefault` picks one of several threads.
+_warned: Final[dict[str, object]] = {}
+
+
+def warn_once(message: str) -> None:
+    """Log a warning about a tool's code. It must not quote values, which may be sealed."""
+    if len(_warned) < 1024 and _warned.setdefault(message, mine := object()) is mine:
+        logging.getLogger("snakepit.worker").warning("%s", message)
 
 
 # Set once this process has begun a job.

@@ -20,6 +20,7 @@ from snakepit import (
     until_stopped,
 )
 from tests.jobs.outside import Outside
+from tests.support.waiting import wait_until
 
 
 def provider_accepts(outside: str) -> bool:
@@ -179,3 +180,24 @@ async def essay(outside: str) -> str:
     if (text := await whole_answer(outside)) != "ab":
         raise ValueError(text)
     return text
+
+
+@step
+async def story(outside: str) -> AsyncIterator[Reply]:
+    reply = ask.__wrapped__(outside, "story")  # type: ignore[attr-defined]
+    await asyncio.sleep(0.2)
+    for _ in range(5000):
+        yield reply
+
+
+@durable
+async def narrate(outside: str) -> int:
+    async def count() -> int:
+        return len([token async for token in story(outside)])
+
+    async def search() -> None:
+        if current_job().attempt == 1:
+            await asyncio.to_thread(wait_until, Path(outside, "paid").exists)
+            raise RetryLater(0)
+
+    return (await asyncio.gather(count(), search()))[0]

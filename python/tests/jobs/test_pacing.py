@@ -171,6 +171,12 @@ def test_steps_survive_a_failed_transaction(
     assert paid(outside.path) == ["a", "b"] * 2
 
 
+def test_a_long_stream_is_stored_while_its_attempt_fails(client: Client, outside: Outside) -> None:
+    session = client.create_session("sealed:narrate", subject="narrator")
+    assert session.submit("narrate", outside=outside.path).result() == 5000
+    assert paid(outside.path) == ["story"]
+
+
 def test_steps_survive_a_crash_in_a_job_without_a_session(client: Client, outside: Outside) -> None:
     assert client.submit("crash_once", outside=outside.path).result() == "secret answer to a"
     assert paid(outside.path) == ["a"]

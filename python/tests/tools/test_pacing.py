@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import pickle
-import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from pathlib import Path
@@ -15,7 +13,7 @@ import numpy as np
 import pytest
 
 from snakepit import RetryLater, current_job, durable, errors, step, testing
-from snakepit.worker import _steps
+from snakepit._running import _warned
 from tests.jobs import pacing_tools
 
 
@@ -78,11 +76,8 @@ def test_a_first_run_gives_the_value_of_a_replay() -> None:
 
 
 def test_mistakes_with_steps_are_explained() -> None:
-    def items() -> Iterator[int]:
-        yield 1
-
     def wrong(value: Any) -> int:
-        return "text"  # type: ignore[return-value]
+        return object()  # type: ignore[return-value]
 
     class Model:
         def ask(self) -> int:
@@ -96,7 +91,6 @@ def test_mistakes_with_steps_are_explained() -> None:
         (lambda: step(model.ask), "is a method"),
         (lambda: step(lambda: 1), "has no name"),
         (lambda: step("name"), "not a function"),  # type: ignore[call-overload]
-        (lambda: step(items), "is a generator"),
         (lambda: step(wrong)(object()), "argument value of the step"),
         (lambda: step(wrong)(1), "the result of the step"),
         (lambda: step(lambda items: items.append(1), name="grow")([]), "changed while it ran"),
@@ -140,10 +134,8 @@ def test_a_step_that_changes_its_arguments_fails_the_job_and_stores_nothing() ->
             job.retry()
 
 
-def test_a_step_in_a_thread_without_the_job_warns_once(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_steps, "_warning", threading.Lock())
+def test_a_step_in_a_thread_without_the_job_warns_once(caplog: pytest.LogCaptureFixture) -> None:
+    _warned.clear()
     same = step(lambda value: value, name="same")
 
     def run() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from numbers import Integral, Real
@@ -76,6 +76,7 @@ class Draft:
         "_written",
         "is_sent",
         "may_submit",
+        "on_write",
     )
 
     def __init__(
@@ -91,6 +92,8 @@ class Draft:
         self.is_sent = False
         # A node that does not know jobs would commit the changes of an atomic tool without them.
         self.may_submit = True
+        # Called for each change and each submitted job.
+        self.on_write: Callable[[], None] | None = None
         # Created when a list or a map is handed out.
         self._copies: _lost_changes.Copies | None = None
 
@@ -279,6 +282,8 @@ class Draft:
         change.at = _place()
         change.deleted |= self._written.get(name, _NOTHING).deleted
         self._written[name] = change
+        if self.on_write is not None:
+            self.on_write()
         if self._copies is not None:
             self._copies.forget(name)
 
@@ -298,6 +303,8 @@ class Draft:
                 f"{tool} was not submitted, because the transaction has ended", hint=_WAIT_FOR_THREADS
             )
         self._submits.append(job)
+        if self.on_write is not None:
+            self.on_write()
         return jobs.Address(scope, job.name)
 
     @property

@@ -65,9 +65,8 @@ class Worker:
         start, attempts = time.monotonic(), Attempts()
         while True:
             attempts.begin()
-            invocation = self._invocation(request, call_id)
+            invocation = self._invocation(request, call_id, job)
             if job is not None:
-                invocation.call.job.CopyFrom(job)
                 self._attempt, invocation.stop_request = invocation, stop
                 self._node.begin_run(invocation)
             try:
@@ -146,7 +145,9 @@ class Worker:
                 result.error.no_retry = isinstance(error, errors.Invalid)
         return result
 
-    def _invocation(self, request: pb.ExecuteToolRequest, call_id: str) -> Invocation:
+    def _invocation(
+        self, request: pb.ExecuteToolRequest, call_id: str, job: JobAttempt | None = None
+    ) -> Invocation:
         specs = (spec for spec in self.specs if spec.name == request.tool_name)
         declared = {parameter.name for spec in specs for parameter in spec.parameters}
         optional = {name: value for name, value in request.parameters_if_declared.items() if name in declared}
@@ -162,6 +163,7 @@ class Worker:
             nested_arrays=request.nested_arrays,
             atomic=bool(request.session_id),
             may_submit=True,
+            job=job,
         )
         return Invocation(call, self._host.find(request.tool_name), time.monotonic())
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar, overload
 
 from snakepit._running import StopRequest, current
+from snakepit._tools._callables import is_stream
 from snakepit._tools._tool import F, ToolMetadata, attach, describe, metadata_of, refuse_second_mark
 from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Invalid, Refused
@@ -32,6 +33,13 @@ class DurableMetadata(ToolMetadata):
     rate: tuple[int, int] = (0, 0)
 
 
+@dataclass(frozen=True, slots=True)
+class StreamMetadata(DurableMetadata):
+    """The arguments of `durable` with an idle timeout, which earlier pickles lack too."""
+
+    idle_timeout_ms: int = 0
+
+
 @overload
 def durable(function: F, /) -> F: ...
 @overload
@@ -44,6 +52,7 @@ def durable(
     retries: int = 0,
     retry_delay_s: float | None = None,
     timeout_s: float | None = None,
+    idle_timeout_s: float | None = None,
     idempotent: bool = False,
     name: str = "",
     supports_streaming: bool | None = None,
@@ -63,6 +72,7 @@ def durable(
     retries: int = 0,
     retry_delay_s: float | None = None,
     timeout_s: float | None = None,
+    idle_timeout_s: float | None = None,
     idempotent: bool = False,
     name: str = "",
     supports_streaming: bool | None = None,
@@ -78,6 +88,8 @@ def durable(
     - `rate`: the cluster-wide limit for runs of the function, including retries, such as ``"600/m"``. The
       units are `s`, `m` and `h`. Runs are spread evenly over that time.
     - `retries`, `retry_delay_s`, `timeout_s`, `idempotent`: defaults for the `JobOptions` of the same names.
+    - `idle_timeout_s`: fail an attempt of a generator with `TimeoutError` if it yields nothing for this long.
+      Unlike `timeout_s`, it doesn't limit a long answer. A sync generator then runs on a separate thread.
 
     To fail the job without further retries, raise an exception with the attribute ``retry = False``. To
     override the delay before the next retry, give the exception a `retry_after_s` attribute. To wait without
@@ -94,6 +106,8 @@ def durable(
         "retry_delay_ms": None if retry_delay_s is None else to_ms("retry_delay_s", retry_delay_s),
         "timeout_ms": 0 if timeout_s is None else to_ms("timeout_s", timeout_s, above_zero=True),
     }
+    if idle_timeout_s is not None:
+        rules["idle_timeout_ms"] = to_ms("idle_timeout_s", idle_timeout_s, above_zero=True)
     is_bare = not isinstance(description, str) and description is not None
 
     def mark(function: F) -> F:
@@ -110,7 +124,11 @@ def durable(
         if metadata_of(getattr(function, "__func__", function)) is not None:
             refuse_second_mark(plain.name)
         shared = {field.name: getattr(plain, field.name) for field in fields(plain)}
-        return attach(function, DurableMetadata(**shared, **rules))
+        if idle_timeout_s is None:
+            return attach(function, DurableMetadata(**shared, **rules))
+        if not plain.supports_streaming and not is_stream(function):
+            raise Invalid(f"{plain.name} has idle_timeout_s, but is no generator", hint="use timeout_s")
+        return attach(function, StreamMetadata(**shared, **rules))
 
     return mark(description) if is_bare else mark
 
@@ -194,3 +212,13 @@ def current_job(default: Any = _NO_DEFAULT) -> Any:
         "there is no job, because this is an ordinary call",
         hint="submit the tool, mark it with @durable, or use current_job(default=None)",
     )
+
+
+def set_result(value: object) -> None:
+    """Set the result of the current generator tool, which an async generator can't do with `return`.
+
+    Without it, a job's result is its last item. The last value that you set counts. Outside a tool, this does
+    nothing.
+    """
+    if (call := current.get()) is not None:
+        call.set_result(value)

@@ -8,18 +8,10 @@ import contextvars
 import functools
 import inspect
 import threading
-from collections.abc import (
-    AsyncGenerator,
-    AsyncIterable,
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Generator,
-    Iterable,
-    Iterator,
-)
+from collections import abc
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, overload
 
 from snakepit._running import StopRequest, current
@@ -68,22 +60,19 @@ def until_stopped(stream: Any, /) -> Any:
         return _Pending(stream, request or StopRequest())
     if is_async and not isinstance(stream, Iterable):
         return _enter_async(stream)
-    if not isinstance(stream, Iterable):
-        if isinstance(stream, AbstractContextManager):
-            return _enter(stream)
-        if callable(stream):
-            return _call(stream, None)
-    return _read(stream) if request is None else _read_on_thread(stream, request)
+    if isinstance(stream, Iterable) or not (callable(stream) or isinstance(stream, AbstractContextManager)):
+        return _read(stream) if request is None else read_on_thread(stream, request)
+    return _enter(stream) if isinstance(stream, AbstractContextManager) else _call(stream, None)
 
 
-class _Pending(AsyncGenerator[Any, None]):
+class _Pending(abc.AsyncGenerator[Any, None]):
     """An awaitable. Only its use tells whether the caller wants its result, or the items of that."""
 
     def __init__(self, awaitable: Any, request: StopRequest) -> None:
         self._awaitable = awaitable
         self._items = _read_async(awaitable, request)
 
-    def __await__(self) -> Generator[Any, None, Any]:
+    def __await__(self) -> abc.Generator[Any, None, Any]:
         return _wait(self._awaitable, None).__await__()
 
     def __aiter__(self) -> AsyncIterator[Any]:
@@ -187,7 +176,7 @@ def _or_leave(value: Any) -> Any:
     return value
 
 
-async def _read_async(stream: Any, request: StopRequest) -> AsyncGenerator[Any, None]:
+async def _read_async(stream: Any, request: StopRequest) -> abc.AsyncGenerator[Any, None]:
     loop = asyncio.get_running_loop()
     items: Any = None
     # The task that is waiting for an item, and the one that a stop has cancelled. `asyncio.timeout` does the
@@ -236,22 +225,29 @@ async def _read_async(stream: Any, request: StopRequest) -> AsyncGenerator[Any, 
         request.listeners.remove(listener)
         request.cuts += request.is_set
         for part in (stream,) if items is stream else (items, stream):
-            # A stream that fails to close must not cost the job its result.
-            with contextlib.suppress(Exception):
-                closing = part.aclose() if hasattr(part, "aclose") else part.close()
-                if inspect.isawaitable(closing):
-                    await closing
+            await close_async(part)
+
+
+async def close_async(stream: Any) -> None:
+    """Close an async stream. If that fails, it must not cost the job its result."""
+    with contextlib.suppress(Exception):
+        closing = stream.aclose() if hasattr(stream, "aclose") else stream.close()
+        if inspect.isawaitable(closing):
+            await closing
 
 
 def _read(stream: Iterable[T]) -> Iterator[T]:
     try:
         yield from stream
     finally:
-        _close(stream)
+        close(stream)
 
 
-def _read_on_thread(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
-    """Nothing can interrupt a blocking read, so another thread does it, one item at a time."""
+def read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float | None = None) -> Iterator[T]:
+    """Nothing can interrupt a blocking read, so another thread does it, one item at a time.
+
+    An item that takes longer than `timeout_s` sets the request.
+    """
     items = _read(stream)
     wanted: SimpleQueue[bool] = SimpleQueue()
     # None stands for the stop.
@@ -263,7 +259,7 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
                 received.put((next(items),))
         except BaseException as error:
             received.put(error)
-        _close(items)
+        close(items)
 
     def listener() -> None:
         received.put(None)
@@ -276,7 +272,10 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
         while not request.is_set:
             result = None
             wanted.put(True)
-            result = received.get()
+            try:
+                result = received.get(timeout=timeout_s)
+            except Empty:
+                request.set()
             if isinstance(result, tuple):
                 yield result[0]
             elif isinstance(result, BaseException) and not isinstance(result, StopIteration):
@@ -289,12 +288,12 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
         wanted.put(False)
         if result is None:
             # The reader may be blocked. Closing its connection can end that, but can also block.
-            threading.Thread(target=_close, args=(stream,), daemon=True).start()
+            threading.Thread(target=close, args=(stream,), daemon=True).start()
         else:
             reader.join()
 
 
-def _close(stream: Any) -> None:
-    # It may have no such method, or be a generator that is running on another thread.
+def close(stream: Any) -> None:
+    """Close a stream. It may have no such method, or be a generator that is running on another thread."""
     with contextlib.suppress(Exception):
         stream.close()

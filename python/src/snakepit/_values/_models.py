@@ -94,10 +94,28 @@ def with_text(encode: Callable[[Any], T], value: Any) -> T:
 
 
 def python_form(model: Any) -> Any:
-    """The result of `model_dump`."""
+    """The result of `model_dump`, or the fields that a provider's SDK would send."""
+    if _is_api_model(model.__class__):
+        return _api_form(model)
     dumped, kind = model.model_dump(), model.__class__
     has_text = _as_text.get() and "encoded" in traits(kind)
     return _with_leaves(kind, dumped, model, lambda leaf: leaf) if has_text else dumped
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_api_model(kind: type) -> bool:
+    return any(base.__module__.partition(".")[0] in ("openai", "anthropic") for base in kind.__mro__)
+
+
+def _api_form(model: Any) -> dict[str, Any]:
+    """Providers reject nulls for fields that they never sent, so their SDKs leave these out of requests."""
+    sent = model.model_fields_set.difference(getattr(model, "__api_exclude__", ()))
+    form = {
+        field.alias or name: item
+        for name, field in type(model).model_fields.items()
+        if (item := getattr(model, name, None)) is not None or name in sent or field.is_required()
+    }
+    return form | (model.model_extra or {})
 
 
 def json_form(kind: Any, model: Any, fallback: Callable[[Any], Any]) -> Any:

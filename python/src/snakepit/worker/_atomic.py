@@ -29,6 +29,8 @@ def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
         transaction = Transaction._of(session._sender, Draft(session._scope, None, invocation.sent))
     invocation.draft = transaction.draft
     invocation.draft.may_submit = invocation.call.may_submit
+    if invocation.job is not None:
+        invocation.draft.on_write = invocation.steps.note_write
     return transaction
 
 

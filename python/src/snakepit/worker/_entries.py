@@ -14,7 +14,7 @@ from snakepit._client._transaction import TRANSACTIONS
 from snakepit._proto.snakepit_bridge_pb2 import ToolSpec
 from snakepit._tools._callables import is_async, is_stream, places_of
 from snakepit._tools._conversion import Reader
-from snakepit._tools._durable import DurableMetadata
+from snakepit._tools._durable import DurableMetadata, StreamMetadata
 from snakepit._tools._false_options import warnings_for
 from snakepit._tools._readers import parameter_readers
 from snakepit._tools._results import Results
@@ -66,6 +66,7 @@ class Entry:
     is_durable: bool = False
     is_serial: bool = False
     has_rate: bool = False
+    idle_timeout_s: float | None = None
     # Has the readers for typed calls.
     parameters: Parameters | None = None
     signature: Signature | None = None
@@ -223,6 +224,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         is_durable=isinstance(metadata, DurableMetadata),
         is_serial=isinstance(metadata, DurableMetadata) and metadata.serial,
         has_rate=isinstance(metadata, DurableMetadata) and metadata.rate[0] > 0,
+        idle_timeout_s=metadata.idle_timeout_ms / 1000 if isinstance(metadata, StreamMetadata) else None,
         parameters=Parameters(signature, typed=results.typed),
         signature=signature,
         results=results,

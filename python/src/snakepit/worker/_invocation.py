@@ -18,6 +18,7 @@ from snakepit.telemetry import Sink
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._entries import Entry
 from snakepit.worker._output import CallOutput
+from snakepit.worker._step_runs import StepRuns
 from snakepit.worker._tool_loop import ToolLoop
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ class Invocation:
         "requested_stop",
         "sent",
         "sequence",
+        "stated_result",
+        "steps",
         "stop_reason",
         "stop_request",
         "task",
@@ -90,6 +93,10 @@ class Invocation:
         self.requested_stop: tuple[str, str] | None = None
         # Set by `Job.stop`. Unlike the reasons above, it keeps the result.
         self.stop_request = StopRequest() if call.HasField("job") else None
+        if self.stop_request is not None:
+            self.steps = StepRuns()
+        # The value from `set_result`, if there is one.
+        self.stated_result: tuple[object, ...] = ()
         # The id of the thread that runs it; 0 before and after that.
         self.thread = 0
         # Its exception, until that is logged.
@@ -156,6 +163,12 @@ class Invocation:
             sent.is_void = sent.has_requested = True
             if self.draft is not None:
                 self.draft.before_request()
+
+    def set_result(self, value: object) -> None:
+        """Record the result of a generator."""
+        self.stated_result = (value,)
+        if self.job is not None:
+            self.steps.note_write()
 
     def write(self, stream: Stream, text: str) -> None:
         """Store and log printed text. Can be called from any thread."""

@@ -13,8 +13,9 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._proto.worker_v1_pb2 import Progress, Result
-from snakepit._running import PACING_SINCE
+from snakepit._running import PACING_SINCE, StopRequest, warn_once
 from snakepit._tools._durable import RetryLater
+from snakepit._tools._until_stopped import read_on_thread
 from snakepit._values import _chunks, _encoding
 from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
@@ -44,7 +45,13 @@ def require_job(invocation: Invocation) -> None:
             f"the tool {call.tool} did not run, because this run would not count towards its rate limit",
             hint="submit it, after upgrading all nodes of the cluster",
         )
-    if call.HasField("job") or (call.stream and not invocation.entry.is_serial):
+    if call.HasField("job"):
+        return
+    if call.stream and not invocation.entry.is_serial:
+        warn_once(
+            f"the stream of the durable tool {call.tool} is no job, so it has no retries or stored steps, "
+            "and ends with its caller; hint: submit the tool and read job.stream(), or make it serial"
+        )
         return
     if call.stream:
         raise Refused(f"the serial tool {call.tool} cannot be a stream", hint="call or submit it")
@@ -68,6 +75,28 @@ def keep_result(items: Iterator[Any], results: list[Any]) -> Iterator[Any]:
         results.append(result)
 
 
+def with_idle_timeout(items: Iterator[Any], invocation: Invocation) -> Generator[Any, None, Any]:
+    """The same items and result. A generator that stays silent for too long is abandoned on its thread."""
+    results: list[Any] = []
+    silence = StopRequest()
+    yield from read_on_thread(keep_result(items, results), silence, invocation.entry.idle_timeout_s)
+    if silence.is_set:
+        raise _idle_error(invocation)
+    return results[0] if results else None
+
+
+def _idle_error(invocation: Invocation) -> TimeoutError:
+    invocation.has_timed_out = True
+    return TimeoutError(f"the job has yielded nothing for {invocation.entry.idle_timeout_s:g} s")
+
+
+async def finish_steps(invocation: Invocation) -> None:
+    """Wait for the steps of a failed attempt. Once its result is sent, the node would refuse theirs."""
+    await invocation.steps.finish(
+        lambda: invocation.stop_reason or invocation.requested_stop or invocation.has_timed_out
+    )
+
+
 def iterator_error(value: object) -> Invalid:
     """The error for such a result. The job would keep only its last item."""
     error = Invalid(
@@ -79,7 +108,7 @@ def iterator_error(value: object) -> Invalid:
 
 
 class Items:
-    """Runs the generator of a job to its end. Its result is what it returns, or else its last item.
+    """Runs the generator of a job to its end. Its result is what it returns or sets, or else its last item.
 
     If an atomic generator yields only strings, their concatenation takes the place of the last one.
     """
@@ -114,21 +143,31 @@ class Items:
 
     async def run_async(self, items: AsyncIterator[Any]) -> Any:
         """The same for an async generator."""
+        idle_s = self._invocation.entry.idle_timeout_s
         try:
-            async for item in items:
-                if self._must_stop(items):
-                    if not self._invocation.entry.is_async:
-                        return None
-                    # A generator that never awaits gives its cancellation no chance to arrive. It must arrive
-                    # now, and not during the generator's cleanup.
-                    await asyncio.sleep(0)
-                    raise asyncio.CancelledError
-                self._show(item)
+            async with asyncio.timeout(idle_s) as silence:
+                async for item in items:
+                    if self._must_stop(items):
+                        if not self._invocation.entry.is_async:
+                            return None
+                        # A generator that never awaits gives its cancellation no chance to arrive. It must
+                        # arrive now, and not during the generator's cleanup.
+                        await asyncio.sleep(0)
+                        raise asyncio.CancelledError
+                    self._show(item)
+                    if idle_s is not None and not silence.expired():
+                        silence.reschedule(asyncio.get_running_loop().time() + idle_s)
+        except TimeoutError as error:
+            if silence.expired():
+                raise _idle_error(self._invocation) from error.__cause__
+            raise
         finally:
             self._outbox.end_progress(self._invocation.sequence)
         return self._result()
 
     def _result(self) -> Encoded | None:
+        if self._invocation.stated_result:
+            return None
         results = self._invocation.entry.results
         types = () if results is None else results.item.choices
         # Without any item, only the annotation can tell.

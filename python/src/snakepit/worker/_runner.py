@@ -167,6 +167,10 @@ class Runner:
                 self._run_hook(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
             return self._resolve(invocation, self._call(invocation, instance, context))
+        except Exception:
+            if invocation.job is not None and invocation.steps.running:
+                self._tools.run(_jobs.finish_steps(invocation))
+            raise
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
@@ -192,6 +196,8 @@ class Runner:
     def _stream(self, invocation: Invocation, items: Iterator[Any]) -> Any:
         """Send a generator's items as the node has room. The result is the generator's return value."""
         if invocation.job is not None:
+            if invocation.entry.idle_timeout_s is not None:
+                items = _jobs.with_idle_timeout(items, invocation)
             try:
                 return _jobs.Items(
                     invocation, self._outbox, self._interface.encoder(invocation, item=True)
@@ -264,6 +270,10 @@ class Runner:
                 await self._run_hook_async(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
             return await self._resolve_async(invocation, self._call(invocation, instance, context))
+        except Exception:
+            if invocation.job is not None:
+                await _jobs.finish_steps(invocation)
+            raise
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
@@ -353,6 +363,8 @@ class Runner:
         _trace_context.make_current(invocation.call)
 
     def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
+        if value is None and invocation.stated_result:
+            value = invocation.stated_result[0]
         encode: Callable[[Any], Any] = (
             tuple if type(value) is _jobs.Encoded else self._interface.encoder(invocation)
         )

@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import functools
-import hashlib
 import inspect
-import json
-import logging
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
 
 from snakepit._client._scope import CLUSTER_SCOPE, Call
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._running import current, runs_jobs
-from snakepit._tools import _ambiguity, _results
+from snakepit._running import current, runs_jobs, warn_once
 from snakepit._tools._callables import BOUND
-from snakepit._tools._conversion import Reader
-from snakepit._tools._readers import strict_reader
-from snakepit._tools._types import Signature
+from snakepit._tools._until_stopped import close, close_async
 from snakepit._transport import _methods
-from snakepit._values import _encoding, _tool_values
-from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
+from snakepit.worker._step_runs import StepRuns
+from snakepit.worker._step_values import ASYNC_STREAM, STREAM, StepValues, final, pack
 
 if TYPE_CHECKING:
     from snakepit.worker._invocation import Invocation
@@ -30,178 +26,230 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 NAME_BYTES_MAX = 256
-# Whoever acquires it logs the only warning about a thread without its job.
-_warning = threading.Lock()
+_END: Final = object()
 
 
 @overload
-def step(function: F, /, *, name: str = "") -> F: ...
+def step(function: F, /, *, name: str = "", each_call: bool | None = None) -> F: ...
 @overload
-def step(*, name: str = "") -> Callable[[F], F]: ...
-def step(function: Any = None, /, *, name: str = "") -> Any:
-    """Store the results of a sync or async function in the current job, so that later attempts skip it.
+def step(*, name: str = "", each_call: bool | None = None) -> Callable[[F], F]: ...
+def step(function: Any = None, /, *, name: str = "", each_call: bool | None = None) -> Any:
+    """Store the results of a function or generator in the current job, so that later attempts replay them.
 
     A result is keyed by the function's arguments and by `name`, which defaults to the function's module and
     qualified name. An object can't be part of the key, so a method must be bound and have a name, as in
-    ``step(gpt.ask, name="gpt")``. Exceptions are not stored, and neither is a result if the tool has
-    noticed a stop meanwhile. The function must not change its arguments. Outside a job, it always runs.
+    ``step(gpt.ask, name="gpt")``. The function must not change its arguments. Outside a job, it always runs.
 
-    The result is encoded like that of a tool and converted to the function's return type, also on the first
-    run, so every attempt sees the same value. Without an annotation, you get plain lists and dicts.
+    With ``each_call=True``, a repeated call with equal arguments runs too, and has its own result. With
+    False, it gets the first call's result. The default is like False, but logs a warning when that happens.
+
+    A replay returns an equal value, including the objects of model SDKs, dataclasses and pydantic models. If
+    you omit `each_call`, the result is converted to the function's return type where possible, even on the
+    first run. Without an annotation, you then get plain lists and dicts.
+
+    The items of a generator, or of a stream that the function returns, are passed on as they come, and stored
+    after the last one. Nothing is stored if the function raises an exception, changes the tool's transaction,
+    or if the tool has noticed a stop meanwhile.
     """
     if function is None:
-        return functools.partial(step, name=name)
-    stored = _Step(function, name)
+        return functools.partial(step, name=name, each_call=each_call)
+    new_call = functools.partial(_Call, _Step(function, name, each_call))
 
-    @functools.wraps(function)
     def run(*positional: Any, **named: Any) -> Any:
-        call, digest = stored.job_call(), stored.digest(positional, named)
-        if call is None:
-            return stored.read(stored.encode(function(*positional, **named), digest, positional, named))
-        send = call.callbacks.session(call)._sender.send
-        if (result := send(_get(digest))) is None:
-            cuts = _cuts(call)
-            result = stored.encode(function(*positional, **named), digest, positional, named)
-            try:
-                if cuts == _cuts(call) and send(stored.put(digest, result)):
-                    result = send(_get(digest)) or result
-            except Invalid as error:
-                raise _final(error) from None
-        return stored.read(result)
+        return new_call(positional, named).run()
 
-    @functools.wraps(function)
+    def run_generator(*positional: Any, **named: Any) -> Generator[Any, None, Any]:
+        return (yield from new_call(positional, named).run())
+
     async def run_async(*positional: Any, **named: Any) -> Any:
-        call, digest = stored.job_call(), stored.digest(positional, named)
-        if call is None:
-            value = await function(*positional, **named)
-            return stored.read(stored.encode(value, digest, positional, named))
-        send = call.callbacks.async_session(call)._sender.send
-        if (result := await send(_get(digest))) is None:
-            cuts = _cuts(call)
-            result = stored.encode(await function(*positional, **named), digest, positional, named)
-            try:
-                if cuts == _cuts(call) and await send(stored.put(digest, result)):
-                    result = await send(_get(digest)) or result
-            except Invalid as error:
-                raise _final(error) from None
-        return stored.read(result)
+        return await new_call(positional, named).run_async()
+
+    async def run_async_generator(*positional: Any, **named: Any) -> AsyncIterator[Any]:
+        async with contextlib.aclosing(await new_call(positional, named).run_async()) as items:
+            async for item in items:
+                yield item
 
     # SDKs often wrap their async methods in sync decorators.
-    is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
-    return run_async if is_async else run
+    wrap, plain = functools.wraps(function), inspect.unwrap(function)
+    if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(plain):
+        return wrap(run_async)
+    if inspect.isasyncgenfunction(plain):
+        return wrap(run_async_generator)
+    return wrap(run_generator if inspect.isgeneratorfunction(plain) else run)
 
 
 class _Step:
-    """Converts the arguments and results of one function. Its errors would recur, so they fail the job."""
+    """A function that can be a step, with its options."""
 
-    def __init__(self, function: Callable[..., Any], name: str) -> None:
+    def __init__(self, function: Callable[..., Any], name: str, each_call: bool | None) -> None:
         if not callable(function):
             raise Invalid(f"step got {function!r}, not a function", hint='write @step or @step(name="…")')
         own_name = getattr(function, "__qualname__", "<lambda>")
         if not name and own_name.endswith("<lambda>"):
             raise Invalid(f"the step {function!r} has no name", hint='use step(function, name="…")')
-        self._function = function
-        self._name = name or f"{function.__module__}.{own_name}"
-        if len(self._name.encode()) > NAME_BYTES_MAX:
+        self.function, self.each_call = function, each_call
+        self.name = name or f"{function.__module__}.{own_name}"
+        if len(self.name.encode()) > NAME_BYTES_MAX:
             raise Invalid(
                 f"the name of a step has at most {NAME_BYTES_MAX} bytes", hint="pass a shorter name"
             )
-        plain = inspect.unwrap(function)
-        if inspect.isgeneratorfunction(plain) or inspect.isasyncgenfunction(plain):
-            raise Invalid(f"the step {self._name} is a generator", hint="return its items as a list")
-        self._parameters = inspect.signature(function)
-        if next(iter(self._parameters.parameters), "") in BOUND or (inspect.ismethod(function) and not name):
+        first = next(iter(inspect.signature(function).parameters), "")
+        if first in BOUND or (inspect.ismethod(function) and not name):
             raise Invalid(
-                f"the step {self._name} is a method, so different objects would share its results",
+                f"the step {self.name} is a method, so different objects would share its results",
                 hint='use a function, or name the step of each object: step(gpt.ask, name="gpt")',
             )
+        self.values = StepValues(function, self.name, converts=each_call is None)
 
-    @functools.cached_property
-    def _reader(self) -> Reader:
-        """Created late, because annotations may name classes that are defined after the function."""
-        parsed = _results.awaited(Signature(self._function).result)
-        _ambiguity.refuse(parsed)
-        return strict_reader(parsed)
 
-    def job_call(self) -> Invocation | None:
-        """The running call, if it is a job."""
-        call = current.get()
-        in_thread = call is None and threading.current_thread() is not threading.main_thread()
-        if in_thread and runs_jobs.is_set() and _warning.acquire(blocking=False):
-            logging.getLogger("snakepit.worker").warning(
-                "the step %s stores no result, because its thread has no job; hint: in a job, run it with "
-                "asyncio.to_thread, or with executor.submit(contextvars.copy_context().run, function, ...)",
-                self._name,
+class _Call:
+    """One call of a step. Outside a job, it converts and checks the same, but sends no requests."""
+
+    def __init__(self, step: _Step, positional: tuple[Any, ...], named: dict[str, Any]) -> None:
+        self._step, self._values = step, step.values
+        self._positional, self._named = positional, named
+        self._digest = self._values.digest(positional, named)
+        self._job = _job_call(step.name)
+        self._runs = StepRuns() if self._job is None else self._job.steps
+        self._run = self._runs.begin(self._digest, each_call=bool(step.each_call))
+        self._cuts = self._count_cuts()
+
+    def run(self) -> Any:
+        with self._runs.inside(self._run):
+            if (stored := self._send(self._get())) is not None:
+                return self._replay(stored)
+            value = self._step.function(*self._positional, **self._named)
+            if isinstance(value, Iterator | AsyncIterator):
+                return self._record(value) if isinstance(value, Iterator) else self._record_async(value)
+            result, value = self._values.encode(value)
+            if self._send(self._put(result)):
+                return self._replay(self._send(self._get()) or result)
+            return value
+
+    async def run_async(self) -> Any:
+        job = self._job
+        if job is None or asyncio.current_task() is job.task:
+            return await self._run_async()
+        # It may be one of several in a task group, which cancels all of them when one fails.
+        task = asyncio.create_task(self._run_async())
+        # Otherwise asyncio could log the exception, which may quote a sealed session.
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            is_stopped = job.stop_reason or (job.stop_request and job.stop_request.is_set)
+            if (self._run.saw_failure and not is_stopped) or not task.cancel():
+                raise
+        return await task
+
+    async def _run_async(self) -> Any:
+        with self._runs.inside(self._run):
+            if (stored := await self._send_async(self._get())) is not None:
+                return self._replay(stored)
+            value = self._step.function(*self._positional, **self._named)
+            value = await value if inspect.isawaitable(value) else value
+            if isinstance(value, Iterator | AsyncIterator):
+                return self._record_async(value) if isinstance(value, AsyncIterator) else self._record(value)
+            result, value = self._values.encode(value)
+            if await self._send_async(self._put(result)):
+                return self._replay(await self._send_async(self._get()) or result)
+            return value
+
+    def _record(self, items: Iterator[Any]) -> Generator[Any, None, Any]:
+        snapshots: list[bytes] = []
+        try:
+            while True:
+                with self._runs.inside(self._run):
+                    try:
+                        item = next(items)
+                    except StopIteration as end:
+                        self._send(self._put(self._stream(STREAM, snapshots, end.value)))
+                        return end.value
+                    snapshots.append(self._values.snapshot(item))
+                yield item
+        finally:
+            close(items)
+
+    async def _record_async(self, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+        snapshots: list[bytes] = []
+        try:
+            while True:
+                with self._runs.inside(self._run):
+                    if (item := await anext(items, _END)) is _END:
+                        await self._send_async(self._put(self._stream(ASYNC_STREAM, snapshots, None)))
+                        return
+                    snapshots.append(self._values.snapshot(item))
+                yield item
+        finally:
+            await close_async(items)
+
+    def _stream(self, kind: str, items: list[bytes], returned: object) -> pb.StepResult:
+        return pack(kind, b"[[%s],%s]" % (b",".join(items), self._values.snapshot(returned)))
+
+    def _replay(self, stored: pb.StepResult) -> Any:
+        if self._run.is_repeat and self._step.each_call is None:
+            warn_once(
+                f"the step {self._step.name} did not run again, because an earlier call had equal "
+                "arguments; hint: pass each_call=True to run every call, or each_call=False to reuse results"
             )
-        return None if call is None or call.job is None else cast("Invocation", call)
+        value, kind = self._values.read(stored), stored.value.type_url
+        return _items(*value) if kind == STREAM else _async_items(value[0]) if kind == ASYNC_STREAM else value
 
-    def digest(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """The key of a call. Arguments may come by position, name or default, and maps in any order."""
-        parts = {}
-        try:
-            # A return type that cannot be read must fail before the function has cost anything.
-            _ = self._reader
-            bound = self._parameters.bind(*positional, **named)
-            bound.apply_defaults()
-            for name, value in bound.arguments.items():
-                try:
-                    text = _encoding.encode_json(value, name=f"argument {name} of the step {self._name}")
-                    parts[name] = json.loads(text)
-                except Invalid:
-                    # A default such as a client or a sentinel is left out, like a global.
-                    if value is not self._parameters.parameters[name].default:
-                        raise
-        except MisfitError as error:
-            raise self._misfit(error) from None
-        except Invalid as error:
-            raise _final(error) from None
-        return hashlib.sha256(json.dumps([self._name, parts], sort_keys=True).encode()).digest()
+    def _get(self) -> Call[pb.StepResult | None]:
+        request = pb.GetStepRequest(digest=self._run.key)
+        return CLUSTER_SCOPE.call(
+            _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
+        )
 
-    def encode(
-        self, value: Any, digest: bytes, positional: tuple[Any, ...], named: dict[str, Any]
-    ) -> pb.StepResult:
-        """A result that can be stored, and read again. `digest` is the key from before the function ran."""
-        if self.digest(positional, named) != digest:
-            message = f"an argument of the step {self._name} changed while it ran, which a replay would skip"
-            raise _final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
-        try:
-            name = f"the result of the step {self._name}"
-            encoded, payload = _tool_values.encode(value, name=name, hook=_encoding.mark_array)
-        except Invalid as error:
-            raise _final(error) from None
-        result = pb.StepResult(value=encoded, binary_value=payload or b"")
-        self.read(result)
-        return result
-
-    def read(self, result: pb.StepResult) -> Any:
-        """The value that the caller gets."""
-        try:
-            return self._reader(_tool_values.decode(result.value, result.binary_value or None))
-        except MisfitError as error:
-            raise self._misfit(error) from None
-
-    def put(self, digest: bytes, result: pb.StepResult) -> Call[bool]:
-        """Store a result. Returns whether a concurrent call has stored its own first."""
-        request = pb.PutStepRequest(digest=digest, step=self._name, result=result)
+    def _put(self, result: pb.StepResult) -> Call[bool] | None:
+        """Store a result, if a replay can stand for this run. Returns whether a concurrent call was first."""
+        name = self._step.name
+        if self._values.digest(self._positional, self._named) != self._digest:
+            message = f"an argument of the step {name} changed while it ran, which a replay would skip"
+            raise final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
+        if self._run.has_written:
+            warn_once(
+                f"the step {name} changes its tool's transaction, so it is not stored and runs in every "
+                "attempt; hint: move side effects that must not be repeated into a step of their own"
+            )
+        if self._run.has_written or self._count_cuts() != self._cuts:
+            return None
+        request = pb.PutStepRequest(digest=self._run.key, step=name, result=result)
         return CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda response: response.existed)
 
-    def _misfit(self, error: MisfitError) -> Invalid:
-        message = error.as_invalid(f"the result of the step {self._name}").message
-        return _final(Invalid(message, hint="correct its return type; if that has changed, rename the step"))
+    def _send(self, request: Call[Any] | None) -> Any:
+        if self._job is None or request is None:
+            return None
+        with self._values.final_errors():
+            return self._job.callbacks.session(self._job)._sender.send(request)
+
+    async def _send_async(self, request: Call[Any] | None) -> Any:
+        if self._job is None or request is None:
+            return None
+        with self._values.final_errors():
+            return await self._job.callbacks.async_session(self._job)._sender.send(request)
+
+    def _count_cuts(self) -> int:
+        """If this grows during a step, a stop may have cut its result short."""
+        return 0 if self._job is None or self._job.stop_request is None else self._job.stop_request.cuts
 
 
-def _get(digest: bytes) -> Call[pb.StepResult | None]:
-    request = pb.GetStepRequest(digest=digest)
-    return CLUSTER_SCOPE.call(
-        _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
-    )
+def _items(items: list[Any], returned: object) -> Generator[Any, None, Any]:
+    yield from items
+    return returned
 
 
-def _cuts(call: Invocation) -> int:
-    """If this grows during a step, a stop may have cut its result short."""
-    return 0 if call.stop_request is None else call.stop_request.cuts
+async def _async_items(items: list[Any]) -> AsyncGenerator[Any, None]:
+    for item in items:
+        yield item
 
 
-def _final(error: Invalid) -> Invalid:
-    vars(error)["retry"] = False
-    return error
+def _job_call(name: str) -> Invocation | None:
+    """The running call, if it is a job."""
+    call = current.get()
+    if call is None and runs_jobs.is_set() and threading.current_thread() is not threading.main_thread():
+        warn_once(
+            f"the step {name} stores no result, because its thread has no job; hint: in a job, run it with "
+            "asyncio.to_thread, or with executor.submit(contextvars.copy_context().run, function, ...)"
+        )
+    return None if call is None or call.job is None else cast("Invocation", call)

@@ -1,0 +1,94 @@
+"""The step calls of one attempt: their keys, which are running, and which have changed the transaction."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import itertools
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final
+
+from snakepit._running import current
+from snakepit.errors import Refused
+
+# How long a failed attempt waits for its running steps.
+_WAIT_MAX_S: Final = 300
+_POLL_S: Final = 0.01
+
+
+@dataclass(eq=False, slots=True)
+class StepRun:
+    """One call of a step. `parent` is the step that has made it."""
+
+    key: bytes
+    parent: StepRun | None
+    is_repeat: bool = False
+    has_written: bool = False
+    # Whether another step has raised meanwhile. A task group then cancels this one, but it should finish.
+    saw_failure: bool = False
+
+
+_innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
+
+
+class StepRuns:
+    """The state that the steps of an attempt share, across threads and tasks."""
+
+    def __init__(self) -> None:
+        self.running: set[StepRun] = set()
+        self._keys: set[bytes] = set()
+        self._lock = threading.Lock()
+        self._has_failed = False
+
+    def begin(self, digest: bytes, *, each_call: bool) -> StepRun:
+        """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
+        parent = _innermost.get()
+        if self._has_failed and parent is None:
+            raise Refused("the step did not run, because its attempt has already failed")
+        if each_call and parent is not None:
+            # A replay of the parent skips this call, which must not renumber the calls outside it.
+            digest = hashlib.sha256(parent.key + digest).digest()
+        with self._lock:
+            run, numbers = StepRun(digest, parent, is_repeat=digest in self._keys), itertools.count(2)
+            while each_call and run.key in self._keys:
+                run.key = hashlib.sha256(b"%s%d" % (digest, next(numbers))).digest()
+            self._keys.add(run.key)
+        return run
+
+    @contextlib.contextmanager
+    def inside(self, run: StepRun) -> Iterator[None]:
+        """Run code of a step. A generator is inside only while it computes an item."""
+        token = _innermost.set(run)
+        self.running.add(run)
+        try:
+            yield
+        except BaseException as error:
+            # If the tool tries again, that call takes this one's place, and a later attempt replays it here.
+            self._keys.discard(run.key)
+            for other in self.running.copy():
+                other.saw_failure |= isinstance(error, Exception)
+            raise
+        finally:
+            self.running.discard(run)
+            _innermost.reset(token)
+
+    def note_write(self) -> None:
+        """Note a change that ends with the attempt. A replay of the step that makes it would lose it."""
+        # A thread without the job's context could belong to any step.
+        for run in self.running.copy() if current.get() is None else ():
+            run.has_written = True
+        writer = _innermost.get()
+        while writer is not None:
+            writer.has_written, writer = True, writer.parent
+
+    async def finish(self, is_over: Callable[[], object]) -> None:
+        """After a failure, let the running steps store their results, and start no others."""
+        self._has_failed, deadline = True, time.monotonic() + _WAIT_MAX_S
+        # Steps also run on other threads and loops, and an attempt can end without a cancellation.
+        while self.running and not is_over() and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)

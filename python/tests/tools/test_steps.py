@@ -1,0 +1,317 @@
+"""What later attempts replay and what they run again, and the results and timeouts of generators."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from snakepit import RetryLater, Transaction, current_job, durable, errors, set_result, step, testing
+from snakepit._running import _warned
+from snakepit._values import _encoding, _snapshots
+from snakepit._values._misfit import MisfitError
+from tests.support.waiting import WAIT_S
+
+
+@pytest.fixture(autouse=True)
+def _forget_warnings() -> None:
+    _warned.clear()
+
+
+def postpone_once() -> None:
+    if current_job().attempt == 1:
+        raise RetryLater(0)
+
+
+def result_of(tool: Callable[..., Any]) -> Any:
+    with testing.connect([tool]) as client:
+        return client.create_session("s").submit(tool.__name__).result()
+
+
+def counted(runs: list[str], **options: Any) -> Callable[[str], int]:
+    def use(name: str) -> int:
+        runs.append(name)
+        return len(runs)
+
+    return step(use, **options)
+
+
+@pytest.mark.parametrize(
+    ("each_call", "results", "warnings"), [(True, [1, 2, 3], 0), (False, [1, 2, 1], 0), (None, [1, 2, 1], 1)]
+)
+def test_a_repeated_call(
+    each_call: bool | None, results: list[int], warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    use = counted(runs := [], each_call=each_call)
+
+    def run() -> list[int]:
+        seen = [use(name) for name in ("secret", "fix", "secret")]
+        postpone_once()
+        return seen
+
+    assert (result_of(run), len(runs)) == (results, max(results))
+    assert caplog.text.count("each_call=True") == warnings
+    assert "secret" not in caplog.text
+
+
+def test_nested_and_failed_calls_do_not_renumber_the_others() -> None:
+    use, tries = counted(runs := [], each_call=True), []
+
+    @step(each_call=True)
+    def outer() -> int:
+        tries.append(1)
+        if len(tries) == 1:
+            raise ConnectionError
+        return use("x")
+
+    def run() -> list[int]:
+        try:
+            first = outer()
+        except ConnectionError:
+            first = outer()
+        postpone_once()
+        return [first, use("x")]
+
+    assert (result_of(run), len(tries), runs) == ([1, 2], 2, ["x", "x"])
+
+
+def test_a_generator_streams_live_and_is_replayed() -> None:
+    order: list[str] = []
+
+    @step
+    def tokens() -> Any:
+        for token in "ab":
+            order.append(token)
+            yield (token,)
+        return "done"
+
+    def run() -> Any:
+        returned = yield from (items := tokens())
+        order.append("end")
+        postpone_once()
+        return [returned, list(items)]
+
+    async def run_async() -> list[Any]:
+        seen = []
+        async for item in tokens_async():
+            seen.append(item)
+            order.append("seen")
+        postpone_once()
+        return [type(item).__name__ for item in seen]
+
+    @step
+    async def tokens_async() -> AsyncIterator[tuple[str]]:
+        for token in "ab":
+            order.append(token)
+            yield (token,)
+
+    assert (result_of(run), order) == (["done", []], ["a", "b", "end", "end"])
+    order.clear()
+    assert (result_of(run_async), order) == (["tuple"] * 2, ["a", "seen", "b", "seen", "seen", "seen"])
+
+
+def test_an_unfinished_generator_runs_again() -> None:
+    @step
+    def tokens() -> Iterator[int]:
+        yield current_job().attempt
+        postpone_once()
+        yield 0
+
+    def run() -> list[int]:
+        return list(tokens())
+
+    assert result_of(run) == [2, 0]
+
+
+@pytest.mark.parametrize("how", ["gather", "task group", "threads"])
+def test_running_steps_finish_when_their_attempt_fails(how: str) -> None:
+    sent: list[str] = []
+    sending, failed = threading.Event(), threading.Event()
+
+    def send_mail(to: str) -> None:
+        sending.set()
+        failed.wait(WAIT_S)
+        # Without the wait for running steps, the attempt ends meanwhile.
+        threading.Event().wait(0.05)
+        sent.append(to)
+
+    def search() -> None:
+        sending.wait(WAIT_S)
+        failed.set()
+        postpone_once()
+
+    @step
+    async def call(name: str) -> None:
+        await asyncio.to_thread(search) if name == "search" else await asyncio.to_thread(send_mail, name)
+
+    async def send_both() -> None:
+        await call("ann")
+        await call("bob")
+
+    async def run() -> None:
+        if how == "gather":
+            await asyncio.gather(send_both(), call("search"))
+            return
+        async with asyncio.TaskGroup() as group:
+            group.create_task(send_both())
+            group.create_task(call("search"))
+
+    def run_threads() -> None:
+        mail = threads.submit(copy_context().run, lambda: [step(send_mail)(to) for to in ("ann", "bob")])
+        search()
+        mail.result()
+
+    with ThreadPoolExecutor() as threads:
+        result_of(run_threads if how == "threads" else run)
+    assert sent == ["ann", "bob"]
+
+
+def test_a_timeout_still_cancels_a_step() -> None:
+    ended = []
+
+    @step
+    async def hang() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append(True)
+
+    async def run() -> list[bool]:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(hang(), 0.05)
+        return ended
+
+    assert result_of(run) == [True]
+
+
+@pytest.mark.parametrize("on_thread", [False, True])
+def test_a_step_that_writes_to_the_transaction_runs_again(
+    on_thread: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    pay = counted(runs := [])
+
+    def run(session: Transaction) -> list[str]:
+        def remember() -> None:
+            pay("once")
+            if on_thread:
+                threads.submit(session.append, "facts", "secret").result()
+            else:
+                session.append("facts", "secret")
+
+        step(step(remember), name="outer")()
+        postpone_once()
+        return session["facts"]
+
+    with ThreadPoolExecutor() as threads:
+        assert (result_of(run), runs) == (["secret"], ["once"])
+    assert "the step outer changes its tool's transaction" in caplog.text
+    assert "secret" not in caplog.text
+
+
+class Colour(enum.Enum):
+    RED = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Frozen:
+    value: Any
+
+
+@dataclass(slots=True)
+class Slotted:
+    value: Any
+
+
+_LEAVES = st.sampled_from(
+    [None, 1, 0.5, "x", b"x", Colour.RED, Decimal("0.10"), timedelta(1), datetime.fromtimestamp(0, UTC), {1}]
+)
+_KEYS = st.sampled_from(["a", 1, "__snakepit_class__", "__snakepit_bytes__", "state"])
+
+
+@settings(max_examples=50)
+@given(
+    st.recursive(
+        _LEAVES,
+        lambda inner: st.one_of(
+            st.lists(inner),
+            st.tuples(inner),
+            st.dictionaries(_KEYS, inner),
+            *map(inner.map, (Frozen, Slotted)),
+        ),
+        max_leaves=8,
+    )
+)
+def test_a_snapshot_restores_an_equal_value(value: Any) -> None:
+    text = _encoding.encode_json(_snapshots.take(value, set()))
+    assert _snapshots.restore(_encoding.decode_json(text)) == value
+
+
+@pytest.mark.parametrize("path", ["os:system", "subprocess:Popen", "this:s", "os:missing"])
+def test_a_snapshot_creates_only_data(path: str) -> None:
+    with pytest.raises(MisfitError, match=path):
+        _snapshots.restore({"__snakepit_class__": path, "state": "true"})
+
+
+def test_a_result_that_contradicts_its_annotation_is_kept() -> None:
+    def content() -> str:
+        return None  # type: ignore[return-value]
+
+    assert step(content)() is None
+    assert step(lambda: Frozen((1,)), name="exact", each_call=True)() == Frozen((1,))
+    assert step(lambda: Frozen((1,)), name="as before")() == {"value": [1]}
+
+
+def test_an_async_generator_sets_its_result(caplog: pytest.LogCaptureFixture) -> None:
+    @durable
+    async def answer() -> Any:
+        set_result({"text": "Hi"})
+        yield "Hi"
+
+    with testing.connect([answer]) as client:
+        assert client.call("answer").value == {"text": "Hi"}
+        assert not caplog.text
+        assert [list(client.stream("answer")) for _ in range(2)] == [["Hi"]] * 2
+    assert caplog.text.count("the stream of the durable tool answer is no job") == 1
+
+
+@pytest.mark.parametrize("name", ["speak", "speak_sync"])
+def test_an_idle_timeout_limits_only_the_silence(name: str) -> None:
+    released = threading.Event()
+
+    @durable(idle_timeout_s=0.5, retries=1, retry_delay_s=0)
+    async def speak() -> AsyncIterator[int]:
+        for number in range(12):
+            yield number
+            await asyncio.sleep(WAIT_S if current_job().attempt == 1 else 0.05)
+
+    @step
+    def model() -> Iterator[int]:
+        for number in range(12):
+            yield number
+            released.wait(WAIT_S if current_job().attempt == 1 else 0.05)
+
+    @durable(idle_timeout_s=0.5, retries=1, retry_delay_s=0)
+    def speak_sync() -> Iterator[int]:
+        yield from model()
+
+    with testing.connect([speak, speak_sync]) as client:
+        job = client.submit(name)
+        assert (job.result(), job.status().attempt) == (11, 2)
+    released.set()
+
+
+def test_an_idle_timeout_needs_a_generator() -> None:
+    with pytest.raises(errors.Invalid, match="no generator"):
+        durable(idle_timeout_s=1)(postpone_once)

@@ -10,7 +10,7 @@ else:
     from local_model import model
 
 
-@durable(serial=True, retries=3, timeout_s=120, rate="600/m")
+@durable(serial=True, retries=3, idle_timeout_s=120, rate="600/m")
 async def answer(session: AsyncTransaction, text: str):
     question, reply = {"role": "user", "content": text}, ""
     history = await session.last("chat", 20)

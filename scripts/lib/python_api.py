@@ -19,7 +19,9 @@ PAGE = Path(__file__).parents[2] / "docs/reference/python-api.md"
 SUBJECTS = {
     "Clients and calls": "connect Client CallOptions CallResult ToolStream ToolChunk StreamEvent ToolInfo",
     "Sessions and variables": "Session SessionInfo Transaction Variable Registered Versions Dependency",
-    "Jobs": "Job JobOptions JobStatus durable current_job CurrentJob RetryLater set_result step until_stopped",
+    "Jobs": (
+        "Job JobOptions JobStatus durable current_job CurrentJob RetryLater set_result step until_stopped"
+    ),
     "Locks": "Optimization Lock _client._ops.locks.Lease",
     "Changes and the log": "Version Cause Watch Update Log LogEvent",
     "Programs and exports": "Programs Program read_document write_document",

@@ -63,10 +63,12 @@ nav:
       - Stream, stop and watch jobs: docs/guides/streaming.md
       - Testing: docs/guides/testing.md
       - Build a web service: docs/guides/web-service.md
+      - Build an agent: docs/guides/agents.md
       - Agent frameworks: docs/guides/frameworks.md
       - HTTP API: docs/guides/http.md
       - MCP: docs/guides/mcp.md
-      - Example chat: python/examples/agent/README.md
+      - Example agent: python/examples/agent/README.md
+      - Example chat: python/examples/chat/README.md
       - External workers: docs/guides/offers.md
       - Web console: docs/guides/console.md
   - Operations:

@@ -143,6 +143,5 @@ def test_program_of_an_environment_that_is_not_activated(tmp_path: Path) -> None
 def test_hints_and_the_manual_name_the_packages_of_extras(extra: str) -> None:
     project = tomllib.loads((ROOT / "python/pyproject.toml").read_text())["project"]
     assert list(REQUIREMENTS[extra]) == project["optional-dependencies"][extra]
-    assert (
-        f"`pip install {shlex.join(REQUIREMENTS[extra])}`" in (ROOT / "docs/guides/frameworks.md").read_text()
-    )
+    guides = "".join((ROOT / f"docs/guides/{name}.md").read_text() for name in ("agents", "frameworks"))
+    assert f"`pip install {shlex.join(REQUIREMENTS[extra])}`" in guides

@@ -46,7 +46,12 @@ INTEGRATIONS = [
 
 
 def test_the_lock_pins_every_floor() -> None:
-    pins = dict(re.findall(r"^(\S+)==(\S+)", (packages.LOCKS / "lowest.txt").read_text(), re.MULTILINE))
+    pins, newest = (
+        dict(re.findall(r"^(\S+)==(\S+)", (packages.LOCKS / name).read_text(), re.MULTILINE))
+        for name in ("lowest.txt", "dev.txt")
+    )
+    # The floors of these are the versions that all other tests use.
+    pins |= {name: newest[name] for name in ("pydantic-ai-slim", "starlette")}
     required = [line for line in metadata.requires("snakepit-cluster") or () if ";" not in line]
     for requirement in map(Requirement, sum(REQUIREMENTS.values(), tuple(required))):
         [floor] = [each.version for each in requirement.specifier if each.operator == ">="]

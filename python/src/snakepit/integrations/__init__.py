@@ -1,4 +1,6 @@
-"""Storage backends that keep a framework's state in a cluster. See docs/guides/frameworks.md.
+"""Integrations with agent frameworks. Each module imports only its own framework.
 
-The modules are `fastmcp`, `google_adk`, `langgraph` and `openai_agents`. Each imports only its own framework.
+`fastmcp`, `google_adk`, `langgraph` and `openai_agents` keep a framework's state in a cluster; see
+docs/guides/frameworks.md. `pydantic_ai` and `ai_sdk` run an agent behind `useChat`;
+see docs/guides/agents.md.
 """

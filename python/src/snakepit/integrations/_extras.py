@@ -9,10 +9,12 @@ from typing import Final
 
 # The same as in pyproject.toml. Hints name these packages, because no index has this one with its extras.
 REQUIREMENTS: Final = {
+    "ai-sdk": ("starlette>=1.11.2,<2",),
     "fastmcp": ("fastmcp>=3,<5", "py-key-value-aio>=0.4.4,<1"),
     "google-adk": ("google-adk>=2,<3",),
     "langgraph": ("langgraph>=1.0.1,<2", "langgraph-checkpoint>=3,<5"),
     "openai-agents": ("openai-agents>=0.8,<1",),
+    "pydantic-ai": ("pydantic-ai-slim>=2.84,<3",),
 }
 
 

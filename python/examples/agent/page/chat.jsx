@@ -1,0 +1,100 @@
+import { useChat } from "@ai-sdk/react";
+import { DefaultChatTransport, generateId, getToolName, isToolUIPart } from "ai";
+import { lastAssistantMessageIsCompleteWithApprovalResponses } from "ai";
+import { createRoot } from "react-dom/client";
+
+const id = new URLSearchParams(location.search).get("chat") ?? generateId();
+history.replaceState(null, "", `?chat=${encodeURIComponent(id)}`);
+const url = `/api/chat/${encodeURIComponent(id)}`;
+
+function Chat({ saved }) {
+  const chat = useChat({
+    id,
+    messages: saved,
+    resume: true,
+    transport: new DefaultChatTransport({ api: "/api/chat/" }),
+    sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithApprovalResponses,
+  });
+  // The turn ends by itself once it has saved the answer so far. chat.stop() would only disconnect.
+  const stop = () => fetch(`${url}/stop`, { method: "POST" });
+
+  const isBusy = chat.status === "submitted" || chat.status === "streaming";
+  const last = chat.messages.at(-1);
+  const isApproval = last?.parts.some((part) => part.approval);
+
+  function send(event) {
+    event.preventDefault();
+    chat.sendMessage({ text: event.target.elements.text.value });
+    event.target.reset();
+  }
+
+  return (
+    <>
+      <header>
+        <h1>Support</h1>
+        <Login />
+        <a href="/">New chat</a>
+      </header>
+      <main tabIndex={0} aria-busy={isBusy}>
+        <div role="log" aria-label="Conversation">
+          {chat.messages.map((message) => (
+            <article key={message.id} className={message.role}>
+              {message.parts.map((part, index) => (
+                <Part key={index} part={part} isLast={message === last} answer={chat.addToolApprovalResponse} />
+              ))}
+            </article>
+          ))}
+          {chat.error && <p role="alert">{chat.error.message}</p>}
+          {/* An approval whose turn has failed is still pending in the saved history. */}
+          {chat.error && <button onClick={() => (isApproval ? location.reload() : chat.regenerate())}>Try again</button>}
+          {last && chat.status === "ready" && !isApproval && <button onClick={() => chat.regenerate()}>Regenerate</button>}
+        </div>
+      </main>
+      <footer>
+        <form onSubmit={send}>
+          <input name="text" aria-label="Message" placeholder="Please refund order A17" required autoFocus />
+          {isBusy && <button type="button" onClick={stop}>Stop</button>}
+          <button disabled={isBusy} hidden={isBusy}>Send</button>
+        </form>
+      </footer>
+    </>
+  );
+}
+
+const STATES = { "approval-requested": "needs approval", "output-denied": "denied" };
+
+function Part({ part, isLast, answer }) {
+  if (part.type === "text") return <p>{part.text}</p>;
+  if (!isToolUIPart(part)) return null;
+  // A later message denies a pending call.
+  const state = part.state === "approval-requested" && !isLast ? "output-denied" : part.state;
+  const result = STATES[state] ?? part.errorText ?? JSON.stringify(part.output) ?? "…";
+  return (
+    <>
+      <p className="tool">{`${getToolName(part)} ${JSON.stringify(part.input ?? {})} → ${result}`}</p>
+      {state === "approval-requested" && (
+        <div className="actions">
+          <button onClick={() => answer({ id: part.approval.id, approved: true })}>Approve</button>
+          <button onClick={() => answer({ id: part.approval.id, approved: false })}>Deny</button>
+        </div>
+      )}
+    </>
+  );
+}
+
+// Stands in for a real login.
+function Login() {
+  const user = document.cookie.match(/\buser=([^;]+)/)?.[1];
+  return (
+    <select aria-label="User" defaultValue={user} onChange={({ target }) => (document.cookie = `user=${target.value}`)}>
+      <option>customer</option>
+      <option>staff-eve</option>
+    </select>
+  );
+}
+
+const root = createRoot(document.querySelector("#app"));
+fetch(url)
+  .then((response) => response.json())
+  .then((saved) => root.render(<Chat saved={saved} />))
+  .catch(() => root.render(<p role="alert">The chat could not be loaded.</p>));

@@ -1,0 +1,67 @@
+"""The variable `chat`: a list of pydantic-ai's messages, in which each turn starts with a marked question."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, Literal
+
+from pydantic_ai import ModelMessage, ModelMessagesTypeAdapter, ModelRequest, ModelResponse, ToolReturnPart
+
+from snakepit._client._aio_session import AsyncSession
+from snakepit._client._transaction import AsyncTransaction
+
+VARIABLE: Final = "chat"
+# The key in a question's metadata that has its id in the page.
+QUESTION_ID: Final = "question_id"
+
+Stored = list[dict[str, Any]]
+
+
+def question_id(message: dict[str, Any]) -> str | None:
+    """The id of a stored message if it starts a turn."""
+    found: str | None = (message.get("metadata") or {}).get(QUESTION_ID)
+    return found if message["kind"] == "request" else None
+
+
+def recent(stored: Stored, count: int) -> Stored:
+    """The whole turns among the last `count` messages, and at least the last turn."""
+    starts = [index for index, message in enumerate(stored) if question_id(message) is not None]
+    if len(stored) <= count or not starts:
+        return stored
+    return stored[next((index for index in starts if index >= len(stored) - count), starts[-1]) :]
+
+
+async def read_recent(session: AsyncSession | AsyncTransaction, count: int) -> Stored:
+    """`recent` for a session, without reading all of a long history."""
+    wanted = count + 1
+    while len(stored := await session.last(VARIABLE, wanted)) == wanted and not any(map(question_id, stored)):
+        wanted *= 2
+    return recent(stored, count)
+
+
+def load(stored: Stored) -> list[ModelMessage]:
+    """Convert stored messages to objects."""
+    return ModelMessagesTypeAdapter.validate_python(stored)
+
+
+def dump(messages: list[ModelMessage]) -> Stored:
+    """Convert messages to what is stored."""
+    stored: Stored = ModelMessagesTypeAdapter.dump_python(messages, mode="json")
+    return stored
+
+
+def close_calls(
+    messages: Sequence[ModelMessage], outcome: Literal["denied", "interrupted"], text: str
+) -> list[ModelMessage]:
+    """A message with results for the last response's unanswered tool calls, if there are any.
+
+    Without it, they would look like requests for approval.
+    """
+    answered: set[str] = set()
+    for message in reversed(messages):
+        if isinstance(message, ModelResponse):
+            calls = [call for call in message.tool_calls if call.tool_call_id not in answered]
+            parts = [ToolReturnPart(it.tool_name, text, it.tool_call_id, outcome=outcome) for it in calls]
+            return [ModelRequest(parts)] if parts else []
+        answered.update(getattr(part, "tool_call_id", "") for part in message.parts)
+    return []

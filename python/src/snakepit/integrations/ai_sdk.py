@@ -1,0 +1,254 @@
+"""The backend for `useChat` of the AI SDK, version 7 or later. See docs/guides/agents.md."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import json
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from snakepit import errors
+from snakepit._client._aio_job import AsyncJob
+from snakepit._client._aio_session import AsyncSession
+from snakepit.integrations import _ui_stream
+from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._ui_stream import Answer, Chunk, Message
+
+with needs_extra("ai-sdk"):
+    from starlette.applications import Starlette
+    from starlette.exceptions import HTTPException
+    from starlette.requests import Request
+    from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
+    from starlette.routing import Route
+
+__all__ = ["chat_app"]
+
+_HEADERS: Final = {
+    "x-vercel-ai-ui-message-stream": "v1",
+    "cache-control": "no-store",
+    "x-accel-buffering": "no",
+}
+# Proxies close silent connections, for example while a turn waits for a rate limit.
+_KEEPALIVE_S: Final = 15
+_STATUSES: Final = {errors.Invalid: 400, errors.Denied: 403, errors.NotFound: 404, errors.Exhausted: 429}
+
+
+def chat_app(
+    tool: str,
+    conversation: Callable[[Request, str], Awaitable[AsyncSession]],
+    history: Callable[[AsyncSession], Awaitable[list[dict[str, Any]]]],
+) -> Starlette:
+    """An ASGI app with the routes that `useChat` needs. It keeps no state, so you can run several copies.
+
+    - `tool`: the name of a serial tool. It gets the argument `request`, the body that `useChat` has sent with
+      only the new message, and yields the AI SDK's chunks. A later attempt must repeat its finished steps.
+    - `conversation`: gets each HTTP request and the chat's id, and returns the chat's session. Check the
+      user's login and their right to this chat here, and raise an `HTTPException` to refuse.
+    - `history`: returns a session's saved messages. The answer to the question `ID` has the id `re-ID`.
+
+    The routes are `POST /`, `GET /ID`, `GET /ID/stream` and `POST /ID/stop`. The browser never gets the text
+    of an exception.
+    """
+    chat = _Chat(tool, conversation, history)
+    routes = [
+        Route("/", chat.send, methods=["POST"]),
+        Route("/{chat}", chat.messages),
+        Route("/{chat}/stream", chat.resume),
+        Route("/{chat}/stop", chat.stop, methods=["POST"]),
+    ]
+    return Starlette(routes=routes, exception_handlers={errors.SnakepitError: _refuse})
+
+
+@dataclass(frozen=True, slots=True)
+class _Turn:
+    """A job, and the question or the answered approvals that it was submitted with."""
+
+    job: AsyncJob[Any]
+    message: Message
+
+    @property
+    def is_question(self) -> bool:
+        return bool(self.message["role"] == "user")
+
+    @property
+    def answer_id(self) -> str:
+        return _ui_stream.answer_id(self.message["id"]) if self.is_question else str(self.message["id"])
+
+
+@dataclass(frozen=True, slots=True)
+class _Chat:
+    tool: str
+    conversation: Callable[[Request, str], Awaitable[AsyncSession]]
+    history: Callable[[AsyncSession], Awaitable[list[Message]]]
+
+    async def send(self, request: Request) -> Response:
+        body = await _read_body(request)
+        session = await self.conversation(request, body["id"])
+        return _respond(self._follow(session, _Turn(await self._submit(session, body), body["messages"][0])))
+
+    async def messages(self, request: Request) -> Response:
+        saved, turns = await self._state(await self.conversation(request, request.path_params["chat"]))
+        for turn in turns:
+            if turn.is_question:
+                # The stream fills in the empty answer.
+                saved += [turn.message, {"id": turn.answer_id, "role": "assistant", "parts": []}]
+        return JSONResponse(saved, headers={"cache-control": "no-store"})
+
+    async def resume(self, request: Request) -> Response:
+        session = await self.conversation(request, request.path_params["chat"])
+        saved, turns = await self._state(session)
+
+        async def chunks() -> AsyncGenerator[Chunk, None]:
+            # A turn may have ended since the page loaded the history. An answer that it has is just replaced.
+            for message in saved[-1:]:
+                if message["role"] == "assistant":
+                    yield {"type": "start", "messageId": message["id"]}
+                    for chunk in _ui_stream.chunks_of(message):
+                        yield chunk
+            for turn in turns:
+                async with contextlib.aclosing(self._follow(session, turn)) as answer:
+                    async for chunk in answer:
+                        yield chunk
+            if not turns:
+                yield {"type": "finish"}
+
+        return _respond(chunks()) if saved or turns else Response(status_code=204)
+
+    async def stop(self, request: Request) -> Response:
+        turns = await self._open_turns(await self.conversation(request, request.path_params["chat"]))
+        return JSONResponse(bool(turns) and await turns[0].job.stop())
+
+    async def _submit(self, session: AsyncSession, body: dict[str, Any]) -> AsyncJob[Any]:
+        """The job is named after the message, so a repeated request follows it instead of asking twice."""
+        [message] = body["messages"]
+        is_question = message["role"] == "user"
+        content = (
+            message["parts"]
+            if is_question
+            else [it.get("approval") for it in _ui_stream.approvals_in(message)]
+        )
+        key = json.dumps([self.tool, message["id"], content], sort_keys=True)
+        job, state = session.job(f"turn-{hashlib.sha256(key.encode()).hexdigest()[:32]}"), None
+        with contextlib.suppress(errors.NotFound):
+            state = (await job.status()).state
+        # This error means that a concurrent request for the same message was first.
+        with contextlib.suppress(errors.AlreadyExists):
+            if state in ("failed", "cancelled"):
+                # Unlike a new job, this keeps the finished steps.
+                await _retry(job)
+            elif state is None or (state == "succeeded" and is_question and _ui_stream.replaces_answer(body)):
+                await session.submit(
+                    self.tool, job_name=job.name, replace_job=state is not None, request=body
+                )
+        return job
+
+    async def _open_turns(self, session: AsyncSession) -> list[_Turn]:
+        jobs = [job async for job in session.jobs(state="open", tool=self.tool, arguments=True)]
+        jobs.sort(key=lambda job: job.position)
+        return [
+            _Turn(session.job(it.name), it.arguments["request"]["messages"][-1])
+            for it in jobs
+            if it.arguments
+        ]
+
+    async def _state(self, session: AsyncSession) -> tuple[list[Message], list[_Turn]]:
+        """The turns that are not saved yet, and the saved messages that they don't replace."""
+        turns = await self._open_turns(session)
+        while True:
+            saved = await self.history(session)
+            before, turns = turns, await self._open_turns(session)
+            # Otherwise a turn has begun or ended meanwhile, and may or may not be in the history.
+            if [turn.job.name for turn in before] == [turn.job.name for turn in turns]:
+                break
+        asked = {turn.message["id"] for turn in turns if turn.is_question}
+        end = next((index for index, message in enumerate(saved) if message["id"] in asked), len(saved))
+        return saved[:end], turns
+
+    async def _follow(self, session: AsyncSession, turn: _Turn) -> AsyncGenerator[Chunk, None]:
+        """The chunks of one answer, across all attempts of its job."""
+        answer, has_gap = Answer(), False
+        if turn.is_question:
+            yield {"type": "start", "messageId": turn.answer_id}
+        try:
+            async with turn.job.stream() as stream:
+                async for event in stream.events():
+                    has_gap = event.kind == "gap" or (has_gap and event.kind != "restart")
+                    if event.kind in ("item", "restart") and not has_gap:
+                        for chunk in answer.add(event.value) if event.kind == "item" else answer.restart():
+                            yield chunk
+            # After a stop, the stream may have shown more than was saved, such as half a tool call.
+            if has_gap or any(chunk["type"] == "abort" for chunk in answer.held):
+                earlier = 0 if turn.is_question else _ui_stream.count_steps(turn.message)
+                for message in await self.history(session):
+                    for chunk in answer.complete(message, earlier) if message["id"] == turn.answer_id else ():
+                        yield chunk
+            for chunk in answer.held:
+                yield chunk
+        except errors.JobCancelled:
+            yield {"type": "abort"}
+        except errors.SnakepitError as error:
+            kind = error.type if isinstance(error, errors.ToolError) else type(error).__name__
+            yield {"type": "error", "errorText": f"The turn failed ({kind})."}
+
+
+async def _retry(job: AsyncJob[Any]) -> None:
+    try:
+        await job.retry()
+    except errors.Refused:
+        if (await job.status()).state in ("failed", "cancelled"):
+            raise
+
+
+async def _read_body(request: Request) -> dict[str, Any]:
+    """The request of `useChat` with only its new message. Otherwise each turn would log the whole chat."""
+    # Other sites can post forms with the user's cookies, but not JSON.
+    if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
+        raise HTTPException(415, "The body must be application/json.")
+    with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError):
+        body = await request.json()
+        # An approval names its message, which need not be the last one.
+        named = [
+            it for it in body["messages"] if it["role"] == "assistant" and it["id"] == body.get("messageId")
+        ]
+        message = (named or body["messages"])[-1]
+        has_ids = all(isinstance(it["id"], str) and it["id"] for it in (body, message))
+        has_parts = isinstance(message["parts"], list) and all(
+            isinstance(it, dict) for it in message["parts"]
+        )
+        if has_ids and has_parts and message["role"] in ("user", "assistant"):
+            return {**body, "messages": [message]}
+    raise HTTPException(400, "The body must be a request of useChat, with an id and messages.")
+
+
+def _respond(chunks: AsyncGenerator[Chunk, None]) -> Response:
+    return StreamingResponse(_events(chunks), media_type="text/event-stream", headers=_HEADERS)
+
+
+async def _events(chunks: AsyncGenerator[Chunk, None]) -> AsyncIterator[str]:
+    """Server-sent events, with comments while there are no chunks."""
+    pending = asyncio.ensure_future(anext(chunks, None))
+    try:
+        while True:
+            if not (await asyncio.wait([pending], timeout=_KEEPALIVE_S))[0]:
+                yield ": keepalive\n\n"
+            elif (chunk := pending.result()) is None:
+                break
+            else:
+                pending = asyncio.ensure_future(anext(chunks, None))
+                yield f"data: {json.dumps(chunk)}\n\n"
+    finally:
+        # This closes the job's stream, if the browser has left.
+        pending.cancel()
+    yield "data: [DONE]\n\n"
+
+
+def _refuse(_request: Request, error: Exception) -> Response:
+    status = next((code for kind, code in _STATUSES.items() if isinstance(error, kind)), 503)
+    logging.getLogger("snakepit.integrations").warning(
+        "chat_app answers %d: %s", status, type(error).__name__
+    )
+    return PlainTextResponse(f"The request failed ({type(error).__name__}).", status)

@@ -1,0 +1,284 @@
+"""Durable pydantic-ai agents, and chat turns for the AI SDK's `useChat`. See docs/guides/agents.md."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NoReturn, TypeVar
+
+from snakepit._client._aio_session import AsyncSession
+from snakepit._client._transaction import AsyncTransaction
+from snakepit._tools._durable import RetryLater, current_job
+from snakepit._tools._until_stopped import close_async, until_stopped
+from snakepit._values import _snapshots
+from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid
+from snakepit.integrations._extras import needs_extra
+from snakepit.integrations._ui_stream import answer_id, approvals_in, replaces_answer
+from snakepit.worker._steps import step
+
+with needs_extra("pydantic-ai"):
+    import pydantic_ai as ai
+    from pydantic import ValidationError
+    from pydantic_ai.agent import AbstractAgent
+    from pydantic_ai.capabilities import AbstractCapability, WrapModelRequestHandler, WrapToolExecuteHandler
+    from pydantic_ai.exceptions import ModelQuotaExceededError, ToolFailed, ToolFailedError, ToolRetryError
+    from pydantic_ai.models import ModelRequestContext
+    from pydantic_ai.ui.vercel_ai import VercelAIAdapter
+    from pydantic_core import to_jsonable_python
+
+    from snakepit.integrations import _pydantic_ai_history as _history
+
+__all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
+
+E = TypeVar("E", bound=Exception)
+
+_SDK_VERSION: Final = 7
+# With these exceptions, a tool answers the model. So they are results, which a replay must repeat.
+_TOOL_ERRORS: Final = {"retry": ai.ModelRetry, "failed": ToolFailed}
+
+
+@dataclass
+class SnakepitSteps(AbstractCapability[Any]):
+    """A capability that makes each model request and each tool call of an agent a `step` of the current job.
+
+    Tokens stream live, and a later attempt replays the stored responses and results. A tool runs at least
+    once, and its `tool_call_id` is the same in every attempt, so use that as an idempotency key.
+
+    A provider's 429 becomes `RetryLater`. Other 4xx errors, except 408 and 409, and an exhausted quota fail
+    the job without retries. Outside a job, this capability does nothing.
+    """
+
+    async def wrap_model_request(
+        self,
+        ctx: ai.RunContext[Any],
+        *,
+        request_context: ModelRequestContext,
+        handler: WrapModelRequestHandler,
+    ) -> ai.ModelResponse:
+        """Run a model request as a step."""
+        if current_job(None) is None:
+            return await handler(request_context)
+
+        async def request(_position: object) -> Any:
+            return _history.dump([await handler(request_context)])
+
+        # The messages are no key: if one differed, the model would answer again, with new tool call ids.
+        # The ids of the previous calls keep concurrent runs with the same prompt apart.
+        previous = next((it for it in reversed(ctx.messages) if isinstance(it, ai.ModelResponse)), None)
+        calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
+        position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step, calls]
+        [response] = _history.load(await step(request, name="model", each_call=True)(position))
+        assert isinstance(response, ai.ModelResponse)  # noqa: S101
+        return response
+
+    async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:  # noqa: ARG002
+        """Tell the job whether and when to try again. The errors of streams bypass `wrap_model_request`."""
+        if isinstance(error, ai.ModelHTTPError) and current_job(None) is not None:
+            if error.status_code == 429 and not isinstance(error, ModelQuotaExceededError):
+                raise RetryLater((error.headers or {}).get("retry-after")) from error
+            vars(error)["retry"] = error.status_code in (408, 409) or error.status_code >= 500
+        raise error
+
+    async def wrap_tool_execute(
+        self,
+        ctx: ai.RunContext[Any],  # noqa: ARG002
+        *,
+        call: ai.ToolCallPart,
+        tool_def: ai.ToolDefinition,
+        args: dict[str, Any],
+        handler: WrapToolExecuteHandler,
+    ) -> Any:
+        """Run a tool call as a step."""
+        if current_job(None) is None:
+            return await handler(args)
+
+        raised: list[Exception] = []
+
+        async def execute(_call_id: str) -> Any:
+            try:
+                return ["returned", _storable(await handler(args))]
+            except (ai.ModelRetry, ToolFailed, ToolRetryError, ToolFailedError) as error:
+                raised.append(error)
+                is_retry = isinstance(error, ai.ModelRetry | ToolRetryError)
+                return [
+                    "retry" if is_retry else "failed",
+                    str(error if hasattr(error, "message") else error.__cause__),
+                ]
+
+        outcome, value = await step(execute, name=f"tool {tool_def.name}", each_call=True)(call.tool_call_id)
+        if outcome in _TOOL_ERRORS:
+            # pydantic-ai has counted the original as a retry already.
+            raise raised[0] if raised else _TOOL_ERRORS[outcome](value)
+        return value
+
+
+def _storable(result: Any) -> Any:
+    """A tool's result, or the JSON that the model gets for it if its class can't be restored."""
+    try:
+        _snapshots.restore(_snapshots.take(result, set()))
+    except MisfitError:
+        return to_jsonable_python(result)
+    return result
+
+
+async def chat_turn(
+    agent: AbstractAgent[Any, Any],
+    session: AsyncTransaction,
+    request: Mapping[str, Any],
+    *,
+    may_approve: bool = True,
+    last: int = 200,
+    **options: Any,
+) -> AsyncIterator[dict[str, Any]]:
+    """Run one turn of a chat, yield its AI SDK chunks, and add it to the session's variable `chat`.
+
+    Call it in a serial tool, with the `request` that `chat_app` submits. Its last message is a question, or
+    answers pending approvals. A question that is edited or regenerated replaces its turn and all later ones.
+    A stop saves the answer so far. The agent gets `SnakepitSteps` if it lacks them.
+
+    - `may_approve`: whether the caller may answer approvals. If not, trying to raises PermissionError.
+    - `last`: the agent sees the whole turns among this many stored messages, and at least one turn.
+    - `options`: passed on to the agent's run, such as `deps` or `usage_limits`.
+    """
+    message = request["messages"][-1]
+    is_question = message["role"] == "user"
+    if not is_question:
+        # Anything else in the message, such as a tool's arguments or result, comes from the stored history.
+        message = {"id": message["id"], "role": "assistant", "parts": approvals_in(message)}
+        if not message["parts"]:
+            raise _final(Invalid("the last message is neither a question nor the answer to an approval"))
+        if not may_approve:
+            raise _final(PermissionError(f"{session.caller} may not answer approvals"))
+    adapter = _adapter(agent, session.id, message)
+    if is_question and replaces_answer(request):
+        stored = await _rewind(session, message["id"], last)
+    else:
+        stored = await _history.read_recent(session, last)
+    history, added = _history.load(stored), []
+    if is_question:
+        added = _history.close_calls(history, "denied", "The user sent a new message instead of approving.")
+        history += added
+        added += _question(adapter, message["id"])
+
+    def save(result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:
+        added.extend(result.new_messages())
+        if isinstance(result, ai.RunCancelled):
+            added.extend(
+                _history.close_calls([*history, *added], "interrupted", "The user stopped this call.")
+            )
+        session.extend(_history.VARIABLE, _history.dump(added))
+
+    # Cancelling the adapter's stream instead would lose the partial answer.
+    stop = options.pop("cancellation_token", None) or ai.CancellationToken()
+    options |= {"cancellation_token": stop, "capabilities": _with_steps(agent, options.get("capabilities"))}
+    events = _Events(adapter.run_stream_native(message_history=history, **options))
+    chunks = adapter.transform_stream(events.read(), on_complete=save, on_cancel=save)
+    watcher = asyncio.create_task(_cancel_on_stop(stop))
+    try:
+        async for chunk in chunks:
+            if events.error is not None or chunk.type == "error":  # type: ignore[attr-defined]
+                raise events.error or RuntimeError(chunk.error_text)  # type: ignore[attr-defined]
+            # On a resumed stream, `start` would empty the message that an approval continues.
+            if chunk.type != "done" and (is_question or chunk.type != "start"):  # type: ignore[attr-defined]
+                yield json.loads(chunk.encode(_SDK_VERSION))
+    finally:
+        watcher.cancel()
+        await close_async(chunks)
+
+
+async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[str, Any]]:
+    """The history that `chat_turn` has saved, as messages for `useChat`. Pass this function to `chat_app`.
+
+    It has the whole turns among the `last` stored messages. As in a stream, each answer is one message.
+    """
+    turns: list[tuple[str, _history.Stored]] = []
+    for stored in await _history.read_recent(session, last):
+        if (question_id := _history.question_id(stored)) is not None:
+            turns.append((question_id, []))
+            del stored["metadata"][_history.QUESTION_ID]
+        if turns:
+            turns[-1][1].append(stored)
+    shown = []
+    for question_id, turn in turns:
+        dumped = VercelAIAdapter.dump_messages(_history.load(turn), sdk_version=_SDK_VERSION)
+        question, *rest = (it.model_dump(mode="json", by_alias=True, exclude_none=True) for it in dumped)
+        steps = ([{"type": "step-start"}, *it["parts"]] for it in rest if it["role"] == "assistant")
+        parts = [part for one in steps for part in one]
+        shown += [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts}]
+    return shown
+
+
+class _Events:
+    """The events of a run, and its exception. The adapter makes that a chunk, so the job would succeed."""
+
+    def __init__(self, events: AsyncIterator[Any]) -> None:
+        self._events = events
+        self.error: Exception | None = None
+
+    async def read(self) -> AsyncIterator[Any]:
+        try:
+            async for event in self._events:
+                yield event
+        except ai.RunCancelled:
+            raise
+        except (ai.UserError, ai.UsageLimitExceeded, ai.UnexpectedModelBehavior) as error:
+            # Another attempt would replay the same responses.
+            self.error = _final(error)
+            raise
+        except Exception as error:
+            self.error = error
+            raise
+        finally:
+            await close_async(self._events)
+
+
+def _adapter(agent: AbstractAgent[Any, Any], chat: str, message: dict[str, Any]) -> VercelAIAdapter[Any, Any]:
+    body = json.dumps({"id": chat, "trigger": "submit-message", "messages": [message]})
+    try:
+        run_input = VercelAIAdapter.build_run_input(body.encode())
+    except ValidationError as error:
+        raise _final(error) from None
+    options: dict[str, Any] = {
+        "manage_message_history": "server",
+        "server_message_id": answer_id(message["id"]),
+    }
+    return VercelAIAdapter(agent, run_input, sdk_version=_SDK_VERSION, **options)
+
+
+def _question(adapter: VercelAIAdapter[Any, Any], question_id: str) -> list[ai.ModelMessage]:
+    """The new question as the agent gets it, marked as the start of a turn."""
+    messages = adapter.sanitize_messages(adapter.messages)
+    if not messages:
+        raise _final(Invalid("the question is empty"))
+    messages[0].metadata = {**(messages[0].metadata or {}), _history.QUESTION_ID: question_id}
+    return messages
+
+
+async def _rewind(session: AsyncTransaction, question_id: str, last: int) -> _history.Stored:
+    """Remove a question and all that follows it, if it was saved. Returns the recent history before it."""
+    stored: _history.Stored = await session.get(_history.VARIABLE, [])
+    with contextlib.suppress(ValueError):
+        stored = stored[: list(map(_history.question_id, stored)).index(question_id)]
+        session[_history.VARIABLE] = stored
+    return _history.recent(stored, last)
+
+
+def _with_steps(agent: AbstractAgent[Any, Any], extra: list[Any] | None) -> list[Any]:
+    present = list(extra or ())
+    agent.root_capability.apply(present.append)
+    has_steps = any(isinstance(capability, SnakepitSteps) for capability in present)
+    return [*(extra or ()), *(() if has_steps else (SnakepitSteps(),))]
+
+
+async def _cancel_on_stop(token: ai.CancellationToken) -> None:
+    await until_stopped(asyncio.Event().wait())
+    token.cancel()
+
+
+def _final(error: E) -> E:
+    vars(error)["retry"] = False
+    return error

@@ -1,0 +1,213 @@
+"""pydantic-ai's steps and chat turns, without a node. manual/test_agent_example.py has them in a browser."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import itertools
+import json
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import Any
+
+import httpx
+import pytest
+from pydantic_ai import (
+    Agent,
+    BinaryContent,
+    ModelMessage,
+    ModelResponse,
+    ModelRetry,
+    RunContext,
+    TextPart,
+    ToolCallPart,
+    ToolReturn,
+    UserPromptPart,
+)
+from pydantic_ai.models.function import FunctionModel
+
+from snakepit import AsyncTransaction, RetryLater, current_job, durable, testing
+from snakepit.integrations._ui_stream import Answer
+from snakepit.integrations.ai_sdk import chat_app
+from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn, ui_messages
+from tests.manual.examples import ROOT, Block, examples_of
+from tests.support.real_nodes import local_cluster, needs_nodes
+
+
+def caller(requests: list[Any], *tools: str) -> FunctionModel:
+    """A model that calls all these tools, and then repeats their results."""
+    ids = itertools.count()
+
+    def respond(messages: list[ModelMessage], _: Any) -> ModelResponse:
+        requests.append(messages)
+        if len(messages) == 1:
+            return ModelResponse([ToolCallPart(name, {}, f"call-{next(ids)}") for name in tools])
+        return ModelResponse([TextPart(repr([part.content for part in messages[-1].parts]))])
+
+    return FunctionModel(respond)
+
+
+def twice(run: Callable[[AsyncTransaction], Any]) -> tuple[list[Any], dict[str, Any]]:
+    """The results of two attempts, and the session after them."""
+    results = []
+
+    async def job(session: AsyncTransaction) -> None:
+        results.append(await run(session))
+        if current_job().attempt == 1:
+            raise RetryLater(0)
+
+    with testing.connect([job]) as client:
+        session = client.create_session("s")
+        session.submit("job").result()
+        return results, dict(session)
+
+
+def test_a_later_attempt_replays_every_kind_of_result() -> None:
+    requests: list[Any] = []
+    runs: list[str] = []
+    tools = ("photo", "local", "refuse", "nested", "remember")
+    agent = Agent(caller(requests, *tools), deps_type=AsyncTransaction, capabilities=[SnakepitSteps()])
+    inner = Agent(caller(requests, "local"), capabilities=[SnakepitSteps()])
+
+    @dataclass
+    class Local:
+        size: int
+
+    @agent.tool_plain
+    def photo() -> ToolReturn[str]:
+        runs.append("photo")
+        return ToolReturn("taken", content=[BinaryContent(b"\xff", media_type="image/png")])
+
+    @agent.tool_plain
+    @inner.tool_plain
+    def local() -> Any:
+        runs.append("local")
+        return Local(1)
+
+    @agent.tool_plain
+    def refuse() -> None:
+        runs.append("refuse")
+        raise ModelRetry("not like that")
+
+    @agent.tool_plain
+    async def nested() -> str:
+        return (await inner.run("Go")).output
+
+    @agent.tool
+    def remember(ctx: RunContext[AsyncTransaction]) -> None:
+        runs.append("remember")
+        ctx.deps.append("facts", "tea")
+
+    async def run(session: AsyncTransaction) -> Any:
+        return [part.content for part in (await agent.run("Go", deps=session)).all_messages()[2].parts]
+
+    (first, second), session = twice(run)
+    assert first == second
+    assert (len(requests), session) == (4, {"facts": ["tea"]})
+    assert sorted(runs) == ["local", "local", "photo", "refuse", "remember", "remember"]
+
+
+def test_concurrent_runs_stay_apart_and_a_failing_tool_repeats_no_other() -> None:
+    requests: list[Any] = []
+    mails: list[str | None] = []
+    agent = Agent(caller(requests, "mail", "search"), capabilities=[SnakepitSteps()])
+
+    @agent.tool
+    async def mail(ctx: RunContext) -> str | None:
+        mails.append(ctx.tool_call_id)
+        await asyncio.sleep(0.2)
+        return ctx.tool_call_id
+
+    @agent.tool_plain
+    async def search() -> None:
+        while len(mails) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        if current_job().attempt == 1:
+            raise RetryLater(0)
+
+    async def run(_: AsyncTransaction) -> list[str]:
+        return [result.output for result in await asyncio.gather(agent.run("Go"), agent.run("Go"))]
+
+    [outputs], _ = twice(run)
+    assert (len(set(outputs)), len(mails), len(requests)) == (2, 2, 4)
+
+
+def question(name: str, text: str = "", **request: Any) -> dict[str, Any]:
+    message = {"id": name, "role": "user", "parts": [{"type": "text", "text": text or name}]}
+    return {"id": "s", "trigger": "submit-message", "messages": [message], **request}
+
+
+async def echo(messages: list[ModelMessage], _: Any) -> AsyncIterator[str]:
+    for part in (part for message in messages for part in message.parts):
+        if isinstance(part, UserPromptPart):
+            yield str(part.content)
+
+
+@durable(serial=True)
+async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
+    agent = Agent(FunctionModel(stream_function=echo), system_prompt="Be brief.")
+    async for chunk in chat_turn(agent, session, request, last=5):
+        yield chunk
+
+
+def texts(messages: list[dict[str, Any]]) -> list[str]:
+    return [part["text"] for message in messages for part in message["parts"] if "text" in part]
+
+
+def test_a_long_history_is_read_in_part_and_an_edit_cuts_it() -> None:
+    async def main() -> None:
+        async with testing.connect_async([chat]) as client:
+            session = await client.create_session("s")
+            for name in "abcd":
+                await client.call("chat", session, request=question(name))
+            assert texts(await ui_messages(session, last=3)) == ["d", "bcd"]
+            await client.call("chat", session, request=question("b", "B", messageId="b"))
+            assert texts(await ui_messages(session)) == ["a", "a", "B", "aB"]
+
+    asyncio.run(main())
+
+
+@examples_of("python/examples/agent/README.md", "Run it", count=3)
+def test_the_example_answers_without_a_key(monkeypatch: pytest.MonkeyPatch, examples: list[Block]) -> None:
+    # test_agent_example.py builds the page and runs the backend, and test_chat_example.py runs `dev`.
+    assert [block.text.split()[0] for block in examples] == ["pip", "snakepit", "uvicorn"]
+    monkeypatch.syspath_prepend(ROOT / "python/examples/agent")
+    monkeypatch.delenv("MODEL", raising=False)
+
+    async def main() -> list[str]:
+        async with testing.connect_async(importlib.import_module("support"), principal="staff-eve") as client:
+            session = await client.create_session("s")
+            await client.call("chat", session, request=question("q", "Please refund order A17"))
+            answer = (await ui_messages(session))[-1]
+            answer["parts"][-1]["state"] = "approval-responded"
+            answer["parts"][-1]["approval"]["approved"] = True
+            await client.call("chat", session, request={"messages": [answer]})
+            return texts(await ui_messages(session))
+
+    assert asyncio.run(main())[-1] == "The money is on its way."
+
+
+@needs_nodes
+def test_a_gap_is_filled_from_the_saved_answer() -> None:
+    async def main(cluster: Any) -> list[str]:
+        async with cluster.connect_async() as client:
+            app = chat_app("chat", lambda _, name: client.create_session(name), lambda it: it.last("chat", 2))
+            async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as http:
+                return (await http.post("/", json=question("a"))).text.split("\n\n")
+
+    with local_cluster(adapter="tests.frameworks.ui_tools", workers=1) as cluster:
+        lines = asyncio.run(main(cluster))
+    chunks = [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: {")]
+    assert [chunk["type"] for chunk in chunks][-4:] == ["text-start", "text-delta", "text-end", "finish"]
+    assert (chunks[0]["messageId"], [it["delta"] for it in chunks if "delta" in it]) == ("re-a", ["Whole"])
+
+
+def test_the_saved_answer_continues_after_the_steps_that_the_page_has() -> None:
+    step = {"type": "step-start"}
+    call = {"type": "tool-refund", "toolCallId": "c", "state": "output-available", "output": 1}
+    saved = {"parts": [step, call, step, {"type": "text", "text": "Done"}]}
+    fresh, begun = Answer(), Answer()
+    list(begun.add({"type": "start-step"}))
+    text = ["text-start", "text-delta", "text-end"]
+    assert [it["type"] for it in fresh.complete(saved, 1)] == ["tool-output-available", "start-step", *text]
+    assert [it["type"] for it in begun.complete(saved, 1)] == ["reset-step", "tool-output-available", *text]

@@ -43,6 +43,7 @@ _LONGER = {
     "access::encryption": ("SNAKEPIT_CONNECTIONS", 5000),
     "many_workers_start": ("SNAKEPIT_POOL_SIZE", 100),
     "log::evidence::past_states": ("SNAKEPIT_EVENTS", 10_000),
+    "test_kills_at_step_boundaries": ("SNAKEPIT_ROUNDS", 2),
     "test_session_model.py": ("SNAKEPIT_ROUNDS", 60),
     "test_histories.py": ("SNAKEPIT_ROUNDS", 10),
     "test_beside.py": ("SNAKEPIT_ROUNDS", 600),

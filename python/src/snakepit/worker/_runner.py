@@ -8,7 +8,7 @@ import functools
 import inspect
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, Final, TypeVar
 
 from snakepit._client._sent_values import Sent
@@ -167,6 +167,10 @@ class Runner:
                 self._run_hook(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
             return self._resolve(invocation, self._call(invocation, instance, context))
+        except Exception:
+            if invocation.job is not None and invocation.steps.running:
+                self._tools.run(_jobs.finish_steps(invocation))
+            raise
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
@@ -176,7 +180,7 @@ class Runner:
         """The final value of a call. Awaits awaitables, and sends the items of generators."""
         if type(value) in _PLAIN_TYPES and not invocation.call.stream:
             return value
-        if inspect.isawaitable(value):
+        if _must_await(value):
             value = self._tools.run(_await(value))
         if invocation.job is not None and _jobs.is_other_iterator(value):
             self._tools.run(_discard(value))
@@ -192,6 +196,8 @@ class Runner:
     def _stream(self, invocation: Invocation, items: Iterator[Any]) -> Any:
         """Send a generator's items as the node has room. The result is the generator's return value."""
         if invocation.job is not None:
+            if invocation.entry.idle_timeout_s is not None:
+                items = _jobs.with_idle_timeout(items, invocation)
             try:
                 return _jobs.Items(
                     invocation, self._outbox, self._interface.encoder(invocation, item=True)
@@ -264,13 +270,17 @@ class Runner:
                 await self._run_hook_async(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
             return await self._resolve_async(invocation, self._call(invocation, instance, context))
+        except Exception:
+            if invocation.job is not None:
+                await _jobs.finish_steps(invocation)
+            raise
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
                 await self._run_hook_async(getattr(instance, "cleanup", None))
 
     async def _resolve_async(self, invocation: Invocation, value: Any) -> Any:
-        if inspect.isawaitable(value):
+        if _must_await(value):
             value = await value
         if invocation.job is not None and _jobs.is_other_iterator(value):
             await _discard(value)
@@ -353,6 +363,8 @@ class Runner:
         _trace_context.make_current(invocation.call)
 
     def _value_result(self, invocation: Invocation, value: Any, start_ns: int) -> Result:
+        if value is None and invocation.stated_result:
+            value = invocation.stated_result[0]
         encode: Callable[[Any], Any] = (
             tuple if type(value) is _jobs.Encoded else self._interface.encoder(invocation)
         )
@@ -471,6 +483,11 @@ def _explain_stream(entry: Entry) -> str:
 async def _call(function: Callable[..., T], /, *arguments: Any) -> T:
     """Like `asyncio.to_thread`, but on this thread."""
     return function(*arguments)
+
+
+def _must_await(value: object) -> bool:
+    """What `until_stopped` makes of a request can be awaited too, but a tool returns it for its items."""
+    return inspect.isawaitable(value) and not isinstance(value, AsyncGenerator)
 
 
 async def _await(value: Any) -> Any:

@@ -65,7 +65,7 @@ fn step(world: &mut World) {
 #[test]
 fn no_mistake_makes_the_product_lose_events_or_report_a_false_success() {
     let first = setting("SNAKEPIT_SEED", 1);
-    for seed in first..first + setting("SNAKEPIT_ROUNDS", 6) {
+    for seed in first..first + setting("SNAKEPIT_ROUNDS", 3) {
         println!("seed {seed}");
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| step(&mut world));

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import enum
 import threading
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
@@ -262,6 +263,21 @@ def test_a_snapshot_restores_an_equal_value(value: Any) -> None:
 def test_a_snapshot_creates_only_data(path: str) -> None:
     with pytest.raises(MisfitError, match=path):
         _snapshots.restore({"__snakepit_class__": path, "state": "true"})
+
+
+def test_data_in_a_result_cannot_name_a_class() -> None:
+    fetched = {"__snakepit_class__": "decimal:Decimal", "state": "1"}
+
+    @step
+    def fetch() -> Iterator[Any]:
+        yield OrderedDict(fetched)
+
+    def run() -> bool:
+        items = list(fetch())
+        postpone_once()
+        return items == [fetched]
+
+    assert result_of(run)
 
 
 def test_a_result_that_contradicts_its_annotation_is_kept() -> None:

@@ -6,6 +6,7 @@ a snapshot can't name a function to call. It creates only data classes, of packa
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import operator
 import sys
@@ -18,7 +19,9 @@ from enum import Enum
 from typing import Any, Final
 from uuid import UUID
 
+from snakepit._values import _encoding
 from snakepit._values._misfit import MisfitError
+from snakepit.errors import Invalid
 
 _SDKS: Final = frozenset(("anthropic", "langchain_core", "openai", "pydantic_ai"))
 _CLASS: Final = "__snakepit_class__"
@@ -50,7 +53,8 @@ def take(value: Any, classes: set[type]) -> Any:
     elif _has_state(kind):
         state = value.value if isinstance(value, Enum) else value.__getstate__()
     else:
-        return value
+        # Data from outside, such as JSON in a `defaultdict`, must not pass for a snapshot and pick a class.
+        return {_CLASS: None, "state": value} if _has_marker(value) else value
     # A class such as `ParsedResponse[Answer]` has no name in its module.
     kind = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
     classes.add(kind)
@@ -65,6 +69,8 @@ def restore(snapshot: Any) -> Any:
         return snapshot
     if _CLASS not in snapshot:
         return {key: restore(item) for key, item in snapshot.items()}
+    if snapshot[_CLASS] is None:
+        return snapshot["state"]
     kind, state = _find(snapshot[_CLASS]), restore(snapshot["state"])
     if kind in _STANDARD:
         return _STANDARD[kind][1](state)
@@ -79,6 +85,13 @@ def restore(snapshot: Any) -> Any:
             for name, item in (attributes or {}).items():
                 object.__setattr__(value, name, item)
     return value
+
+
+def _has_marker(value: Any) -> bool:
+    if value is not None and not isinstance(value, str | bytes | int | float):
+        with contextlib.suppress(Invalid):
+            return _CLASS.encode() in _encoding.encode_json(value, hook=_encoding.mark_array)
+    return False
 
 
 def _has_state(kind: type) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Callable
 from typing import Any
@@ -17,6 +18,8 @@ from pydantic_ai import Agent, BinaryContent, ModelMessage, ModelRequest, UserPr
 from pydantic_ai.models.test import TestModel as ScriptedModel
 
 from snakepit import RetryLater, current_job, step, testing
+from snakepit._values import _encoding
+from snakepit.worker._step_values import StepValues
 
 TEXT = {"type": "output_text", "text": '{"city": "Oslo"}', "annotations": []}
 CALL = {"id": "c", "type": "function", "function": {"name": "book", "arguments": "{}"}}
@@ -180,3 +183,23 @@ def test_langchain() -> None:
     assert (type(reply), reply.tool_calls[0]["id"]) == (AIMessage, "c")
     chunks = replayed(lambda: list(step(model.stream, name="stream")([reply])))
     assert sum(chunks[1:], chunks[0]).content == "It is booked"
+
+
+def test_steps_that_0_4_0_has_stored_or_must_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    messages = [HumanMessage("Hi", id="1"), ModelRequest([UserPromptPart("Hi")], run_id="1")]
+    key = json.dumps(["ask", {"history": json.loads(_encoding.encode_json(messages))}], sort_keys=True)
+    replies = [AIMessage("Hello", id="2")]
+
+    def ask(history: list[Any]) -> AIMessage:
+        assert history
+        return replies.pop()
+
+    def call() -> AIMessage:
+        with monkeypatch.context() as patch:
+            if current_job().attempt == 1:
+                patch.setattr(StepValues, "digest", lambda *_, **__: hashlib.sha256(key.encode()).digest())
+            return step(ask, name="ask")(messages)
+
+    reply = replayed(call)
+    stored, _ = StepValues(ask, "ask", converts=True).encode(reply)
+    assert _encoding.decode(stored.value) == reply.model_dump()

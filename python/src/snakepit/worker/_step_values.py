@@ -53,8 +53,11 @@ class StepValues:
         except MisfitError as error:
             return functools.partial(_refuse, error.reason)
 
-    def digest(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """Identifies a call. Arguments may come by position, name or default, and maps in any order."""
+    def digest(self, positional: tuple[Any, ...], named: dict[str, Any], *, is_exact: bool = False) -> bytes:
+        """Identifies a call. Arguments may come by position, name or default, and maps in any order.
+
+        With `is_exact`, the ids and timestamps of messages count too, as they did in 0.4.0.
+        """
         parts = {}
         bound = self._parameters.bind(*positional, **named)
         bound.apply_defaults()
@@ -62,7 +65,8 @@ class StepValues:
             # A default such as a client or a sentinel is left out, like a global.
             is_default = value is self._parameters.parameters[name].default
             with contextlib.suppress(Invalid) if is_default else self.final_errors():
-                label, hook = f"argument {name} of the step {self._name}", None if is_default else _key_form
+                label = f"argument {name} of the step {self._name}"
+                hook = None if is_default else functools.partial(_key_form, is_exact=is_exact)
                 parts[name] = json.loads(_encoding.encode_json(value, name=label, hook=hook))
         return hashlib.sha256(json.dumps([self._name, parts], sort_keys=True).encode()).digest()
 
@@ -72,14 +76,17 @@ class StepValues:
         Plain JSON is preferred to a snapshot, because it survives changes of the classes that it came from.
         """
         classes: set[type] = set()
+        own_classes: set[type] = set()
         with contextlib.suppress(Invalid):
             with self.final_errors():
-                encoded, payload = _tool_values.encode(value, hook=_encoding.mark_array)
-            plain = StepResult(value=encoded, binary_value=payload or b"")
+                plain = _plain(value)
             converted = self.read(plain)
             snapshot = self._json(converted, classes)
             is_wanted = self._converts and not any(map(_snapshots.is_from_sdk, classes))
-            if is_wanted or snapshot == self._json(value, classes):
+            if is_wanted or snapshot == self._json(value, own_classes):
+                return plain, converted
+            # Workers of 0.4.0 can't read snapshots, so it is enough if the classes and fields survive.
+            if self._converts and classes == own_classes and _plain(converted) == plain:
                 return plain, converted
         return pack(SNAPSHOT, self.snapshot(value)), value
 
@@ -132,11 +139,16 @@ def final(error: Invalid) -> Invalid:
     return error
 
 
+def _plain(value: Any) -> StepResult:
+    encoded, payload = _tool_values.encode(value, hook=_encoding.mark_array)
+    return StepResult(value=encoded, binary_value=payload or b"")
+
+
 def _refuse(reason: str, _value: object) -> None:
     raise MisfitError(reason)
 
 
-def _key_form(value: Any) -> Any:
+def _key_form(value: Any, *, is_exact: bool) -> Any:
     """What stands for an argument of an SDK in a key; None if it has its usual form."""
     kind = type(value)
     if isinstance(value, type) or (inspect.isfunction(value) and "<" not in value.__qualname__):
@@ -151,6 +163,6 @@ def _key_form(value: Any) -> Any:
     # A model keeps all its null fields, as in the keys that earlier releases have stored.
     form = dict(value) if hasattr(kind, "model_dump") else _forms.form(value)
     for package, names in _UNSTABLE_FIELDS.items():
-        if kind.__module__.startswith(package) and isinstance(form, dict):
+        if not is_exact and kind.__module__.startswith(package) and isinstance(form, dict):
             form |= dict.fromkeys(names & form.keys())
-    return json.loads(_encoding.encode_json(form, hook=_key_form))
+    return json.loads(_encoding.encode_json(form, hook=functools.partial(_key_form, is_exact=is_exact)))

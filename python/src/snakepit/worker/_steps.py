@@ -116,7 +116,7 @@ class _Call:
 
     def run(self) -> Any:
         with self._runs.inside(self._run):
-            if (stored := self._send(self._get())) is not None:
+            if (stored := self._send(self._get()) or self._send(self._get_old())) is not None:
                 return self._replay(stored)
             value = self._step.function(*self._positional, **self._named)
             if isinstance(value, Iterator | AsyncIterator):
@@ -144,7 +144,8 @@ class _Call:
 
     async def _run_async(self) -> Any:
         with self._runs.inside(self._run):
-            if (stored := await self._send_async(self._get())) is not None:
+            stored = await self._send_async(self._get()) or await self._send_async(self._get_old())
+            if stored is not None:
                 return self._replay(stored)
             value = self._step.function(*self._positional, **self._named)
             value = await value if inspect.isawaitable(value) else value
@@ -195,8 +196,15 @@ class _Call:
         value, kind = self._values.read(stored), stored.value.type_url
         return _items(*value) if kind == STREAM else _async_items(value[0]) if kind == ASYNC_STREAM else value
 
-    def _get(self) -> Call[pb.StepResult | None]:
-        request = pb.GetStepRequest(digest=self._run.key)
+    def _get_old(self) -> Call[pb.StepResult | None] | None:
+        """Look for a result from a worker of 0.4.0, if its key differs."""
+        if self._job is None or self._step.each_call is not None:
+            return None
+        key = self._values.digest(self._positional, self._named, is_exact=True)
+        return None if key == self._digest else self._get(key)
+
+    def _get(self, key: bytes = b"") -> Call[pb.StepResult | None]:
+        request = pb.GetStepRequest(digest=key or self._run.key)
         return CLUSTER_SCOPE.call(
             _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
         )

@@ -15,6 +15,7 @@ import pytest
 from pydantic_ai import (
     Agent,
     BinaryContent,
+    DeferredToolRequests,
     ModelMessage,
     ModelResponse,
     ModelRetry,
@@ -24,9 +25,9 @@ from pydantic_ai import (
     ToolReturn,
     UserPromptPart,
 )
-from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
-from snakepit import AsyncTransaction, RetryLater, current_job, durable, testing
+from snakepit import AsyncTransaction, RetryLater, current_job, durable, errors, testing
 from snakepit.integrations._ui_stream import Answer
 from snakepit.integrations.ai_sdk import chat_app
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn, ui_messages
@@ -165,6 +166,47 @@ def test_a_long_history_is_read_in_part_and_an_edit_cuts_it() -> None:
             assert texts(await ui_messages(session)) == ["a", "a", "B", "aB"]
 
     asyncio.run(main())
+
+
+def test_an_approval_does_not_fit_a_later_call_with_the_same_id() -> None:
+    refunds: list[int] = []
+
+    async def model(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
+        if isinstance(last := messages[-1].parts[-1], UserPromptPart):
+            yield {0: DeltaToolCall("refund", f'{{"amount": {last.content}}}', tool_call_id="call_0")}
+        else:
+            yield "Done"
+
+    agent = Agent(FunctionModel(stream_function=model), output_type=[str, DeferredToolRequests])
+
+    @agent.tool_plain(requires_approval=True)
+    def refund(amount: int) -> None:
+        refunds.append(amount)
+
+    streamed = []
+
+    @durable(serial=True)
+    async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
+        async for chunk in chat_turn(agent, session, request):
+            streamed.append(chunk.get("approvalId"))
+            yield chunk
+
+    async def main() -> None:
+        async with testing.connect_async([chat]) as client:
+            session, answers = await client.create_session("s"), []
+            for amount in ("40", "4000"):
+                await client.call("chat", session, request=question("q", amount, messageId="q"))
+                answers.append((await ui_messages(session))[-1])
+                call = answers[-1]["parts"][-1]
+                assert call["approval"]["id"] in streamed
+                call |= {"state": "approval-responded", "approval": call["approval"] | {"approved": True}}
+            with pytest.raises(errors.ToolError, match="no longer pending"):
+                await client.call("chat", session, request={"messages": answers[:1]})
+            assert not refunds
+            await client.call("chat", session, request={"messages": answers[1:]})
+
+    asyncio.run(main())
+    assert refunds == [4000]
 
 
 @examples_of("python/examples/agent/README.md", "Run it", count=3)

@@ -50,6 +50,12 @@ def dump(messages: list[ModelMessage]) -> Stored:
     return stored
 
 
+def approval_id(messages: Sequence[ModelMessage], call_id: object) -> str:
+    """Identifies a call of the last response. Some providers reuse the ids of calls in later responses."""
+    last = next((it for it in reversed(messages) if isinstance(it, ModelResponse)), None)
+    return f"{call_id}@{last.timestamp.timestamp() if last else ''}"
+
+
 def close_calls(
     messages: Sequence[ModelMessage], outcome: Literal["denied", "interrupted"], text: str
 ) -> list[ModelMessage]:

@@ -163,6 +163,8 @@ async def chat_turn(
         added = _history.close_calls(history, "denied", "The user sent a new message instead of approving.")
         history += added
         added += _question(adapter, message["id"])
+    else:
+        _check_approvals(message["parts"], history)
 
     def save(result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:
         added.extend(result.new_messages())
@@ -184,7 +186,10 @@ async def chat_turn(
                 raise events.error or RuntimeError(chunk.error_text)  # type: ignore[attr-defined]
             # On a resumed stream, `start` would empty the message that an approval continues.
             if chunk.type != "done" and (is_question or chunk.type != "start"):  # type: ignore[attr-defined]
-                yield json.loads(chunk.encode(_SDK_VERSION))
+                data = json.loads(chunk.encode(_SDK_VERSION))
+                if data["type"] == "tool-approval-request":
+                    data["approvalId"] = _history.approval_id([*history, *added], data["toolCallId"])
+                yield data
     finally:
         watcher.cancel()
         await close_async(chunks)
@@ -204,10 +209,14 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
             turns[-1][1].append(stored)
     shown = []
     for question_id, turn in turns:
-        dumped = VercelAIAdapter.dump_messages(_history.load(turn), sdk_version=_SDK_VERSION)
+        messages = _history.load(turn)
+        dumped = VercelAIAdapter.dump_messages(messages, sdk_version=_SDK_VERSION)
         question, *rest = (it.model_dump(mode="json", by_alias=True, exclude_none=True) for it in dumped)
         steps = ([{"type": "step-start"}, *it["parts"]] for it in rest if it["role"] == "assistant")
         parts = [part for one in steps for part in one]
+        for part in parts:
+            if part.get("state") == "approval-requested":
+                part["approval"]["id"] = _history.approval_id(messages, part["toolCallId"])
         shown += [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts}]
     return shown
 
@@ -247,6 +256,12 @@ def _adapter(agent: AbstractAgent[Any, Any], chat: str, message: dict[str, Any])
         "server_message_id": answer_id(message["id"]),
     }
     return VercelAIAdapter(agent, run_input, sdk_version=_SDK_VERSION, **options)
+
+
+def _check_approvals(parts: list[dict[str, Any]], history: list[ai.ModelMessage]) -> None:
+    for part in parts:
+        if (part.get("approval") or {}).get("id") != _history.approval_id(history, part["toolCallId"]):
+            raise _final(Invalid("the approval is for a call that is no longer pending"))
 
 
 def _question(adapter: VercelAIAdapter[Any, Any], question_id: str) -> list[ai.ModelMessage]:

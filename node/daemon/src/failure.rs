@@ -85,11 +85,11 @@ pub enum Failure {
     #[error("{}", .0.message())]
     Remote(Status),
     /// The stored data cannot be read.
-    #[error("{}", storage_message(.0))]
+    #[error("{}", storage_error_message(.0))]
     Storage(#[from] io::Error),
 }
 
-fn storage_message(error: &io::Error) -> String {
+fn storage_error_message(error: &io::Error) -> String {
     match is_unreachable(error) {
         true => error.to_string(),
         false => format!(
@@ -119,14 +119,14 @@ impl Failure {
 
     /// A call failed, but may have run.
     pub(crate) fn uncertain(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self::Remote(marked_status(Code::Unknown, kind, true, message))
+        Self::Remote(status_with_metadata(Code::Unknown, kind, true, message))
     }
 
     /// Marks the request as possibly having taken effect, because an earlier step of it succeeded. `message` rewrites
     /// the error text.
-    pub(crate) fn partly_done(self, message: impl FnOnce(&str) -> String) -> Self {
+    pub(crate) fn mark_partly_done(self, message: impl FnOnce(&str) -> String) -> Self {
         let status = self.into_status();
-        Self::Remote(maybe_done_with(&status, message(status.message())))
+        Self::Remote(mark_maybe_done(&status, message(status.message())))
     }
 
     /// Adds the id of the job that the request submitted.
@@ -166,7 +166,8 @@ impl Failure {
         if code == Code::DataLoss {
             tracing::error!(failure = ?self, "a request found damaged data");
         }
-        let mut status = marked_status(code, kind, maybe_done, with_disk_hint(self.to_string()));
+        let mut status =
+            status_with_metadata(code, kind, maybe_done, with_disk_hint(self.to_string()));
         let mut set = |name, value| status.metadata_mut().insert(name, value);
         let details = self.details();
         let missing = details.missing.map(|object| object.name());
@@ -259,11 +260,11 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
         }
         Failure::Rejected(Rejection { kind, .. }) => {
             let maybe_done = *kind == RejectionKind::Lost;
-            let (kind, code) = rejection_class(*kind);
+            let (kind, code) = classify_rejection(*kind);
             (kind, code, maybe_done)
         }
         Failure::Call(error) => {
-            let (kind, code) = call_class(error.kind());
+            let (kind, code) = classify_call_error(error.kind());
             (kind, code, error.maybe_done())
         }
         Failure::Remote(status) => (ErrorKind::Remote, status.code(), false),
@@ -274,7 +275,7 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
     }
 }
 
-fn rejection_class(kind: RejectionKind) -> (ErrorKind, Code) {
+fn classify_rejection(kind: RejectionKind) -> (ErrorKind, Code) {
     match kind {
         RejectionKind::Invalid => (ErrorKind::Invalid, Code::InvalidArgument),
         RejectionKind::NotFound => (ErrorKind::NotFound, Code::NotFound),
@@ -290,7 +291,7 @@ fn rejection_class(kind: RejectionKind) -> (ErrorKind, Code) {
     }
 }
 
-pub(crate) fn call_class(kind: CallErrorKind) -> (ErrorKind, Code) {
+pub(crate) fn classify_call_error(kind: CallErrorKind) -> (ErrorKind, Code) {
     match kind {
         CallErrorKind::Invalid => (ErrorKind::Invalid, Code::InvalidArgument),
         CallErrorKind::NotFound => (ErrorKind::NotFound, Code::NotFound),
@@ -334,7 +335,7 @@ fn encoded_len(character: char) -> usize {
 }
 
 /// The byte length of the longest prefix that fits in `bytes_max` once it is encoded for the header.
-fn fitting_len(characters: impl Iterator<Item = char>, bytes_max: usize) -> usize {
+fn prefix_len_within(characters: impl Iterator<Item = char>, bytes_max: usize) -> usize {
     let mut encoded = 0;
     let fits = |character: &char| {
         encoded += encoded_len(*character);
@@ -345,28 +346,28 @@ fn fitting_len(characters: impl Iterator<Item = char>, bytes_max: usize) -> usiz
 
 /// Cuts the middle out of an overlong message, usually one that quotes a long input. The end is kept, because it has
 /// the hint.
-fn shorten(message: String) -> String {
-    if fitting_len(message.chars(), MESSAGE_BYTES_MAX) == message.len() {
+fn truncate_middle(message: String) -> String {
+    if prefix_len_within(message.chars(), MESSAGE_BYTES_MAX) == message.len() {
         return message;
     }
-    let head = fitting_len(message.chars(), MESSAGE_BYTES_MAX / 2);
-    let tail = message.len() - fitting_len(message.chars().rev(), MESSAGE_BYTES_MAX / 2);
-    let left_out = tail - head;
+    let head = prefix_len_within(message.chars(), MESSAGE_BYTES_MAX / 2);
+    let tail = message.len() - prefix_len_within(message.chars().rev(), MESSAGE_BYTES_MAX / 2);
+    let omitted_bytes = tail - head;
     format!(
-        "{}… ({left_out} bytes left out) …{}",
+        "{}… ({omitted_bytes} bytes left out) …{}",
         &message[..head],
         &message[tail..]
     )
 }
 
 /// Builds a status whose metadata has the error's kind, and whether the request may have taken effect.
-pub(crate) fn marked_status(
+pub(crate) fn status_with_metadata(
     code: Code,
     kind: ErrorKind,
     maybe_done: bool,
     message: impl Into<String>,
 ) -> Status {
-    let mut status = Status::new(code, shorten(message.into()));
+    let mut status = Status::new(code, truncate_middle(message.into()));
     let done = if maybe_done { "maybe" } else { "no" };
     let metadata = status.metadata_mut();
     let kind = MetadataValue::from_static(kind.as_str());
@@ -375,7 +376,7 @@ pub(crate) fn marked_status(
     status
 }
 
-/// Adds a reason to a status from [`marked_status`].
+/// Adds a reason to a status from [`status_with_metadata`].
 pub(crate) fn with_reason(mut status: Status, reason: Reason) -> Status {
     let reason = MetadataValue::from_static(reason.name());
     status.metadata_mut().insert(headers::REASON, reason);
@@ -388,7 +389,7 @@ pub(crate) fn unavailable(reason: impl Into<String>) -> Status {
 }
 
 /// Renders a status as plain text, with the hint on its own line.
-pub(crate) fn plain_page(status: &Status) -> String {
+pub(crate) fn to_plain_text(status: &Status) -> String {
     match wording::split_hint(status.message()) {
         (message, Some(hint)) => format!("{message}\nhint: {hint}\n"),
         (message, None) => format!("{message}\n"),
@@ -406,17 +407,17 @@ pub(crate) fn maybe_done(status: &Status) -> Option<bool> {
 }
 
 /// Builds the status for a call whose last attempt didn't run, but whose earlier attempt may have.
-pub(crate) fn after_lost_attempt(last: &Status) -> Status {
+pub(crate) fn status_after_lost_attempt(last: &Status) -> Status {
     // Drop the hint, which says that the call didn't run.
     let reason = wording::without_hint(last.message());
     let message = format!(
         "{reason}; an earlier attempt of the call may have run; hint: check whether it did, or retry if running it twice is safe"
     );
-    maybe_done_with(last, message)
+    mark_maybe_done(last, message)
 }
 
 /// Replaces a status's message, and marks the request as possibly having taken effect.
-fn maybe_done_with(old: &Status, message: String) -> Status {
+fn mark_maybe_done(old: &Status, message: String) -> Status {
     let mut status = Status::with_metadata(old.code(), message, old.metadata().clone());
     let done = MetadataValue::from_static("maybe");
     status.metadata_mut().insert(headers::DONE, done);
@@ -450,7 +451,7 @@ mod tests {
 
     /// Returns a message's length after header encoding.
     fn header_len(message: &str) -> usize {
-        let status = marked_status(Code::Unknown, ErrorKind::Tool, true, message);
+        let status = status_with_metadata(Code::Unknown, ErrorKind::Tool, true, message);
         let response = status.into_http::<()>();
         response.headers()["grpc-message"].len()
     }
@@ -459,7 +460,7 @@ mod tests {
     fn rejections_keep_their_names() {
         for kind in ErrorKind::ALL {
             if let Some(rejection) = RejectionKind::from_name(kind.as_str()) {
-                assert_eq!(rejection_class(rejection).0, kind);
+                assert_eq!(classify_rejection(rejection).0, kind);
             }
         }
     }
@@ -473,10 +474,10 @@ mod tests {
             assert!(range.contains(&length), "{text:?}: {length}");
         }
         let message = format!("{}; hint: é", "x".repeat(MESSAGE_BYTES_MAX));
-        let shortened = shorten(message);
+        let shortened = truncate_middle(message);
         assert!(shortened.starts_with("xxx") && shortened.ends_with("; hint: é"));
         let longest = "x".repeat(MESSAGE_BYTES_MAX);
-        assert_eq!(shorten(longest.clone()), longest);
+        assert_eq!(truncate_middle(longest.clone()), longest);
     }
 
     /// Returns a status's detail headers: the missing object, the limit and the retry delay.
@@ -512,7 +513,11 @@ mod tests {
             ] {
                 let status = failure.into_status();
                 assert_eq!(data(&status), expected, "{status}");
-                assert_eq!(data(&after_lost_attempt(&status)), expected, "{status}");
+                assert_eq!(
+                    data(&status_after_lost_attempt(&status)),
+                    expected,
+                    "{status}"
+                );
                 assert_eq!(data(&Failure::Remote(status).into_status()), expected);
             }
         }
@@ -530,13 +535,13 @@ mod tests {
 
     #[test]
     fn a_lost_attempt_counts_although_the_last_one_did_not_run() {
-        let last = marked_status(
+        let last = status_with_metadata(
             Code::Unavailable,
             ErrorKind::CircuitOpen,
             false,
             "the circuit is open; hint: the call did not run, retry",
         );
-        let status = after_lost_attempt(&last);
+        let status = status_after_lost_attempt(&last);
         assert_eq!(maybe_done(&status), Some(true));
         assert_eq!(error_kind(&status), Some(ErrorKind::CircuitOpen));
         assert_eq!(status.code(), Code::Unavailable);

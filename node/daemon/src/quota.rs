@@ -72,13 +72,13 @@ impl QuotaPermit {
     pub(crate) fn try_grow(&mut self, units: usize) -> bool {
         let Quota { max, reserve, held } = &*self.quota;
         let mut held = held.locked();
-        let own = held.by_user.get(&self.user).copied().unwrap_or(0);
+        let held_by_user = held.by_user.get(&self.user).copied().unwrap_or(0);
         let total = held.total + units;
-        if total > *max && total + own > max + reserve {
+        if total > *max && total + held_by_user > max + reserve {
             return false;
         }
         held.total = total;
-        held.by_user.insert(self.user.clone(), own + units);
+        held.by_user.insert(self.user.clone(), held_by_user + units);
         self.units += units;
         true
     }
@@ -89,7 +89,7 @@ impl Drop for QuotaPermit {
         let mut held = self.quota.held.locked();
         held.total -= self.units;
         match held.by_user.get_mut(&self.user) {
-            Some(own) if *own > self.units => *own -= self.units,
+            Some(held_by_user) if *held_by_user > self.units => *held_by_user -= self.units,
             _ => _ = held.by_user.remove(&self.user),
         }
     }

@@ -22,8 +22,8 @@ use crate::telemetry::trace::{self, keys};
 /// Maximum length of a tool's name, in bytes.
 const TOOL_BYTES_MAX: usize = 256;
 /// Keys in a call's metadata.
-const TIMEOUT_MS: &str = "timeout_ms";
-pub(super) const POOL: &str = "pool";
+const TIMEOUT_MS_KEY: &str = "timeout_ms";
+pub(super) const POOL_KEY: &str = "pool";
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency_key";
 
 impl Router {
@@ -36,7 +36,7 @@ impl Router {
     ) -> Result<ToolCall, Failure> {
         // The log records whether a call returns a stream.
         request.stream = mode != CallMode::Unary;
-        let correlation_id = correlation::of_call(&mut request, &context.correlation_id)?;
+        let correlation_id = correlation::resolve_for_call(&mut request, &context.correlation_id)?;
         trace::set(keys::TOOL, || request.tool_name.clone());
         let name = &request.tool_name;
         if name.is_empty() || name.len() > TOOL_BYTES_MAX {
@@ -56,11 +56,11 @@ impl Router {
                 read_index = index;
             }
         }
-        let timeouts = [timeout_ms(&request)?, context.timeout];
+        let timeouts = [parse_timeout(&request)?, context.timeout];
         let timeout = timeouts.into_iter().flatten().min();
-        let pool = request.metadata.get(POOL).cloned().unwrap_or_default();
+        let pool = request.metadata.get(POOL_KEY).cloned().unwrap_or_default();
         let idempotency_key = match context.idempotency_key.as_str() {
-            "" => metadata_id(&request, IDEMPOTENCY_KEY, ID_BYTES_MAX)?,
+            "" => id_from_metadata(&request, IDEMPOTENCY_KEY, ID_BYTES_MAX)?,
             key => key.to_owned(),
         };
         if context.reads_json {
@@ -87,7 +87,7 @@ impl Router {
             Box::pin(self.add_declared_arguments(&mut call, false)).await?;
         }
         // Checked last, because `pool` may be longer if it turned out to be an argument of the tool.
-        metadata_id(&call.request, POOL, POOL_NAME_BYTES_MAX)?;
+        id_from_metadata(&call.request, POOL_KEY, POOL_NAME_BYTES_MAX)?;
         Ok(call)
     }
 
@@ -98,7 +98,7 @@ impl Router {
         context: &mut RequestContext,
         request: &ExecuteToolRequest,
     ) -> bool {
-        let pool = request.metadata.get(POOL).map_or("", String::as_str);
+        let pool = request.metadata.get(POOL_KEY).map_or("", String::as_str);
         // A sealed session may have been recreated with a different subject.
         if !request.resume_call_id.is_empty()
             || is_sealed(&request.session_id)
@@ -116,18 +116,18 @@ impl Router {
     }
 }
 
-/// Generates a call id. `caller` is the id of the parent call, if any. Calls nested in a job, at any depth, are
+/// Generates a call id. `parent_call_id` is empty for a top-level call. Calls nested in a job, at any depth, are
 /// prefixed with the attempt's id, so that their writes are fenced once the attempt is over.
-pub(super) fn new_call_id(caller: &str) -> String {
+pub(super) fn new_call_id(parent_call_id: &str) -> String {
     let id = uuid::Uuid::now_v7();
-    match attempt_of(caller) {
+    match attempt_of(parent_call_id) {
         Some(attempt) => format!("{attempt}/{id}"),
         None => id.to_string(),
     }
 }
 
 /// Reads a name or an id from a call's metadata, and checks its length. Empty if it is missing.
-fn metadata_id(
+fn id_from_metadata(
     request: &ExecuteToolRequest,
     key: &str,
     bytes_max: usize,
@@ -137,8 +137,8 @@ fn metadata_id(
     Ok(id)
 }
 
-fn timeout_ms(request: &ExecuteToolRequest) -> Result<Option<Duration>, Failure> {
-    let Some(text) = request.metadata.get(TIMEOUT_MS) else {
+fn parse_timeout(request: &ExecuteToolRequest) -> Result<Option<Duration>, Failure> {
+    let Some(text) = request.metadata.get(TIMEOUT_MS_KEY) else {
         return Ok(None);
     };
     match text.parse::<u64>() {

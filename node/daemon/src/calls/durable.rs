@@ -15,12 +15,12 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::Submit;
 
 use super::Router;
-use super::idempotency::key_reused;
-use crate::dispatch::journal::start_id;
+use super::idempotency::key_reused_error;
+use crate::dispatch::journal::start_request_id;
 use crate::failure::Failure;
-use crate::jobs::{stable_hash, submit_of};
+use crate::jobs::{call_to_submit, stable_hash};
 use crate::replica::events::event_at;
-use crate::replica::stores_value_digests;
+use crate::replica::supports_value_digests;
 use crate::request::{JOBS_PREFIX, RequestContext};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -30,7 +30,7 @@ pub(super) struct SubmittedJob {
     pub(super) id: JobId,
     /// The log index of the submit.
     pub(super) index: u64,
-    /// Whether an earlier try of the call may have submitted it.
+    /// Whether an earlier attempt of the call may have submitted it.
     may_exist: bool,
 }
 
@@ -41,7 +41,7 @@ impl Router {
     /// has changed the tool, and new code takes longer to arrive than a row.
     pub(super) fn has_job_for_key(&self, call: &ToolCall) -> Result<bool, Failure> {
         Ok(!call.idempotency_key.is_empty()
-            && self.has_job(call, call.session_id(), &name_for_key(call))?)
+            && self.has_job(call, call.session_id(), &job_name_for_key(call))?)
     }
 
     /// Whether this node's rows have a job with this name that belongs to the caller.
@@ -75,7 +75,7 @@ impl Router {
         context.check_may_wait()?;
         let _permit = self.replica.watch_permit(context)?;
         let job = self.submit_call(&mut call, context).await?;
-        let request_id = start_id(&call.call_id);
+        let request_id = start_request_id(&call.call_id);
         // Release the request's permit, or waiting calls could starve the requests that their jobs need in order to
         // finish.
         context.permit = None;
@@ -100,14 +100,14 @@ impl Router {
         context: &mut RequestContext,
     ) -> Result<SubmittedJob, Failure> {
         let session_id = call.session_id().to_owned();
-        let mut submit = submit_of(std::mem::take(&mut call.request), "");
+        let mut submit = call_to_submit(std::mem::take(&mut call.request), "");
         submit.pool.clone_from(&call.pool);
-        let stable_name = self.stable_name(call, &session_id, &submit, context);
-        let stable_name = stable_name.await?;
-        let may_exist = stable_name.is_some();
-        let name = stable_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
+        let stable_job_name = self.stable_job_name(call, &session_id, &submit, context);
+        let stable_job_name = stable_job_name.await?;
+        let may_exist = stable_job_name.is_some();
+        let name = stable_job_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
         if context.resumes_job {
-            // If there is no job, the first try may have run as a direct call, so it isn't safe to start one.
+            // If there is no job, the first attempt may have run as a direct call, so it isn't safe to start one.
             self.replica.catch_up(context.deadline).await?;
             if !self.has_job(call, &session_id, &name)? {
                 return Err(Rejection::no_job(&session_id, &name).into());
@@ -115,12 +115,12 @@ impl Router {
         }
         submit.name.clone_from(&name);
         // A client may reuse its request id for different calls, so deduplicate by the job's name alone.
-        Arc::make_mut(&mut context.origin).request_id = start_id(&call.call_id);
+        Arc::make_mut(&mut context.origin).request_id = start_request_id(&call.call_id);
         let has_session = !session_id.is_empty();
         // Don't validate the arguments: bad ones fail in the tool, as in a direct call.
         let submits = self
             .catalog
-            .mark_unchecked(vec![submit], has_session)
+            .resolve_serial_flags_unvalidated(vec![submit], has_session)
             .await?;
         let submitted = self.jobs.submit_jobs(context, &session_id, submits).await;
         let (index, session_id) = match submitted {
@@ -128,7 +128,7 @@ impl Router {
                 if rejection.kind == RejectionKind::AlreadyExists
                     && !call.idempotency_key.is_empty() =>
             {
-                return Err(key_reused());
+                return Err(key_reused_error());
             }
             submitted => submitted?,
         };
@@ -140,7 +140,7 @@ impl Router {
     }
 
     /// A job name that is the same for every retry of a call. `None` if the call has neither a key nor a request id.
-    async fn stable_name(
+    async fn stable_job_name(
         &self,
         call: &ToolCall,
         session_id: &str,
@@ -148,7 +148,7 @@ impl Router {
         context: &RequestContext,
     ) -> Result<Option<String>, Failure> {
         if !call.idempotency_key.is_empty() {
-            return Ok(Some(name_for_key(call)));
+            return Ok(Some(job_name_for_key(call)));
         }
         if call.request_id.is_empty() {
             return Ok(None);
@@ -158,37 +158,37 @@ impl Router {
         normalized
             .metadata
             .retain(|key, _| !ids.contains(&key.as_str()));
-        let name_of = async |submit: &Submit| {
+        let job_name_for = async |submit: &Submit| {
             let digest = blake3::hash(&submit.encode_to_vec()).as_bytes().to_vec();
             // Job names are never encrypted, so they must not let others test guesses about sealed arguments.
-            let digest = self.replica.logged_digest(context, session_id, digest);
+            let digest = self.replica.digest_as_logged(context, session_id, digest);
             let (principal, id) = (&call.principal.name, &call.request_id);
             let digest = digest.await?;
             let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
             Ok::<_, Failure>(stable_hash(&parts))
         };
-        let by_text = name_of(&normalized).await?;
-        if self.has_job(call, session_id, &by_text)?
-            || !stores_value_digests(&self.replica, context).await
+        let name_by_text = job_name_for(&normalized).await?;
+        if self.has_job(call, session_id, &name_by_text)?
+            || !supports_value_digests(&self.replica, context).await
         {
-            return Ok(Some(by_text));
+            return Ok(Some(name_by_text));
         }
         canonical::rewrite(normalized.parameters.values_mut());
         canonical::rewrite(normalized.parameters_if_declared.values_mut());
-        let by_value = name_of(&normalized).await?;
+        let name_by_value = job_name_for(&normalized).await?;
         // The call may have been accepted without a barrier.
-        if by_value != by_text && call.read_index == 0 && !session_id.is_empty() {
+        if name_by_value != name_by_text && call.read_index == 0 && !session_id.is_empty() {
             self.replica.barrier(context).await?;
-            if self.has_job(call, session_id, &by_text)? {
-                return Ok(Some(by_text));
+            if self.has_job(call, session_id, &name_by_text)? {
+                return Ok(Some(name_by_text));
             }
         }
-        Ok(Some(by_value))
+        Ok(Some(name_by_value))
     }
 }
 
 /// The job name for an idempotency key. Different principals never share one.
-fn name_for_key(call: &ToolCall) -> String {
+fn job_name_for_key(call: &ToolCall) -> String {
     let (principal, key) = (&call.principal.name, &call.idempotency_key);
     stable_hash(&[b"key", principal.as_bytes(), key.as_bytes()])
 }
@@ -205,7 +205,7 @@ mod tests {
                 ..ToolCall::default()
             };
             call.principal.name = principal.into();
-            name_for_key(&call)
+            job_name_for_key(&call)
         };
         let bytes = b"\x03\0\0\0\0\0\0\0key\x03\0\0\0\0\0\0\0ann\x01\0\0\0\0\0\0\0k";
         assert_eq!(name("ann", "k"), blake3::hash(bytes).to_hex()[..32]);

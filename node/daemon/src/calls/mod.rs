@@ -28,7 +28,9 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use self::plan::{CallMode, CallPlan};
 pub(crate) use self::streams::CallStream;
 use crate::dispatch::Dispatcher;
-use crate::dispatch::journal::{CallEnd, CallJournal, CallRecorder, OpenCall, end_with_result};
+use crate::dispatch::journal::{
+    CallJournal, CallRecorder, CompletionLog, OpenCall, completion_with_result,
+};
 use crate::failure::Failure;
 use crate::jobs::Jobs;
 use crate::replica::Replica;
@@ -82,7 +84,8 @@ impl Router {
                 if call.idempotency_key.is_empty() {
                     self.run_journaled(call, journal).await?
                 } else {
-                    Box::pin(self.run_keyed(call, journal, may_be_durable, context)).await?
+                    Box::pin(self.run_with_idempotency_key(call, journal, may_be_durable, context))
+                        .await?
                 }
             }
         };
@@ -93,7 +96,7 @@ impl Router {
     /// Runs a call with an idempotency key. It didn't wait for its tool before it was planned, because the log may already
     /// have its response. If the key is unused and the tool turns out to be durable, the pool refuses the call, and it is
     /// submitted as a job after all.
-    async fn run_keyed(
+    async fn run_with_idempotency_key(
         self: &Arc<Self>,
         call: ToolCall,
         journal: Journal,
@@ -101,7 +104,7 @@ impl Router {
         context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         let fallback = may_be_durable.then(|| call.clone());
-        let result = self.run_once(call, journal, context).await;
+        let result = self.run_at_most_once(call, journal, context).await;
         if let Some(call) = fallback
             && result.as_ref().is_err_and(|failure| !failure.maybe_done())
             && self.catalog.journal_and_durability(&call).1 == Some(true)
@@ -119,27 +122,31 @@ impl Router {
         journal: Journal,
     ) -> Result<ExecuteToolResponse, Failure> {
         match journal {
-            Journal::Off => self.transactions.run(&call, &mut CallEnd::Off).await,
+            Journal::Off => self.transactions.run(&call, &mut CompletionLog::Off).await,
             Journal::Outcome => {
-                let mut end = CallEnd::Record(CallRecorder::start(&self.journal, &call).into());
+                let mut end =
+                    CompletionLog::Record(CallRecorder::start(&self.journal, &call).into());
                 let result = self.transactions.run(&call, &mut end).await;
-                if let CallEnd::Record(recorder) = end {
+                if let CompletionLog::Record(recorder) = end {
                     recorder.record(&result);
                 }
                 result
             }
-            Journal::Full => Box::pin(self.run_with_log(Arc::new(call))).await,
+            Journal::Full => Box::pin(self.run_with_full_journal(Arc::new(call))).await,
         }
     }
 
-    /// Logs the start of a call, runs it, and logs its end before responding.
-    async fn run_with_log(&self, call: Arc<ToolCall>) -> Result<ExecuteToolResponse, Failure> {
+    /// Logs the start of a call, runs it, and logs its completion before responding.
+    async fn run_with_full_journal(
+        &self,
+        call: Arc<ToolCall>,
+    ) -> Result<ExecuteToolResponse, Failure> {
         let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
-        let mut call_end = CallEnd::Event;
-        let result = self.transactions.run(&call, &mut call_end).await;
-        match call_end {
-            CallEnd::Written => open.discard(),
-            _ => open.end(end_with_result(&result)).await?,
+        let mut completion_log = CompletionLog::Event;
+        let result = self.transactions.run(&call, &mut completion_log).await;
+        match completion_log {
+            CompletionLog::AlreadyLogged => open.discard(),
+            _ => open.end(completion_with_result(&result)).await?,
         }
         result
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use snakepit_pool::ToolCall;
 
 use super::Router;
-use super::accept::POOL;
+use super::accept::POOL_KEY;
 use super::plan::is_resumed;
 use crate::failure::Failure;
 use crate::telemetry::warnings;
@@ -33,7 +33,7 @@ impl Router {
         if !call.idempotency_key.is_empty() {
             call.optional_arguments.clone_from(&optional);
         }
-        let is_unknown_pool = optional.contains_key(POOL)
+        let is_unknown_pool = optional.contains_key(POOL_KEY)
             && !call.pool.is_empty()
             && !self.catalog.has_pool(&call.pool).await?;
         let unknown_pool = is_unknown_pool.then(|| std::mem::take(&mut call.pool));
@@ -50,16 +50,16 @@ impl Router {
         }
         // Both waits are needed: the first records a failure in the journal, but skips calls with an idempotency key.
         self.wait_for_pool(call).await?;
-        self.catalog.wait_for_tool_of(call).await?;
+        self.catalog.wait_for_called_tool(call).await?;
         let declared = self.declared_names(call, |name| optional.contains_key(name));
         match unknown_pool {
-            Some(_) if declared.contains(POOL) => drop(call.request.metadata.remove(POOL)),
+            Some(_) if declared.contains(POOL_KEY) => drop(call.request.metadata.remove(POOL_KEY)),
             Some(pool) => call.pool = pool,
             None => {}
         }
         for (name, value) in optional {
             if declared.contains(&name) {
-                warnings::shared_option(call.tool(), &name);
+                warnings::warn_shared_option(call.tool(), &name);
                 call.request.parameters.entry(name).or_insert(value);
             }
         }

@@ -27,7 +27,7 @@ pub(super) enum CallMode {
 
 /// How a call runs.
 pub(super) enum CallPlan {
-    /// Submit a job, or find the one that an earlier try submitted, and follow it.
+    /// Submit a job, or find the one that an earlier attempt submitted, and follow it.
     Job,
     /// Send the call straight to a worker.
     Direct {
@@ -52,7 +52,7 @@ impl Router {
             CallMode::Stream | CallMode::StreamOrJob => call.assignment = Some(Arc::default()),
         }
         let (journal, is_durable) = if mode != CallMode::Unary && is_resumed(call) {
-            // It continues from the log, so it doesn't need its tool.
+            // A resumed stream continues from the log, so it doesn't need its tool.
             (Journal::Full, Some(false))
         } else {
             self.wait_for_pool(call).await?;
@@ -64,7 +64,7 @@ impl Router {
             if self.has_job_for_key(call)? || (is_durable && !self.is_key_used(call).await?) {
                 return Ok(CallPlan::Job);
             }
-        } else if is_durable && self.must_wait_for_turn(call) == Some(true) {
+        } else if is_durable && self.is_serial_or_rate_limited(call) == Some(true) {
             // This client wouldn't notice if the job restarted.
             return Err(Failure::Refused(format!(
                 "tool {} is serial or has a rate limit, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
@@ -84,11 +84,12 @@ impl Router {
         let mut must_wait = Some(false);
         if !is_resumed(call) {
             self.wait_for_pool(call).await?;
-            // That doesn't wait if there is a key, but only an existing job can do without its tool.
+            // `wait_for_pool` skips calls with a key. Unless the job already exists, the tool must be known, so wait
+            // for it here.
             if has_key && !self.has_job_for_key(call)? {
-                Box::pin(self.catalog.wait_for_tool_of(call)).await?;
+                Box::pin(self.catalog.wait_for_called_tool(call)).await?;
             }
-            must_wait = self.must_wait_for_turn(call);
+            must_wait = self.is_serial_or_rate_limited(call);
         }
         match must_wait {
             Some(false) if has_key => Err(Failure::Invalid(format!(
@@ -100,7 +101,7 @@ impl Router {
     }
 
     /// Whether a call's tool is serial or rate-limited. `None` if the tool is unknown.
-    fn must_wait_for_turn(&self, call: &ToolCall) -> Option<bool> {
+    fn is_serial_or_rate_limited(&self, call: &ToolCall) -> Option<bool> {
         let (catalog, tool, pool) = (&self.catalog, call.tool(), &call.pool);
         Some(catalog.is_marked_serial(tool, pool)? || catalog.rate(tool, pool).is_some())
     }
@@ -113,11 +114,11 @@ impl Router {
         }
         let is_recorded = self.catalog.journal_and_durability(call).0 != Journal::Off;
         let recorder = is_recorded.then(|| Box::new(CallRecorder::start(&self.journal, call)));
-        let waited = Box::pin(self.catalog.wait_for_tool_of(call)).await;
+        let waited = Box::pin(self.catalog.wait_for_called_tool(call)).await;
         match (recorder, &waited) {
             (Some(recorder), Ok(())) => recorder.discard(),
             (Some(recorder), Err(failure)) => {
-                recorder.record_outcome(LoggedOutcome::of_failure(failure))
+                recorder.record_outcome(LoggedOutcome::from_failure(failure))
             }
             (None, _) => {}
         }

@@ -8,7 +8,7 @@ use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use tonic::{Code, Status};
 
 use super::{Dispatcher, on_stream_end};
-use crate::failure::{Failure, call_class};
+use crate::failure::{Failure, classify_call_error};
 use crate::messages::convert::ResponseStream;
 use crate::telemetry::trace::{RequestSpan, SpanKind, TRACEPARENT, TRACESTATE, TraceContext, keys};
 
@@ -24,7 +24,7 @@ impl Dispatcher {
         let span = start_span(&mut call, "ToolCall");
         let atomic_tool = (call.read_index > 0).then(|| call.tool().to_owned());
         if atomic_tool.is_some() && call.link.is_none() {
-            call.values = Box::pin(self.prefetcher.values_for(&call)).await;
+            call.values = Box::pin(self.prefetcher.prefetch_for(&call)).await;
         }
         let result = self.pools.call(call).await;
         // A bounced call isn't over: it continues on another node.
@@ -52,7 +52,7 @@ impl Dispatcher {
                 Ok(self.response(call_id, started, outcome))
             }
             Err(error) => {
-                span.end(call_class(error.kind()).1);
+                span.end(classify_call_error(error.kind()).1);
                 Err(error.into())
             }
         }
@@ -95,8 +95,8 @@ fn start_span(call: &mut ToolCall, name: &'static str) -> RequestSpan {
     if let Some(job) = &call.job {
         span.set(keys::JOB_ID, || job.id().to_owned());
     }
-    if let Some(below) = span.child_context() {
-        trace = below;
+    if let Some(child) = span.child_context() {
+        trace = child;
     }
     if !trace.parent.is_empty() {
         let metadata = &mut call.request.metadata;

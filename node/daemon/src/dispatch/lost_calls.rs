@@ -1,8 +1,8 @@
-//! Logs the end of calls that were lost together with the node that accepted them.
+//! Logs completion records for calls that were lost together with the node that accepted them.
 //!
-//! No row tracks running calls, so nodes scan the log for starts without a matching end. They only do so after an
-//! outage: each node looks for its own calls at startup, and the leader looks for all calls after an election or when a
-//! node stops responding.
+//! No row tracks running calls, so nodes scan the log for calls that started but never completed. They only do so after
+//! an outage: each node looks for its own calls at startup, and the leader looks for all calls after an election or
+//! when a node stops responding.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -15,7 +15,7 @@ use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_storage::StateStore;
 
 use super::Dispatcher;
-use super::journal::end_of_lost_node;
+use super::journal::completion_for_lost_node;
 use crate::failure::Failure;
 use crate::replica::events::decode_event;
 use crate::tasks;
@@ -23,7 +23,7 @@ use crate::tasks;
 /// How often to check for an outage.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may be silent before its calls count as lost.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits on the number and total size of the events in one search.
 const SEARCH_EVENTS_MAX: usize = 1_000_000;
 const SEARCH_BYTES_MAX: usize = 1 << 30;
@@ -36,7 +36,7 @@ struct StartedCall {
     /// The call, without its arguments.
     call: ToolCall,
     /// When the call was first found missing, and whether its node was reachable then.
-    missing: Option<(Instant, bool)>,
+    missing_since: Option<(Instant, bool)>,
 }
 
 /// The calls that have started but not ended, as of a position in the log.
@@ -46,13 +46,13 @@ struct OpenCalls {
     position: u64,
 }
 
-/// Scans the log backwards from `next` to `known`, or as far as this node stores it.
+/// Scans the log backwards from `next` to `scanned_through`, or as far as this node stores it.
 #[derive(Default)]
-struct Search {
+struct BackwardScan {
     next: u64,
-    known: u64,
+    scanned_through: u64,
     /// The position of the last event that this node doesn't store. Looked up on first use.
-    absent: Option<u64>,
+    last_unavailable: Option<u64>,
     events: usize,
     bytes: usize,
     /// Calls whose end has been seen, but not yet their start.
@@ -60,25 +60,33 @@ struct Search {
     open: Vec<ToolCall>,
 }
 
-impl Search {
+impl BackwardScan {
     /// Reads the next batch of events. Returns whether there is more to read.
     fn read(&mut self, state: &StateStore) -> io::Result<bool> {
-        let absent = self.absent.map_or_else(|| state.last_absent(), Ok)?;
-        self.absent = Some(absent);
-        let known = self.known.max(absent);
-        let count = self.next.saturating_sub(known).min(READ_EVENTS as u64);
+        let last_unavailable = self
+            .last_unavailable
+            .map_or_else(|| state.last_absent(), Ok)?;
+        self.last_unavailable = Some(last_unavailable);
+        let scanned_through = self.scanned_through.max(last_unavailable);
+        let count = self
+            .next
+            .saturating_sub(scanned_through)
+            .min(READ_EVENTS as u64);
         if count == 0 {
             return Ok(false);
         }
         let events = state.events_back(self.next, count as usize, READ_BYTES)?;
-        for stored in events.iter().filter(|stored| stored.position > known) {
+        for stored in events
+            .iter()
+            .filter(|stored| stored.position > scanned_through)
+        {
             self.add(decode_event(&stored)?);
             self.next = stored.position - 1;
             self.events += 1;
             self.bytes += stored.bytes.len();
         }
         let has_budget = self.events < SEARCH_EVENTS_MAX && self.bytes < SEARCH_BYTES_MAX;
-        Ok(!events.is_empty() && self.next > known && has_budget)
+        Ok(!events.is_empty() && self.next > scanned_through && has_budget)
     }
 
     fn add(&mut self, event: Event) {
@@ -113,23 +121,23 @@ impl Search {
 impl Dispatcher {
     /// Searches for lost calls after each outage.
     pub(super) async fn watch_lost_calls(self: Arc<Self>) {
-        let (mut open, mut handled) = (OpenCalls::default(), None);
+        let (mut open, mut handled_outage) = (OpenCalls::default(), None);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let status = self.replica.group.status();
             let is_leader = status.leader == Some(status.node_id);
             let outage = is_leader.then(|| (status.term, self.peers.outages()));
-            if status.leader.is_none() || handled == Some(outage) {
+            if status.leader.is_none() || handled_outage == Some(outage) {
                 continue;
             }
             match self.log_lost_calls(&mut open, is_leader).await {
-                Ok(is_done) => handled = is_done.then_some(outage),
+                Ok(is_done) => handled_outage = is_done.then_some(outage),
                 Err(failure) => tracing::debug!(?failure, "cannot search for lost calls now"),
             }
         }
     }
 
-    /// Logs the end of each call that was already missing at an earlier check. Returns false if another check is
+    /// Logs the completion of each call that was already missing at an earlier check. Returns false if another check is
     /// needed.
     async fn log_lost_calls(&self, open: &mut OpenCalls, is_leader: bool) -> Result<bool, Failure> {
         // A node logs a call's end before it forgets the call, so after this barrier we see the end of any call that
@@ -138,7 +146,11 @@ impl Dispatcher {
         self.replica.barrier(&context).await?;
         self.find_open_calls(open).await;
         let mut is_done = true;
-        for StartedCall { call, missing } in open.calls.values_mut() {
+        for StartedCall {
+            call,
+            missing_since,
+        } in open.calls.values_mut()
+        {
             let is_running = match call.origin {
                 node if node == self.replica.id() => Some(self.has_call(&call.call_id)),
                 // The leader checks the calls of other nodes.
@@ -149,21 +161,23 @@ impl Dispatcher {
                 _ => None,
             };
             let is_reachable = is_running.is_some();
-            match *missing {
-                _ if is_running == Some(true) => *missing = None,
+            match *missing_since {
+                _ if is_running == Some(true) => *missing_since = None,
                 Some((since, was_reachable)) if was_reachable == is_reachable => {
-                    if !is_reachable && since.elapsed() < SILENCE_MAX {
+                    if !is_reachable && since.elapsed() < UNREACHABLE_TIMEOUT {
                         is_done = false;
                         continue;
                     }
-                    // If the node is merely frozen, it will log the real end later, under a different request id.
+                    // If the node is merely frozen, it will log the real outcome later, under a different request id.
                     let request_id = format!("call:{}:lost", call.call_id);
-                    let logged =
-                        self.journal
-                            .log_end_or_warn(call, &request_id, end_of_lost_node());
+                    let logged = self.journal.log_completion_or_warn(
+                        call,
+                        &request_id,
+                        completion_for_lost_node(),
+                    );
                     is_done &= logged.await.is_ok();
                 }
-                _ => (*missing, is_done) = (Some((Instant::now(), is_reachable)), false),
+                _ => (*missing_since, is_done) = (Some((Instant::now(), is_reachable)), false),
             }
         }
         Ok(is_done)
@@ -172,13 +186,13 @@ impl Dispatcher {
     /// Updates `open` with the events since the last search.
     async fn find_open_calls(&self, open: &mut OpenCalls) {
         let last = self.replica.state.head().position;
-        let mut search = Search {
+        let mut search = BackwardScan {
             next: last,
-            known: open.position,
-            ..Search::default()
+            scanned_through: open.position,
+            ..BackwardScan::default()
         };
-        let mut continues = last > open.position;
-        while continues {
+        let mut has_more = last > open.position;
+        while has_more {
             let state = self.replica.state.clone();
             let read = tasks::spawn_blocking(move || (search.read(&state), search));
             let Ok((result, returned)) = read.await else {
@@ -187,19 +201,24 @@ impl Dispatcher {
             };
             search = returned;
             // For example, this node may not have an archived segment yet.
-            continues = result.unwrap_or_else(|error| {
+            has_more = result.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the search for lost calls stopped early");
                 false
             });
         }
-        // If the search skipped events, they may include the ends of calls that we consider open.
-        let is_complete = search.next <= search.known;
+        // If the search skipped events, they may include the completions of calls that we consider open.
+        let is_complete = search.next <= search.scanned_through;
         open.calls
             .retain(|call_id, _| is_complete && !search.ended.contains(call_id));
         for call in search.open {
-            let missing = None;
-            open.calls
-                .insert(call.call_id.clone(), StartedCall { call, missing });
+            let missing_since = None;
+            open.calls.insert(
+                call.call_id.clone(),
+                StartedCall {
+                    call,
+                    missing_since,
+                },
+            );
         }
         open.position = last;
     }

@@ -11,7 +11,7 @@
 //! | `prefetch` | Sends an atomic tool the variables that it is likely to read |
 //! | `response` | Builds responses, and adapts them to what the client understands |
 //! | `journal` | Writes calls to the log, and looks them up |
-//! | `lost_calls` | Logs the end of calls whose node has died |
+//! | `lost_calls` | Logs the completion of calls whose node has died |
 
 mod bindings;
 pub(crate) mod journal;
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::journal::CallJournal;
 use self::prefetch::Prefetcher;
-pub(crate) use self::response::{on_stream_end, without_result};
+pub(crate) use self::response::{on_stream_end, strip_return_value};
 use crate::peers::Peers;
 use crate::replica::Replica;
 use crate::tasks;

@@ -11,9 +11,11 @@ use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer;
 
-use super::journal::reads::{send_reads, send_stream_reads, take_reads, take_stream_reads};
-use super::journal::stream_worker::{send_worker, take_worker};
-use super::{Dispatcher, without_result};
+use super::journal::reads::{
+    attach_reads, attach_stream_reads, extract_reads, extract_stream_reads,
+};
+use super::journal::stream_worker::{extract_worker, prepend_worker_chunk};
+use super::{Dispatcher, strip_return_value};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 
@@ -33,7 +35,7 @@ impl Dispatcher {
         }
         // Boxed because this future is large, and would otherwise inflate that of every local call.
         let mut result = Box::pin(self.peers.execute(node, to_peer(call))).await;
-        take_reads(reads.as_ref(), &mut result);
+        extract_reads(reads.as_ref(), &mut result);
         result.map_err(Failure::Remote)
     }
 
@@ -57,8 +59,8 @@ impl Dispatcher {
         let (reads, assignment) = (call.reads.clone(), call.assignment.clone());
         call.request.with_result = true;
         let chunks = self.peers.execute_stream(node, to_peer(call)).await;
-        let chunks = take_worker(assignment, node, chunks.map_err(Failure::Remote)?);
-        Ok(take_stream_reads(reads, chunks))
+        let chunks = extract_worker(assignment, node, chunks.map_err(Failure::Remote)?);
+        Ok(extract_stream_reads(reads, chunks))
     }
 
     /// Runs a call that another node has forwarded.
@@ -70,7 +72,7 @@ impl Dispatcher {
         let reads = call.reads.clone();
         let result = self.run_locally(call).await;
         let mut result = result.map_err(|failure| self.replica.status(failure));
-        send_reads(reads.as_ref(), &mut result);
+        attach_reads(reads.as_ref(), &mut result);
         result.map_err(Failure::Remote)
     }
 
@@ -87,9 +89,12 @@ impl Dispatcher {
         let with_result = call.request.with_result;
         let mut chunks = self.stream_locally(call).await?;
         if !with_result {
-            chunks = without_result(chunks);
+            chunks = strip_return_value(chunks);
         }
-        Ok(send_stream_reads(reads, send_worker(assignment, chunks)))
+        Ok(attach_stream_reads(
+            reads,
+            prepend_worker_chunk(assignment, chunks),
+        ))
     }
 }
 

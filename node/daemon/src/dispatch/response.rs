@@ -16,9 +16,9 @@ use crate::messages::convert::ResponseStream;
 use crate::tasks;
 
 /// Larger arrays are converted to JSON on a blocking thread.
-const LARGE_BYTES: usize = 256 * 1024;
+const BLOCKING_THRESHOLD_BYTES: usize = 256 * 1024;
 /// The part of the message size limit that is reserved for a response's other fields.
-const FRAME_BYTES: usize = 1024;
+const RESPONSE_OVERHEAD_BYTES: usize = 1024;
 
 impl Dispatcher {
     /// Converts a raw array in the response to JSON, unless the caller accepts raw arrays. If this fails or the JSON is
@@ -33,7 +33,7 @@ impl Dispatcher {
         }
         let raw = response.result.take().unwrap_or_default();
         let payload = std::mem::take(&mut response.binary_result);
-        let is_large = payload.len() > LARGE_BYTES;
+        let is_large = payload.len() > BLOCKING_THRESHOLD_BYTES;
         let to_json = move || values::without_raw(&raw, &payload);
         let json = if is_large {
             let json = tasks::spawn_blocking(to_json).await;
@@ -41,7 +41,7 @@ impl Dispatcher {
         } else {
             to_json()
         };
-        let limit = self.replica.settings.limits.message_bytes_max - FRAME_BYTES;
+        let limit = self.replica.settings.limits.message_bytes_max - RESPONSE_OVERHEAD_BYTES;
         let problem = match json {
             Ok((any, _)) if any.value.len() > limit => format!(
                 "the result has {} bytes as JSON, the limit is {limit}; hint: request raw arrays, or return less",
@@ -107,7 +107,7 @@ impl Dispatcher {
 }
 
 /// Drops the chunk with the generator's return value, for a client or node that would mistake it for a yielded value.
-pub(crate) fn without_result(chunks: ResponseStream<ToolChunk>) -> ResponseStream<ToolChunk> {
+pub(crate) fn strip_return_value(chunks: ResponseStream<ToolChunk>) -> ResponseStream<ToolChunk> {
     Box::pin(chunks.try_filter(|chunk| ready(chunk.result.is_none())))
 }
 

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 use snakepit_pool::{CallError, CallErrorKind, CallResult, Load, PoolSettings, ToolCall, events};
 
 use super::Dispatcher;
-use crate::failure::{ErrorKind, Failure, after_lost_attempt, error_kind, maybe_done};
+use crate::failure::{ErrorKind, Failure, error_kind, maybe_done, status_after_lost_attempt};
 use crate::tools::placement::{History, Placement, Target, place};
 
 /// The fraction of a backoff delay that is random.
-const JITTER: f64 = 0.25;
+const JITTER_FRACTION: f64 = 0.25;
 /// How many times a call that didn't start may move to another node.
-const MOVES_MAX: u32 = 2;
+const REROUTES_MAX: u32 = 2;
 /// How many times one call may rebind its session. Information about remote workers can be stale, so the new worker may
 /// be gone too.
 const REBINDS_MAX: u32 = 3;
 
 /// Whether and how a failed call can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Retry {
+enum RetryDecision {
     No,
     /// A busy node bounced the call, so it can run elsewhere immediately.
     AfterBounce,
@@ -54,7 +54,7 @@ impl Dispatcher {
             // The earlier attempts were lost, so they may have run.
             Err(failure) if attempts > 1 && !failure.maybe_done() => {
                 let last = self.replica.status(failure);
-                Err(Failure::Remote(after_lost_attempt(&last)))
+                Err(Failure::Remote(status_after_lost_attempt(&last)))
             }
             Err(failure) => Err(failure),
         }
@@ -72,7 +72,7 @@ impl Dispatcher {
         F: Future<Output = Result<T, Failure>>,
     {
         let mut history = History::default();
-        let (mut moves, mut rebinds, mut first_bounce) = (0, 0, None);
+        let (mut reroutes, mut rebinds, mut first_bounce) = (0, 0, None);
         loop {
             let target = match first.take() {
                 Some(target) => target,
@@ -80,11 +80,11 @@ impl Dispatcher {
             };
             // Check this up front: if the call is lost, its pool may be gone too, and another pool may have a different
             // tool with the same name.
-            let was_marked = self.catalog.is_marked_idempotent(call.tool(), &call.pool);
-            let failure = match run(target.node, with_target(call, &target)).await {
+            let was_idempotent = self.catalog.is_marked_idempotent(call.tool(), &call.pool);
+            let failure = match run(target.node, call_for_target(call, &target)).await {
                 Ok(response) => {
                     if *attempts > 1 {
-                        let pool = &self.settings_of(call, &target).name;
+                        let pool = &self.pool_settings_for(call, &target).name;
                         let (id, correlation_id) = (&call.call_id, &call.correlation_id);
                         events::retry_success(pool, *attempts, call.tool(), id, correlation_id);
                     }
@@ -93,28 +93,32 @@ impl Dispatcher {
                 Err(failure) => failure,
             };
             let node = target.node.unwrap_or(self.replica.id());
-            match retry(&failure) {
-                Retry::AfterBounce => {
+            match classify_retry(&failure) {
+                RetryDecision::AfterBounce => {
                     history.bounces += 1;
-                    let moving = first_bounce.get_or_insert_with(Instant::now).elapsed();
-                    let limit_ms = self.settings_of(call, &target).queue_timeout_ms;
-                    history.is_overdue = moving >= Duration::from_millis(limit_ms);
+                    let bouncing_for = first_bounce.get_or_insert_with(Instant::now).elapsed();
+                    let limit_ms = self.pool_settings_for(call, &target).queue_timeout_ms;
+                    history.is_overdue = bouncing_for >= Duration::from_millis(limit_ms);
                     if let Some(node) = target.node {
                         self.peers.mark_full(node, &target.pool);
                     }
                 }
-                Retry::Elsewhere if moves < MOVES_MAX && self.is_offered_elsewhere(call, node) => {
-                    moves += 1;
+                RetryDecision::Elsewhere
+                    if reroutes < REROUTES_MAX && self.is_available_elsewhere(call, node) =>
+                {
+                    reroutes += 1;
                 }
                 // The caller didn't ask for this pool, and it has just been removed.
-                Retry::InAnotherPool
-                    if moves < MOVES_MAX && call.pool.is_empty() && !target.pool.is_empty() =>
+                RetryDecision::InAnotherPool
+                    if reroutes < REROUTES_MAX
+                        && call.pool.is_empty()
+                        && !target.pool.is_empty() =>
                 {
-                    moves += 1;
+                    reroutes += 1;
                 }
-                Retry::IfIdempotent
+                RetryDecision::IfIdempotent
                     if call.is_idempotent()
-                        || (was_marked != Some(false) && self.catalog.is_idempotent(call)) =>
+                        || (was_idempotent != Some(false) && self.catalog.is_idempotent(call)) =>
                 {
                     if !self.wait_before_retry(call, &target, *attempts).await {
                         return Err(failure);
@@ -137,7 +141,7 @@ impl Dispatcher {
 
     async fn select_target(&self, call: &ToolCall, history: &History) -> Result<Target, Failure> {
         if self.peers.recently_had_tool(call.tool(), &call.pool) {
-            Box::pin(self.catalog.wait_for_tool_of(call)).await?;
+            Box::pin(self.catalog.wait_for_called_tool(call)).await?;
         }
         match place(&*self.catalog, call, history) {
             Placement::Run(target) => Ok(target),
@@ -147,7 +151,7 @@ impl Dispatcher {
 
     /// Sleeps before the next attempt. Returns false if the call is out of attempts or time.
     async fn wait_before_retry(&self, call: &ToolCall, target: &Target, attempts: u32) -> bool {
-        let settings = self.settings_of(call, target);
+        let settings = self.pool_settings_for(call, target);
         let backoff = backoff(&settings, attempts);
         let (pool, tool) = (&settings.name, call.tool());
         let (id, correlation_id) = (&call.call_id, &call.correlation_id);
@@ -163,7 +167,7 @@ impl Dispatcher {
         true
     }
 
-    fn settings_of(&self, call: &ToolCall, target: &Target) -> Arc<PoolSettings> {
+    fn pool_settings_for(&self, call: &ToolCall, target: &Target) -> Arc<PoolSettings> {
         let pool = match target.pool.as_str() {
             "" => &call.pool,
             pool => pool,
@@ -172,7 +176,7 @@ impl Dispatcher {
         settings.unwrap_or_default()
     }
 
-    fn is_offered_elsewhere(&self, call: &ToolCall, failed_node: u64) -> bool {
+    fn is_available_elsewhere(&self, call: &ToolCall, failed_node: u64) -> bool {
         let is_usable = |load: &Load| load.node != failed_node && !load.circuit_open;
         call.session_id().is_empty() && self.peers.loads(call.tool()).iter().any(is_usable)
     }
@@ -203,7 +207,7 @@ impl Dispatcher {
     }
 }
 
-fn with_target(call: &ToolCall, target: &Target) -> ToolCall {
+fn call_for_target(call: &ToolCall, target: &Target) -> ToolCall {
     let mut call = call.clone();
     call.worker.clone_from(&target.worker);
     (call.refuse_if_busy, call.may_move) = (target.refuse_if_busy, target.may_move);
@@ -213,21 +217,23 @@ fn with_target(call: &ToolCall, target: &Target) -> ToolCall {
     call
 }
 
-fn retry(failure: &Failure) -> Retry {
+fn classify_retry(failure: &Failure) -> RetryDecision {
     match failure {
-        Failure::Call(CallError::Lost { maybe: true, .. }) => Retry::IfIdempotent,
-        Failure::Call(CallError::NoneFree { .. }) => Retry::AfterBounce,
-        Failure::Call(CallError::NoSuchPool { .. }) => Retry::InAnotherPool,
-        Failure::Call(error) if error.kind() == CallErrorKind::Unavailable => Retry::Elsewhere,
+        Failure::Call(CallError::Lost { maybe: true, .. }) => RetryDecision::IfIdempotent,
+        Failure::Call(CallError::NoneFree { .. }) => RetryDecision::AfterBounce,
+        Failure::Call(CallError::NoSuchPool { .. }) => RetryDecision::InAnotherPool,
+        Failure::Call(error) if error.kind() == CallErrorKind::Unavailable => {
+            RetryDecision::Elsewhere
+        }
         Failure::Call(
             CallError::CircuitOpen { .. }
             | CallError::QueueFull { .. }
             | CallError::NoWorkers { .. },
-        ) => Retry::Elsewhere,
+        ) => RetryDecision::Elsewhere,
         Failure::Remote(status) => match (error_kind(status), maybe_done(status)) {
-            (Some(ErrorKind::Unknown), _) => Retry::IfIdempotent,
-            (Some(ErrorKind::Busy), _) => Retry::AfterBounce,
-            (Some(ErrorKind::NotFound), Some(false)) => Retry::InAnotherPool,
+            (Some(ErrorKind::Unknown), _) => RetryDecision::IfIdempotent,
+            (Some(ErrorKind::Busy), _) => RetryDecision::AfterBounce,
+            (Some(ErrorKind::NotFound), Some(false)) => RetryDecision::InAnotherPool,
             (
                 Some(
                     ErrorKind::Unavailable
@@ -236,10 +242,10 @@ fn retry(failure: &Failure) -> Retry {
                     | ErrorKind::Refused,
                 ),
                 Some(false),
-            ) => Retry::Elsewhere,
-            _ => Retry::No,
+            ) => RetryDecision::Elsewhere,
+            _ => RetryDecision::No,
         },
-        _ => Retry::No,
+        _ => RetryDecision::No,
     }
 }
 
@@ -249,7 +255,7 @@ fn backoff(settings: &PoolSettings, attempts: u32) -> Duration {
         .retry_backoff_ms
         .saturating_mul(1 << (attempts.saturating_sub(1)).min(30));
     let longest = doubled.min(settings.retry_backoff_max_ms) as f64;
-    Duration::from_secs_f64(longest * (1.0 - JITTER * rand::random::<f64>()) / 1000.0)
+    Duration::from_secs_f64(longest * (1.0 - JITTER_FRACTION * rand::random::<f64>()) / 1000.0)
 }
 
 #[cfg(test)]
@@ -257,21 +263,33 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::failure::marked_status;
+    use crate::failure::status_with_metadata;
 
     #[test]
     fn only_calls_that_did_not_start_run_elsewhere_without_being_idempotent() {
         let remote = |kind, maybe_done| {
-            let status = marked_status(Code::Unknown, kind, maybe_done, "");
-            retry(&Failure::Remote(status))
+            let status = status_with_metadata(Code::Unknown, kind, maybe_done, "");
+            classify_retry(&Failure::Remote(status))
         };
-        assert_eq!(remote(ErrorKind::Unavailable, false), Retry::Elsewhere);
-        assert_eq!(remote(ErrorKind::Unavailable, true), Retry::No);
-        assert_eq!(remote(ErrorKind::Unknown, true), Retry::IfIdempotent);
-        assert_eq!(remote(ErrorKind::Busy, false), Retry::AfterBounce);
-        assert_eq!(remote(ErrorKind::NotFound, false), Retry::InAnotherPool);
-        assert_eq!(remote(ErrorKind::Tool, true), Retry::No);
-        assert_eq!(retry(&Failure::Invalid(String::new())), Retry::No);
+        assert_eq!(
+            remote(ErrorKind::Unavailable, false),
+            RetryDecision::Elsewhere
+        );
+        assert_eq!(remote(ErrorKind::Unavailable, true), RetryDecision::No);
+        assert_eq!(
+            remote(ErrorKind::Unknown, true),
+            RetryDecision::IfIdempotent
+        );
+        assert_eq!(remote(ErrorKind::Busy, false), RetryDecision::AfterBounce);
+        assert_eq!(
+            remote(ErrorKind::NotFound, false),
+            RetryDecision::InAnotherPool
+        );
+        assert_eq!(remote(ErrorKind::Tool, true), RetryDecision::No);
+        assert_eq!(
+            classify_retry(&Failure::Invalid(String::new())),
+            RetryDecision::No
+        );
     }
 
     #[test]
@@ -285,7 +303,7 @@ mod tests {
             let delay_ms = backoff(&settings, attempts).as_secs_f64() * 1_000.0;
             let longest = f64::from(longest_ms);
             assert!(
-                (longest * (1.0 - JITTER)..=longest).contains(&delay_ms),
+                (longest * (1.0 - JITTER_FRACTION)..=longest).contains(&delay_ms),
                 "{delay_ms}"
             );
         }

@@ -11,31 +11,35 @@ use hyper::http::uri::Authority;
 use hyper::{Method, header};
 
 /// Whether a host is `localhost` or an IP address. DNS rebinding can't use either.
-pub(crate) fn is_local_host(host: &str) -> bool {
-    let name = name_of(host).unwrap_or_default();
+pub(crate) fn is_localhost_or_ip(host: &str) -> bool {
+    let name = host_name(host).unwrap_or_default();
     let address = name.trim_start_matches('[').trim_end_matches(']');
     name == "localhost" || address.parse::<IpAddr>().is_ok()
 }
 
 /// Strips a host's port and lowercases its name.
-fn name_of(host: &str) -> Option<String> {
+fn host_name(host: &str) -> Option<String> {
     Some(host.parse::<Authority>().ok()?.host().to_ascii_lowercase())
 }
 
-fn text<'a>(request: &'a Parts, header: &str) -> Option<&'a str> {
+fn header_text<'a>(request: &'a Parts, header: &str) -> Option<&'a str> {
     Some(request.headers.get(header)?.to_str().unwrap_or("?"))
 }
 
 /// Whether the browser's headers show that the request comes from a cross-origin page.
 pub(super) fn is_cross_origin(request: &Parts) -> bool {
-    let text = |header| text(request, header);
+    let header_text = |header| header_text(request, header);
     // Links to the node are harmless: the page can't read the response, and a GET changes nothing.
-    let is_link = request.method == Method::GET && text("sec-fetch-dest") == Some("document");
-    match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
+    let is_link =
+        request.method == Method::GET && header_text("sec-fetch-dest") == Some("document");
+    match (
+        header_text("sec-fetch-site"),
+        header_text(header::ORIGIN.as_str()),
+    ) {
         (Some(site), _) if !matches!(site, "same-origin" | "none") => !is_link,
         (_, Some(origin)) => origin
             .split_once("://")
-            .is_none_or(|(_, origin)| Some(origin) != text("host")),
+            .is_none_or(|(_, origin)| Some(origin) != header_text("host")),
         (_, None) => false,
     }
 }
@@ -43,9 +47,9 @@ pub(super) fn is_cross_origin(request: &Parts) -> bool {
 /// Returns the reason to reject a request that may be cross-origin, if any. `own_address` is the node's advertised
 /// address.
 pub(super) fn rejection_reason(request: &Parts, own_address: &str) -> Option<&'static str> {
-    let host = text(request, "host");
-    let is_own = |host| name_of(host).is_some_and(|name| Some(name) == name_of(own_address));
-    if host.is_some_and(|host| !is_local_host(host) && !is_own(host)) {
+    let host = header_text(request, "host");
+    let is_own = |host| host_name(host).is_some_and(|name| Some(name) == host_name(own_address));
+    if host.is_some_and(|host| !is_localhost_or_ip(host) && !is_own(host)) {
         return Some(
             "without a token, this address accepts only requests for localhost, IP addresses and the name in advertise.web; hint: use one of them in the URL, or send a token",
         );
@@ -70,7 +74,7 @@ mod tests {
             "[::1]:7201",
             "10.0.0.1",
         ] {
-            assert!(is_local_host(local), "{local}");
+            assert!(is_localhost_or_ip(local), "{local}");
         }
         for other in [
             "evil.example",
@@ -80,7 +84,7 @@ mod tests {
             "",
             ":",
         ] {
-            assert!(!is_local_host(other), "{other}");
+            assert!(!is_localhost_or_ip(other), "{other}");
         }
     }
 

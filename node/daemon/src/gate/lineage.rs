@@ -20,17 +20,17 @@ use crate::failure::unavailable;
 
 /// A layer that compares this node's history rank with the ranks that clients have seen.
 #[derive(Clone)]
-pub(crate) struct HistoryGate(pub(crate) Arc<StateStore>);
+pub(crate) struct LineageCheckLayer(pub(crate) Arc<StateStore>);
 
-impl HistoryGate {
+impl LineageCheckLayer {
     /// Fails if the client has used a cluster that replaced this one. If this cluster was restored, returns the header
     /// value for the response.
-    pub(crate) fn check(&self, sent: &HeaderMap) -> Result<Option<HeaderValue>, Status> {
-        if let Some(seen) = sent
+    pub(crate) fn check(&self, request_headers: &HeaderMap) -> Result<Option<HeaderValue>, Status> {
+        if let Some(seen) = request_headers
             .get(headers::HISTORY)
             .and_then(|value| value.to_str().ok())
-            && let Some(own) = self.0.history_rank()
-            && HistoryRank::list(seen).any(|seen| seen.replaces(&own))
+            && let Some(local) = self.0.history_rank()
+            && HistoryRank::list(seen).any(|seen| seen.replaces(&local))
         {
             let reason = "this node belongs to a cluster that was replaced by a restored one, which this client has used; \
                  hint: stop the old nodes; if the restore was a mistake, restart the client";
@@ -38,43 +38,44 @@ impl HistoryGate {
         }
         let history = self.0.history().ok().flatten();
         let restored = history.filter(|history| history.rank > 0);
-        Ok(restored.and_then(|own| HeaderValue::try_from(own.ranked().to_string()).ok()))
+        Ok(restored.and_then(|local| HeaderValue::try_from(local.ranked().to_string()).ok()))
     }
 }
 
-impl<S> Layer<S> for HistoryGate {
-    type Service = HistoryGated<S>;
+impl<S> Layer<S> for LineageCheckLayer {
+    type Service = LineageCheck<S>;
 
-    fn layer(&self, inner: S) -> HistoryGated<S> {
-        let gate = self.clone();
-        HistoryGated { gate, inner }
+    fn layer(&self, inner: S) -> LineageCheck<S> {
+        let layer = self.clone();
+        LineageCheck { layer, inner }
     }
 }
 
-/// A service behind a [`HistoryGate`].
+/// A service behind a [`LineageCheckLayer`].
 #[derive(Clone)]
-pub(crate) struct HistoryGated<S> {
-    gate: HistoryGate,
+pub(crate) struct LineageCheck<S> {
+    layer: LineageCheckLayer,
     inner: S,
 }
 
-type Served<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
+type ServiceResult<S> = Result<Response<Body>, <S as Service<Request<Body>>>::Error>;
 
-impl<S> Service<Request<Body>> for HistoryGated<S>
+impl<S> Service<Request<Body>> for LineageCheck<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, Either<Ready<Served<S>>, BoxFuture<'static, Served<S>>>>;
+    type Future =
+        Either<S::Future, Either<Ready<ServiceResult<S>>, BoxFuture<'static, ServiceResult<S>>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let value = match self.gate.check(request.headers()) {
+        let value = match self.layer.check(request.headers()) {
             Ok(value) => value,
             Err(status) => return Either::Right(Either::Left(ready(Ok(status.into_http())))),
         };

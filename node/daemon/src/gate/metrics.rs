@@ -6,7 +6,7 @@ use hyper::HeaderMap;
 use tonic::{Code, Status};
 
 use super::users::Users;
-use super::warnings::Refusals;
+use super::warnings::RejectionLog;
 use super::{denied, take_token};
 use crate::failure::unavailable;
 use crate::listen::{Caller, Untrusted};
@@ -20,12 +20,12 @@ const LISTENER: &str = "listen.http";
 pub(crate) struct MetricsGate {
     /// Resolves tokens to users. Unset until the node has started.
     users: Arc<OnceLock<Arc<Users>>>,
-    refusals: Arc<Refusals>,
+    rejections: Arc<RejectionLog>,
 }
 
 impl MetricsGate {
     /// Starts accepting user tokens.
-    pub(crate) fn accept_tokens(&self, users: Arc<Users>) {
+    pub(crate) fn enable_tokens(&self, users: Arc<Users>) {
         // This is only called once, at startup.
         let _ = self.users.set(users);
     }
@@ -41,7 +41,7 @@ impl MetricsGate {
         headers: &mut HeaderMap,
     ) -> Result<(), Status> {
         let result = self.authenticate(caller, headers).await;
-        result.inspect_err(|status| self.refusals.report(LISTENER, status))
+        result.inspect_err(|status| self.rejections.report(LISTENER, status))
     }
 
     /// Trusted callers need no token, but a caller who sends one is limited to its permissions.
@@ -50,7 +50,7 @@ impl MetricsGate {
         let untrusted = caller.untrusted();
         match token {
             Some(token) if untrusted.is_none_or(Untrusted::may_send_token) => {
-                let users = self.users.get().ok_or_else(starting)?;
+                let users = self.users.get().ok_or_else(starting_status)?;
                 users.find(token, Permission::Observe).await.map(drop)
             }
             _ if untrusted.is_none() => Ok(()),
@@ -62,7 +62,7 @@ impl MetricsGate {
     }
 }
 
-fn starting() -> Status {
+fn starting_status() -> Status {
     unavailable("the node is starting and has not loaded its users yet; hint: retry")
 }
 
@@ -77,17 +77,17 @@ mod tests {
             [Untrusted::Anonymous, Untrusted::Plaintext].map(Caller::Untrusted);
         let (refused, starting) = (Err(Code::Unauthenticated), Err(Code::Unavailable));
         for (caller, token, expected) in [
-            (Caller::Anyone, "", Ok(())),
+            (Caller::TrustedAnonymous, "", Ok(())),
             (Caller::Node, "", Ok(())),
             (anonymous, "", refused),
             (plain, "", refused),
             // A starting node hasn't loaded its users yet.
-            (Caller::Anyone, "Bearer sp_ann_1", starting),
+            (Caller::TrustedAnonymous, "Bearer sp_ann_1", starting),
             (anonymous, "Bearer sp_ann_1", starting),
             (plain, "Bearer sp_ann_1", refused),
-            (Caller::Anyone, "sp_ann_1", refused),
+            (Caller::TrustedAnonymous, "sp_ann_1", refused),
             // These credentials are meant for a proxy, so the node ignores them.
-            (Caller::Anyone, "Basic YTpi", Ok(())),
+            (Caller::TrustedAnonymous, "Basic YTpi", Ok(())),
             (anonymous, "Basic YTpi", refused),
         ] {
             let mut headers = HeaderMap::new();

@@ -48,10 +48,10 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tower::Layer;
 
-pub(crate) use self::cross_origin::is_local_host;
-pub(crate) use self::lineage::HistoryGate;
+pub(crate) use self::cross_origin::is_localhost_or_ip;
+pub(crate) use self::lineage::LineageCheckLayer;
 pub(crate) use self::metrics::MetricsGate;
-use self::permissions::{is_for_tools, required_permission};
+use self::permissions::{is_granted_to_tools, required_permission};
 pub(crate) use self::relay::Relay;
 pub(crate) use self::revocation::Revocation;
 use self::revocation::until_revoked;
@@ -59,17 +59,17 @@ pub(crate) use self::token::is_malformed_token;
 use self::token::take_token;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
-use self::warnings::Refusals;
+use self::warnings::RejectionLog;
 pub(crate) use self::web::{WebCaller, WebGate};
-use crate::failure::{ErrorKind, marked_status, unavailable, with_reason};
-use crate::gate::receive_limit::count_body;
+use crate::failure::{ErrorKind, status_with_metadata, unavailable, with_reason};
+use crate::gate::receive_limit::with_receive_quota;
 use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, RequestOptions, VerifiedUser};
 
 /// Client-streaming methods. Their messages are processed as they arrive, so their total size isn't limited.
-const REQUEST_STREAMS: [&str; 3] = [
+const CLIENT_STREAMING_METHODS: [&str; 3] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/snakepit.bridge.BridgeService/StreamTelemetry",
     "/snakepit.worker.v1.WorkerService/Connect",
@@ -92,10 +92,10 @@ pub(crate) struct Gate {
     /// `None` on the peer port, because other nodes are trusted to send reasonably sized requests.
     receive_limit: Option<Arc<Quota>>,
     /// On the peer port, the client address to suggest to misdirected clients.
-    other_address: Option<Arc<str>>,
+    client_address_hint: Option<Arc<str>>,
     /// Resolves tokens to users. `None` if the server ignores tokens.
     users: Option<Arc<Users>>,
-    refusals: Arc<Refusals>,
+    rejections: Arc<RejectionLog>,
 }
 
 impl Gate {
@@ -111,19 +111,19 @@ impl Gate {
     pub(crate) fn for_clients(settings: &Settings) -> Self {
         Self {
             receive_limit: Some(Quota::new(settings.limits.received_bytes_max)),
-            other_address: None,
-            ..Self::for_nodes(settings)
+            client_address_hint: None,
+            ..Self::for_peers(settings)
         }
     }
 
     /// Creates the gate for the peer port.
-    pub(crate) fn for_nodes(settings: &Settings) -> Self {
+    pub(crate) fn for_peers(settings: &Settings) -> Self {
         Self {
             tools_only: false,
             receive_limit: None,
-            other_address: Some(settings.address("").client.into()),
+            client_address_hint: Some(settings.address("").client.into()),
             users: None,
-            refusals: Arc::default(),
+            rejections: Arc::default(),
         }
     }
 
@@ -141,23 +141,21 @@ impl Gate {
         request: &mut Request<B>,
     ) -> Result<(Option<TokenHash>, Permission), Status> {
         if self.users.is_some() {
-            relay::take_target(request);
+            relay::extract_target(request);
         }
         let token = match take_token(request.headers_mut()) {
             _ if self.users.is_none() => None,
             // Health checks are public, even with a malformed token.
-            Err(_) if required_permission(request.uri().path()) == Some(Permission::Nothing) => {
-                None
-            }
+            Err(_) if required_permission(request.uri().path()) == Some(Permission::Public) => None,
             token => token?,
         };
         let permission = self.check(request, token.is_some())?;
         if token.is_none()
-            && permission != Permission::Nothing
+            && permission != Permission::Public
             && let Some(remote) = request.extensions().get::<Remote>()
-            && !remote.keep_connection("", pending::<()>())
+            && !remote.protect_connection("", pending::<()>())
         {
-            return Err(no_grpc_connection());
+            return Err(connection_limit_status());
         }
         warn_about_principal(request.headers());
         Ok((token, permission))
@@ -171,30 +169,31 @@ impl Gate {
             return Err(Status::unimplemented(format!("unknown method {path}")));
         };
         if let Some(reason) = self.untrusted(request)
-            && permission != Permission::Nothing
+            && permission != Permission::Public
             && !(has_user && reason.may_send_token())
         {
-            return Err(denied(Code::Unauthenticated, reason.refusal()));
+            return Err(denied(Code::Unauthenticated, reason.rejection_message()));
         }
-        if let Some(address) = &self.other_address
-            && !matches!(permission, Permission::Node | Permission::Nothing)
+        if let Some(address) = &self.client_address_hint
+            && !matches!(permission, Permission::PeerOnly | Permission::Public)
         {
             let reason =
                 format!("this is the peer port, for other nodes only; hint: clients use {address}");
-            let status = marked_status(Code::Unimplemented, ErrorKind::Invalid, false, reason);
+            let status =
+                status_with_metadata(Code::Unimplemented, ErrorKind::Invalid, false, reason);
             return Err(status);
         }
         let has_token = request.headers().contains_key(headers::CALL_TOKEN);
         // A worker's `Connect` isn't part of a call. It authenticates with a separate token in its first message.
-        let needs_token = !matches!(permission, Permission::Nothing | Permission::Offer);
+        let needs_token = !matches!(permission, Permission::Public | Permission::OfferTools);
         if self.tools_only && !has_token && needs_token {
             return Err(denied(
                 Code::PermissionDenied,
                 "this address accepts only requests from running tool calls; hint: connect to the node's client address",
             ));
         }
-        // The node's own workers run as its Unix user, so they could reach any session as a client anyway. Other
-        // workers can't.
+        // The node's own workers run as its Unix user, so they could reach any session as a client anyway. External
+        // workers must not get that access.
         let wants_all = RequestOptions::wants_all_sessions(request.headers());
         if wants_all && !self.tools_only {
             let reason = format!(
@@ -204,7 +203,7 @@ impl Gate {
             return Err(denied(Code::PermissionDenied, reason));
         }
         let lists_all = wants_all && path == "/snakepit.cluster.v1.Cluster/ListSessions";
-        if has_token && !is_for_tools(permission) && !lists_all {
+        if has_token && !is_granted_to_tools(permission) && !lists_all {
             let reason = format!(
                 "a tool may only read and write its session and call tools, so it may not call {path}"
             );
@@ -230,34 +229,34 @@ impl Gate {
     }
 
     /// Counts a request's body against its user's quota until it is fully received.
-    fn count(&self, request: Request<Body>, user: &str) -> Request<Body> {
+    fn with_body_quota(&self, request: Request<Body>, user: &str) -> Request<Body> {
         match &self.receive_limit {
-            Some(limit) if !REQUEST_STREAMS.contains(&request.uri().path()) => {
-                request.map(|body| count_body(body, limit, user))
+            Some(limit) if !CLIENT_STREAMING_METHODS.contains(&request.uri().path()) => {
+                request.map(|body| with_receive_quota(body, limit, user))
             }
             _ => request,
         }
     }
 
-    fn refuse(&self, path: &str, status: Status) -> Response<Body> {
-        self.refusals.report(path, &status);
+    fn reject(&self, path: &str, status: Status) -> Response<Body> {
+        self.rejections.report(path, &status);
         status.into_http()
     }
 }
 
 fn denied(code: Code, reason: impl Into<String>) -> Status {
-    marked_status(code, ErrorKind::Denied, false, reason)
+    status_with_metadata(code, ErrorKind::Denied, false, reason)
 }
 
-fn too_many_connections(limit: &str) -> String {
+fn connection_limit_message(limit: &str) -> String {
     format!(
         "this node has too many connections, the limit {limit}; hint: close some, use another node, or raise the limit"
     )
 }
 
 /// The status for a connection over the limit. It makes clients try another node.
-fn no_grpc_connection() -> Status {
-    let status = unavailable(too_many_connections("connections_max"));
+fn connection_limit_status() -> Status {
+    let status = unavailable(connection_limit_message("connections_max"));
     with_reason(status, Reason::Overloaded)
 }
 
@@ -266,10 +265,10 @@ fn invalid_token(message: impl Into<String>) -> Status {
 }
 
 impl<S> Layer<S> for Gate {
-    type Service = Gated<S>;
+    type Service = GateService<S>;
 
-    fn layer(&self, inner: S) -> Gated<S> {
-        Gated {
+    fn layer(&self, inner: S) -> GateService<S> {
+        GateService {
             gate: self.clone(),
             inner,
         }
@@ -278,12 +277,12 @@ impl<S> Layer<S> for Gate {
 
 /// A service that only receives the requests that its [`Gate`] admits.
 #[derive(Clone, Debug)]
-pub(crate) struct Gated<S> {
+pub(crate) struct GateService<S> {
     gate: Gate,
     inner: S,
 }
 
-impl<S> Service<Request<Body>> for Gated<S>
+impl<S> Service<Request<Body>> for GateService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
     S::Future: Send,
@@ -302,7 +301,7 @@ where
         let (token, permission) = match gate.admit(&mut request) {
             Ok(admitted) => admitted,
             Err(status) => {
-                let response = gate.refuse(request.uri().path(), status);
+                let response = gate.reject(request.uri().path(), status);
                 return Either::Left(Either::Left(ready(Ok(response))));
             }
         };
@@ -310,15 +309,18 @@ where
             request.extensions_mut().insert(NODE_KEY_USER.clone());
         }
         match (token, &gate.users) {
-            (Some(token), Some(users)) if permission != Permission::Nothing => {
+            (Some(token), Some(users)) if permission != Permission::Public => {
                 // Only the original was polled for readiness, so take it and leave the clone behind.
                 let ready_service = self.inner.clone();
                 let inner = std::mem::replace(&mut self.inner, ready_service);
                 let users = users.clone();
-                let served = serve_user(gate.clone(), users, inner, request, (token, permission));
+                let served =
+                    serve_with_token(gate.clone(), users, inner, request, (token, permission));
                 Either::Right(Box::pin(served))
             }
-            _ => Either::Left(Either::Right(self.inner.call(gate.count(request, "")))),
+            _ => Either::Left(Either::Right(
+                self.inner.call(gate.with_body_quota(request, "")),
+            )),
         }
     }
 }
@@ -335,7 +337,7 @@ type UserResponse<S> = Pin<
 >;
 
 /// Serves a request with a token, until the token expires or is revoked.
-async fn serve_user<S>(
+async fn serve_with_token<S>(
     gate: Gate,
     users: Arc<Users>,
     mut inner: S,
@@ -348,27 +350,27 @@ where
     // A tool has the permissions of its call. A worker on another machine must also authenticate as some user.
     let is_tool = request.headers().contains_key(headers::CALL_TOKEN);
     if is_tool {
-        permission = Permission::Nothing;
+        permission = Permission::Public;
     }
     let user = match users.find(token, permission).await {
         Ok(user) => user,
-        Err(status) => return Ok(gate.refuse(request.uri().path(), status)),
+        Err(status) => return Ok(gate.reject(request.uri().path(), status)),
     };
-    let revoked = || users.revocation(token, Permission::Nothing, user.clone());
+    let revoked = || users.revocation(token, Permission::Public, user.clone());
     if let Some(remote) = request.extensions().get::<Remote>()
-        && !remote.keep_connection(&user.name, revoked())
+        && !remote.protect_connection(&user.name, revoked())
     {
-        return Ok(no_grpc_connection().into_http());
+        return Ok(connection_limit_status().into_http());
     }
-    request = gate.count(request, &user.name);
-    let mut end = users.revocation(token, permission, user.clone());
-    if REQUEST_STREAMS.contains(&request.uri().path()) {
+    request = gate.with_body_quota(request, &user.name);
+    let mut revocation = users.revocation(token, permission, user.clone());
+    if CLIENT_STREAMING_METHODS.contains(&request.uri().path()) {
         // End the request stream too, or the caller could keep sending after its response has ended.
-        let end = users.revocation(token, permission, user.clone());
-        request = request.map(|body| until_revoked(body, end));
+        let revocation = users.revocation(token, permission, user.clone());
+        request = request.map(|body| until_revoked(body, revocation));
     }
-    if permission == Permission::Offer {
-        verify_principal(request.headers_mut(), &user);
+    if permission == Permission::OfferTools {
+        set_verified_principal(request.headers_mut(), &user);
     }
     let user = match is_tool {
         true => Arc::new(user.for_tools()),
@@ -376,14 +378,14 @@ where
     };
     request.extensions_mut().insert(user);
     tokio::select! {
-        response = inner.call(request) => Ok(response?.map(|body| until_revoked(body, end))),
-        status = &mut end => Ok(status.into_http()),
+        response = inner.call(request) => Ok(response?.map(|body| until_revoked(body, revocation))),
+        status = &mut revocation => Ok(status.into_http()),
     }
 }
 
-/// Replaces the caller's declared principal with the verified one. The service for offers doesn't know about users, and
-/// displays this header as it is.
-fn verify_principal(headers: &mut HeaderMap, user: &VerifiedUser) {
+/// Replaces the caller's declared principal with the verified one. The service through which external workers offer
+/// tools doesn't know about users, and displays this header as it is.
+fn set_verified_principal(headers: &mut HeaderMap, user: &VerifiedUser) {
     let Ok(declared) = headers::text(headers, headers::PRINCIPAL) else {
         // The service itself rejects a malformed header.
         return;

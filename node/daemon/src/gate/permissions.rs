@@ -1,15 +1,15 @@
 //! The permission that each gRPC method needs. Methods that aren't listed are rejected.
 
 use crate::request::Permission::{
-    self, Audit, Call, Erase, Grant, Join, List, Node, Nothing, Observe, Offer, Operate, Read, Run,
-    Write,
+    self, Audit, Call, Deploy, Erase, Join, List, ManageUsers, Observe, OfferTools, Operate,
+    PeerOnly, Public, Read, Write,
 };
 
 /// Each service's methods, grouped by the permission that they need.
 #[rustfmt::skip]
 const METHODS: [(&str, Permission, &[&str]); 29] = [
-    ("grpc.health.v1.Health", Nothing, &["Check", "Watch"]),
-    ("grpc.reflection.v1.ServerReflection", Nothing, &["ServerReflectionInfo"]),
+    ("grpc.health.v1.Health", Public, &["Check", "Watch"]),
+    ("grpc.reflection.v1.ServerReflection", Public, &["ServerReflectionInfo"]),
     ("snakepit.bridge.BridgeService", Call, &["ExecuteElixirTool", "ExecuteStreamingTool", "ExecuteTool"]),
     ("snakepit.bridge.BridgeService", Read, &[
         "GetExposedElixirTools", "GetSession", "GetVariable", "GetVariableHistory", "GetVariables", "ListVariables",
@@ -33,19 +33,19 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
     ("snakepit.cluster.v1.Cluster", Join, &["Join"]),
     ("snakepit.cluster.v1.Cluster", List, &["ListCalls", "ListSessions"]),
     ("snakepit.cluster.v1.Cluster", Read, &["ListPools", "ListSamples", "ListTools", "ListWorkers", "Status"]),
-    ("snakepit.cluster.v1.Cluster", Run, &[
+    ("snakepit.cluster.v1.Cluster", Deploy, &[
         "CancelRollout", "PlanRelease", "PutPool", "PutReleasePart", "RemovePool", "StageRelease",
     ]),
     ("snakepit.cluster.v1.Cluster", Audit, &["GetReleases"]),
-    ("snakepit.cluster.v1.Cluster", Grant, &["ListUsers", "PutUser", "RemoveUser"]),
-    ("snakepit.peer.v1.Calls", Node, &["CallState", "Capacity", "Execute", "ExecuteStream", "ReadItems", "Turn"]),
-    ("snakepit.peer.v1.Copies", Node, &["PullSegment", "PullSnapshot", "TreeHead"]),
-    ("snakepit.peer.v1.Forward", Node, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
-    ("snakepit.peer.v1.Keys", Node, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
-    ("snakepit.peer.v1.Raft", Node, &[
+    ("snakepit.cluster.v1.Cluster", ManageUsers, &["ListUsers", "PutUser", "RemoveUser"]),
+    ("snakepit.peer.v1.Calls", PeerOnly, &["CallState", "Capacity", "Execute", "ExecuteStream", "ReadItems", "Turn"]),
+    ("snakepit.peer.v1.Copies", PeerOnly, &["PullSegment", "PullSnapshot", "TreeHead"]),
+    ("snakepit.peer.v1.Forward", PeerOnly, &["FindJobs", "KeepAlive", "Propose", "ReadIndex"]),
+    ("snakepit.peer.v1.Keys", PeerOnly, &["DropKey", "GetKey", "GetKeys", "PutKey"]),
+    ("snakepit.peer.v1.Raft", PeerOnly, &[
         "Acknowledged", "Append", "CheckLeader", "OfferSnapshot", "PreVote", "SendSnapshot", "TransferLeader", "Vote",
     ]),
-    ("snakepit.peer.v1.Releases", Node, &["Plan", "Progress"]),
+    ("snakepit.peer.v1.Releases", PeerOnly, &["Plan", "Progress"]),
     ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "GetStep", "PutStep", "RetryJob", "StopJob"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
     ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "StreamJob", "WatchWithJobs"]),
@@ -57,7 +57,7 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
     ("snakepit.session.v1.Sessions", Write, &[
         "Commit", "DeleteProgram", "ImportSession", "PutProgram", "RemoveDependency", "SetAccess",
     ]),
-    ("snakepit.worker.v1.WorkerService", Offer, &["Connect"]),
+    ("snakepit.worker.v1.WorkerService", OfferTools, &["Connect"]),
 ];
 
 /// Returns the permission that a method needs, or `None` for an unknown method.
@@ -70,8 +70,8 @@ pub(super) fn required_permission(path: &str) -> Option<Permission> {
 }
 
 /// Whether a tool call's token grants a permission.
-pub(super) fn is_for_tools(permission: Permission) -> bool {
-    matches!(permission, Nothing | Read | Write | Call)
+pub(super) fn is_granted_to_tools(permission: Permission) -> bool {
+    matches!(permission, Public | Read | Write | Call)
 }
 
 #[cfg(test)]
@@ -81,9 +81,9 @@ mod tests {
     use prost::Message as _;
     use prost_types::FileDescriptorSet;
 
-    use super::super::REQUEST_STREAMS;
+    use super::super::CLIENT_STREAMING_METHODS;
     use super::*;
-    use crate::request::{INVITATION, is_allowed, roles_with};
+    use crate::request::{INVITATION_ROLE, is_allowed, roles_with};
 
     #[test]
     fn the_table_has_every_method_of_the_schema() {
@@ -121,13 +121,15 @@ mod tests {
                     .filter(|method| method.client_streaming())
                 {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    if required_permission(&path) != Some(Node) {
+                    if required_permission(&path) != Some(PeerOnly) {
                         streams.insert(path);
                     }
                 }
             }
         }
-        let known = REQUEST_STREAMS.iter().map(|path| (*path).to_owned());
+        let known = CLIENT_STREAMING_METHODS
+            .iter()
+            .map(|path| (*path).to_owned());
         let ours = known.filter(|path| path.starts_with("/snakepit."));
         assert_eq!(ours.collect::<BTreeSet<_>>(), streams);
     }
@@ -136,14 +138,21 @@ mod tests {
     fn unknown_methods_have_no_permission() {
         let required = required_permission;
         assert_eq!(required("/snakepit.bridge.BridgeService/New"), None);
-        assert_eq!(required("/snakepit.cluster.v1.Cluster/PutPool"), Some(Run));
-        assert!(!is_for_tools(Run) && !is_for_tools(Erase) && is_for_tools(Write));
+        assert_eq!(
+            required("/snakepit.cluster.v1.Cluster/PutPool"),
+            Some(Deploy)
+        );
+        assert!(
+            !is_granted_to_tools(Deploy)
+                && !is_granted_to_tools(Erase)
+                && is_granted_to_tools(Write)
+        );
         // A tool sees only its own session.
         assert_eq!(
             required("/snakepit.cluster.v1.Cluster/ListSessions"),
             Some(List)
         );
-        assert!(!is_for_tools(List));
+        assert!(!is_granted_to_tools(List));
     }
 
     #[test]
@@ -151,18 +160,20 @@ mod tests {
         let allowed = |role: &str, permission| is_allowed(&[role.to_owned()], permission);
         assert!(allowed("client", Write) && !allowed("client", Observe));
         assert!(allowed("auditor", Audit) && !allowed("auditor", Write));
-        assert!(allowed("worker", Offer) && !allowed("worker", Read));
-        assert!(allowed("worker", Nothing), "health checks are open to all");
-        assert!(allowed("deployer", Run) && !allowed("deployer", Grant));
+        assert!(allowed("worker", OfferTools) && !allowed("worker", Read));
+        assert!(allowed("worker", Public), "health checks are open to all");
+        assert!(allowed("deployer", Deploy) && !allowed("deployer", ManageUsers));
         assert!(!allowed("unknown", Read));
         // `CommitJobs` only needs `Call` but can change variables. `ListJobs` only needs `Read` but reveals sessions.
         assert!(roles_with(Call).all(|role| allowed(role, Write)));
         assert!(roles_with(Read).all(|role| allowed(role, List)));
-        assert!(allowed(INVITATION, Join) && !allowed(INVITATION, Read));
+        assert!(allowed(INVITATION_ROLE, Join) && !allowed(INVITATION_ROLE, Read));
         for (_, permission, _) in METHODS {
-            assert_eq!(allowed("admin", permission), permission != Node);
+            assert_eq!(allowed("admin", permission), permission != PeerOnly);
         }
         let both = ["worker", "auditor"].map(str::to_owned);
-        assert!(is_allowed(&both, Offer) && is_allowed(&both, List) && !is_allowed(&both, Call));
+        assert!(
+            is_allowed(&both, OfferTools) && is_allowed(&both, List) && !is_allowed(&both, Call)
+        );
     }
 }

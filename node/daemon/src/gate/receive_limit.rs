@@ -15,7 +15,7 @@ use crate::quota::{Quota, QuotaPermit};
 
 /// Counts a body's bytes against a user's quota until the body is dropped, which happens when it is complete or the
 /// caller disconnects.
-pub(super) fn count_body(body: Body, quota: &Arc<Quota>, user: &str) -> Body {
+pub(super) fn with_receive_quota(body: Body, quota: &Arc<Quota>, user: &str) -> Body {
     let bytes = quota.empty_permit(user);
     Body::new(CountedBody { body, bytes })
 }

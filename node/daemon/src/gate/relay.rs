@@ -19,15 +19,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use crate::failure::{ErrorKind, marked_status, unavailable};
+use crate::failure::{ErrorKind, status_with_metadata, unavailable};
 use crate::replica::Replica;
 use crate::request::VerifiedUser;
 
 /// The path prefix of the services that a [`Relay`] wraps.
-const PACKAGE: &str = "/snakepit.cluster.v1.";
+const RELAYED_PATH_PREFIX: &str = "/snakepit.cluster.v1.";
 
 /// Maximum number of relayed requests awaiting a response. Each uses its own connection.
-const WAITING_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 /// The member to relay a request to.
 #[derive(Clone)]
@@ -38,9 +38,9 @@ struct Target {
 }
 
 /// Moves the target node's id from a request's path to its extensions.
-pub(super) fn take_target<B>(request: &mut Request<B>) {
+pub(super) fn extract_target<B>(request: &mut Request<B>) {
     let path = request.uri().path();
-    if path.starts_with(PACKAGE)
+    if path.starts_with(RELAYED_PATH_PREFIX)
         && let Some((method, node)) = path.split_once('@')
         && let (Ok(method), Ok(node)) = (method.parse(), node.parse())
     {
@@ -68,7 +68,7 @@ impl<S> Relay<S> {
         Self {
             replica: replica.clone(),
             inner,
-            permits: Arc::new(Semaphore::new(WAITING_MAX)),
+            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
         }
     }
 }
@@ -127,7 +127,7 @@ async fn relay(
         let message = problem(cause.unwrap_or_default());
         match never_begun(&status) {
             true => unavailable(message),
-            false => marked_status(Code::Unknown, ErrorKind::Unknown, true, message),
+            false => status_with_metadata(Code::Unknown, ErrorKind::Unknown, true, message),
         }
     })
 }

@@ -18,14 +18,14 @@ fn a_request_without_a_known_caller_is_refused() {
     let (settings, ping) = (Settings::default(), "/snakepit.bridge.BridgeService/Ping");
     for (gate, path) in [
         (Gate::for_clients(&settings), ping),
-        (Gate::for_nodes(&settings), "/snakepit.peer.v1.Raft/Vote"),
+        (Gate::for_peers(&settings), "/snakepit.peer.v1.Raft/Vote"),
     ] {
         for call_token in [None, Some("1-2")] {
             let result = check(&gate, path, call_token);
             assert_eq!(result, Err(Code::Unauthenticated), "{path}");
         }
         let health = check(&gate, "/grpc.health.v1.Health/Check", None);
-        assert_eq!(health, Ok(Permission::Nothing));
+        assert_eq!(health, Ok(Permission::Public));
     }
     let workers = Gate::for_workers(&settings);
     assert_eq!(check(&workers, ping, Some("1-2")), Ok(Permission::Read));
@@ -87,7 +87,7 @@ fn an_offer_shows_the_verified_name() {
         let mut metadata = MetadataMap::new();
         headers::insert_text(&mut metadata, headers::PRINCIPAL, declared);
         let mut headers = metadata.into_headers();
-        verify_principal(&mut headers, &user);
+        set_verified_principal(&mut headers, &user);
         let principal = headers::text(&headers, headers::PRINCIPAL).unwrap();
         assert_eq!(principal.as_deref(), Some(expected));
     }

@@ -35,7 +35,7 @@ struct MalformedToken(HeaderName);
 ///
 /// Fails if a header contains a token in any form other than `authorization: Bearer TOKEN`.
 pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<TokenHash>, Status> {
-    let token = find(headers);
+    let token = find_token(headers);
     headers.remove(AUTHORIZATION);
     token
 }
@@ -47,9 +47,9 @@ pub(crate) fn is_malformed_token(status: &Status) -> bool {
         .is_some_and(<dyn Error>::is::<MalformedToken>)
 }
 
-fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
+fn find_token(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
-    if let Some(token) = values.find_map(|value| bearer(value.to_str().ok()?)) {
+    if let Some(token) = values.find_map(|value| bearer_token(value.to_str().ok()?)) {
         return Ok(Some(TokenHash::of(token)));
     }
     for (name, value) in headers {
@@ -74,7 +74,7 @@ fn find(headers: &HeaderMap) -> Result<Option<TokenHash>, Status> {
     Ok(None)
 }
 
-fn bearer(value: &str) -> Option<&str> {
+fn bearer_token(value: &str) -> Option<&str> {
     let (scheme, token) = value.split_once(' ')?;
     (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(PREFIX)).then_some(token)
 }
@@ -101,8 +101,9 @@ fn has_mistyped_token(value: &[u8]) -> bool {
 /// contain the prefix by chance, but rarely at the start of a word, so only such matches count.
 fn has_token(value: &[u8], secret_chars: RangeInclusive<usize>) -> bool {
     let value = String::from_utf8_lossy(value);
-    let is_in_secret = |letter: char| letter.is_ascii_alphanumeric() || "_-".contains(letter);
-    let is_in_name = |letter: char| matches!(letter, 'a'..='z' | '0'..='9' | '.' | '-');
+    let is_in_secret =
+        |character: char| character.is_ascii_alphanumeric() || "_-".contains(character);
+    let is_in_name = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '.' | '-');
     value.match_indices(PREFIX).any(|(start, _)| {
         let (before, rest) = (&value[..start], &value[start + PREFIX.len()..]);
         let ends_with = |end: &str| {

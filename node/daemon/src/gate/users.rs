@@ -18,13 +18,13 @@ use tonic::{Code, Status};
 
 use super::revocation::Revocation;
 use super::{denied, invalid_token};
-use crate::failure::{ErrorKind, marked_status, unavailable};
+use crate::failure::{ErrorKind, status_with_metadata, unavailable};
 use crate::replica::Replica;
 use crate::request::{Permission, VerifiedUser, is_allowed, roles_with};
 use crate::tasks;
 
 /// How often to reload the users in the background.
-const READ_INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between reloads triggered by requests, so that a busy node doesn't reload for each one.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
 /// The grace period before a change to a user's session patterns ends a running request. The request may have started
@@ -53,7 +53,7 @@ impl TokenHash {
 pub(crate) struct Users {
     replica: Arc<Replica>,
     cache: watch::Sender<UserCache>,
-    last_read: Mutex<LastRead>,
+    reload_state: Mutex<ReloadState>,
 }
 
 /// The cached users, and whether they can be trusted.
@@ -67,14 +67,14 @@ struct UserCache {
 
 /// The state of the last reload.
 #[derive(Debug, Default)]
-struct LastRead {
+struct ReloadState {
     rows: Arc<BTreeMap<String, UserRow>>,
     /// The rows are at least as new as this event position.
     position: u64,
     /// When the last catch-up with the leader started, and whether it succeeded.
-    latest: Option<(Instant, bool)>,
+    last_catch_up: Option<(Instant, bool)>,
     /// When a request last triggered a reload.
-    refreshed: Option<Instant>,
+    last_refresh: Option<Instant>,
 }
 
 impl Users {
@@ -83,16 +83,16 @@ impl Users {
         let users = Arc::new(Self {
             replica,
             cache: watch::Sender::default(),
-            last_read: Mutex::default(),
+            reload_state: Mutex::default(),
         });
-        tasks::spawn_until(&stop, users.clone().follow());
+        tasks::spawn_until(&stop, users.clone().reload_periodically());
         users
     }
 
-    async fn follow(self: Arc<Self>) {
+    async fn reload_periodically(self: Arc<Self>) {
         loop {
-            self.read(&mut *self.last_read.lock().await).await;
-            tokio::time::sleep(READ_INTERVAL).await;
+            self.reload(&mut *self.reload_state.lock().await).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     }
 
@@ -111,8 +111,8 @@ impl Users {
             let reason = "this node has not joined a cluster, so it has no users; hint: use another node, or --node-key";
             return Err(unavailable(reason));
         }
-        if !self.read_latest().await {
-            return Err(unconfirmed(false));
+        if !self.reload_from_leader().await {
+            return Err(unconfirmed_status(false));
         }
         self.cache.borrow().find(token, permission)
     }
@@ -120,14 +120,14 @@ impl Users {
     /// Reloads the users if they may have changed, so that new permissions apply at once. Never waits for another
     /// reload.
     async fn refresh(&self) {
-        if let Ok(mut last_read) = self.last_read.try_lock()
-            && last_read
-                .refreshed
+        if let Ok(mut reload_state) = self.reload_state.try_lock()
+            && reload_state
+                .last_refresh
                 .is_none_or(|time| time.elapsed() >= REFRESH_INTERVAL)
-            && last_read.position != self.replica.state.head().position
+            && reload_state.position != self.replica.state.head().position
         {
-            last_read.refreshed = Some(Instant::now());
-            self.read(&mut last_read).await;
+            reload_state.last_refresh = Some(Instant::now());
+            self.reload(&mut reload_state).await;
         }
     }
 
@@ -145,14 +145,16 @@ impl Users {
             loop {
                 let found = cache.borrow_and_update().find(token, permission);
                 match found {
-                    Ok(now) if kept_all_sessions(&now, &user) => {}
+                    Ok(now) if retains_session_access(&now, &user) => {}
                     Ok(_) if Instant::now() < grace_end => {
                         tokio::time::sleep_until(grace_end.into()).await;
                         continue;
                     }
-                    Err(status) if status.code() == Code::Unavailable => return unconfirmed(true),
+                    Err(status) if status.code() == Code::Unavailable => {
+                        return unconfirmed_status(true);
+                    }
                     _ => {
-                        return marked_status(
+                        return status_with_metadata(
                             Code::Unauthenticated,
                             ErrorKind::Denied,
                             true,
@@ -170,34 +172,34 @@ impl Users {
 
     /// Catches up with the leader and reloads the users. Concurrent callers share one reload. Returns `false` if no
     /// leader responds.
-    async fn read_latest(&self) -> bool {
+    async fn reload_from_leader(&self) -> bool {
         let arrived = Instant::now();
-        let mut last_read = self.last_read.lock().await;
-        if let Some((started, is_latest)) = last_read.latest
+        let mut reload_state = self.reload_state.lock().await;
+        if let Some((started, is_latest)) = reload_state.last_catch_up
             && started >= arrived
         {
             return is_latest;
         }
-        if let Some((started, _)) = last_read.latest {
+        if let Some((started, _)) = reload_state.last_catch_up {
             tokio::time::sleep_until((started + CATCH_UP_INTERVAL).into()).await;
         }
         let started = Instant::now();
         let is_latest = self.replica.confirm_leader(CATCH_UP_TIMEOUT).await;
-        self.read(&mut last_read).await;
-        last_read.latest = Some((started, is_latest));
+        self.reload(&mut reload_state).await;
+        reload_state.last_catch_up = Some((started, is_latest));
         is_latest
     }
 
     /// Reloads the users if the log has grown, and evicts expired tokens.
-    async fn read(&self, last_read: &mut LastRead) {
+    async fn reload(&self, reload_state: &mut ReloadState) {
         let replica = &self.replica;
         // The rows may be newer than this position, but not older.
         let position = replica.state.head().position;
         let mut is_readable = true;
-        if position != last_read.position {
+        if position != reload_state.position {
             let rows = replica.read_blocking(|state| Ok(state.rows().users()?));
             match rows.await {
-                Ok(rows) => (last_read.rows, last_read.position) = (rows, position),
+                Ok(rows) => (reload_state.rows, reload_state.position) = (rows, position),
                 Err(failure) => {
                     tracing::error!(%failure, "cannot read the users");
                     is_readable = false;
@@ -211,8 +213,8 @@ impl Users {
         };
         let confirmed_age = replica.confirmed_read_age();
         let next = UserCache {
-            users: by_token(&last_read.rows, now.time_ms, |user| {
-                user.with_store(&replica.state)
+            users: index_by_token(&reload_state.rows, now.time_ms, |user| {
+                user.with_jobs_restriction(&replica.state)
             }),
             is_outdated: !is_readable || confirmed_age.is_none_or(|age| age > UNCONFIRMED_MAX),
         };
@@ -225,7 +227,7 @@ impl Users {
 }
 
 /// Indexes the users by their unexpired tokens.
-fn by_token(
+fn index_by_token(
     rows: &BTreeMap<String, UserRow>,
     now_ms: u64,
     complete: impl Fn(VerifiedUser) -> VerifiedUser,
@@ -245,7 +247,7 @@ fn by_token(
 }
 
 /// Whether a user can still access every session that they could before.
-fn kept_all_sessions(now: &VerifiedUser, before: &VerifiedUser) -> bool {
+fn retains_session_access(now: &VerifiedUser, before: &VerifiedUser) -> bool {
     let (now, before) = (&now.sessions, &before.sessions);
     now.is_empty() || (!before.is_empty() && before.iter().all(|pattern| now.contains(pattern)))
 }
@@ -253,7 +255,7 @@ fn kept_all_sessions(now: &VerifiedUser, before: &VerifiedUser) -> bool {
 impl UserCache {
     fn find(&self, token: TokenHash, permission: Permission) -> Result<Arc<VerifiedUser>, Status> {
         if self.is_outdated {
-            return Err(unconfirmed(false));
+            return Err(unconfirmed_status(false));
         }
         let Some(user) = self.users.get(&token) else {
             return Err(invalid_token(
@@ -276,8 +278,8 @@ impl UserCache {
     }
 }
 
-fn unconfirmed(maybe_done: bool) -> Status {
-    marked_status(
+fn unconfirmed_status(maybe_done: bool) -> Status {
+    status_with_metadata(
         Code::Unavailable,
         ErrorKind::Unavailable,
         maybe_done,
@@ -301,7 +303,7 @@ mod tests {
             }],
         };
         UserCache {
-            users: by_token(&[("ann".to_owned(), row)].into(), 1_000, |user| user),
+            users: index_by_token(&[("ann".to_owned(), row)].into(), 1_000, |user| user),
             is_outdated: false,
         }
     }
@@ -345,7 +347,7 @@ mod tests {
             ("a", "", false),
         ] {
             assert_eq!(
-                kept_all_sessions(&user(now), &user(before)),
+                retains_session_access(&user(now), &user(before)),
                 expected,
                 "{now:?}"
             );

@@ -16,15 +16,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Counts a server's rejected requests, and logs them at a limited rate.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<RefusalCount>);
+pub(super) struct RejectionLog(Mutex<RejectionCount>);
 
 #[derive(Debug, Default)]
-struct RefusalCount {
+struct RejectionCount {
     refused: u64,
     logged_at: Option<Instant>,
 }
 
-impl Refusals {
+impl RejectionLog {
     /// Reports an authentication or authorization failure, and ignores other errors. `path` must be trusted text.
     pub(super) fn report(&self, path: &str, status: &Status) {
         let code = match status.code() {

@@ -12,8 +12,8 @@ use tonic::{Code, Status};
 use super::permissions::required_permission;
 use super::revocation::Revocation;
 use super::users::{TokenHash, Users};
-use super::warnings::Refusals;
-use super::{NODE_KEY_USER, cross_origin, denied, take_token, too_many_connections};
+use super::warnings::RejectionLog;
+use super::{NODE_KEY_USER, connection_limit_message, cross_origin, denied, take_token};
 use crate::failure::Failure;
 use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
@@ -33,7 +33,7 @@ pub(crate) struct WebGate {
     /// The origins whose pages may use the HTTP API.
     origins: Arc<[String]>,
     pub(super) receive_limit: Arc<Quota>,
-    refusals: Arc<Refusals>,
+    rejections: Arc<RejectionLog>,
 }
 
 /// An authenticated caller of the web port.
@@ -53,7 +53,7 @@ pub(crate) struct Admission {
     /// The verified user, if any.
     pub(crate) user: Option<Arc<VerifiedUser>>,
     /// Resolves when the user loses the permission.
-    pub(crate) end: Revocation,
+    pub(crate) revocation: Revocation,
 }
 
 impl WebGate {
@@ -63,7 +63,7 @@ impl WebGate {
             address: settings.web_address().into(),
             origins: origins(&settings.listen.web_origins).flatten().collect(),
             receive_limit: Quota::new(settings.limits.received_bytes_max),
-            refusals: Arc::default(),
+            rejections: Arc::default(),
         }
     }
 
@@ -74,7 +74,7 @@ impl WebGate {
     /// Returns a status with the reason for the rejection and a hint.
     pub(crate) async fn check(&self, request: &mut Parts) -> Result<WebCaller, Status> {
         let result = self.authenticate(request).await;
-        result.inspect_err(|status| self.refusals.report(LISTENER, status))
+        result.inspect_err(|status| self.rejections.report(LISTENER, status))
     }
 
     /// Rejects cross-origin requests, even with a token, unless their origin is in `listen.web_origins`. Returns the
@@ -92,7 +92,7 @@ impl WebGate {
         }
         let reason = "cross-origin request rejected; hint: to allow another origin, add it to listen.web_origins; a reverse proxy must forward the Host header, in nginx with `proxy_set_header Host $http_host;`";
         let status = denied(Code::PermissionDenied, reason);
-        self.refusals.report(LISTENER, &status);
+        self.rejections.report(LISTENER, &status);
         Err(status)
     }
 
@@ -107,9 +107,9 @@ impl WebGate {
         if let (Some(token), Some(users), true) = (token, &self.users, may_send_token) {
             // Skip the cross-origin check: a malicious page has no token, and behind a proxy the host can have any
             // name.
-            let user = users.find(token, Permission::Nothing).await?;
-            let end = users.revocation(token, Permission::Nothing, user.clone());
-            keep_connection(remote, &user.name, end)?;
+            let user = users.find(token, Permission::Public).await?;
+            let revocation = users.revocation(token, Permission::Public, user.clone());
+            protect_connection(remote, &user.name, revocation)?;
             let name = user.name.clone();
             return Ok(WebCaller(Credential::Token(users.clone(), token, name)));
         }
@@ -117,7 +117,7 @@ impl WebGate {
             return Err(denied(Code::PermissionDenied, reason));
         }
         if caller.untrusted().is_none() {
-            keep_connection(remote, "", pending::<()>())?;
+            protect_connection(remote, "", pending::<()>())?;
         }
         let reason = match caller {
             Caller::Node => {
@@ -125,29 +125,29 @@ impl WebGate {
                     NODE_KEY_USER.clone(),
                 ))));
             }
-            Caller::LocalUser | Caller::Anyone => {
+            Caller::LocalUser | Caller::TrustedAnonymous => {
                 return Ok(WebCaller(Credential::Connection(None)));
             }
             Caller::Untrusted(Untrusted::Anonymous | Untrusted::Plaintext) => {
                 "authentication required; hint: send a user's token in the header `authorization: Bearer TOKEN`, and use https from other machines"
             }
-            Caller::Untrusted(untrusted) => untrusted.refusal(),
+            Caller::Untrusted(untrusted) => untrusted.rejection_message(),
         };
         Err(denied(Code::Unauthenticated, reason))
     }
 }
 
-/// Protects a connection from eviction, or fails if its user has too many. See [`Remote::keep_connection`].
-fn keep_connection(
+/// Protects a connection from eviction, or fails if its user has too many. See [`Remote::protect_connection`].
+fn protect_connection(
     remote: Option<&Remote>,
     user: &str,
-    access_end: impl Future + Send + 'static,
+    access_lost: impl Future + Send + 'static,
 ) -> Result<(), Status> {
-    if remote.is_none_or(|remote| remote.keep_connection(user, access_end)) {
+    if remote.is_none_or(|remote| remote.protect_connection(user, access_lost)) {
         return Ok(());
     }
     let limit = "web_connections_max";
-    Err(Failure::Exhausted(too_many_connections(limit), Some(limit)).into_status())
+    Err(Failure::Exhausted(connection_limit_message(limit), Some(limit)).into_status())
 }
 
 impl WebCaller {
@@ -172,8 +172,8 @@ impl WebCaller {
     pub(crate) async fn admit(&self, service: &str, method: &str) -> Result<Admission, Status> {
         let (users, token) = match &self.0 {
             Credential::Connection(user) => {
-                let (user, end) = (user.clone(), Box::pin(pending()));
-                return Ok(Admission { user, end });
+                let (user, revocation) = (user.clone(), Box::pin(pending()));
+                return Ok(Admission { user, revocation });
             }
             Credential::Token(users, token, _) => (users, *token),
         };
@@ -182,7 +182,7 @@ impl WebCaller {
         let permission = permission.ok_or_else(|| Status::unimplemented(path))?;
         let user = users.find(token, permission).await?;
         Ok(Admission {
-            end: users.revocation(token, permission, user.clone()),
+            revocation: users.revocation(token, permission, user.clone()),
             user: Some(user),
         })
     }

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 20;
 const NAME_CHARS_MAX: usize = 64;
 
 /// Each submit option, with the names that other job queues use for it. `snakepit.testing` has the same table.
-const OPTIONS: &[(&str, &str)] = &[
+const OPTION_ALIASES: &[(&str, &str)] = &[
     ("job_name", "name id job_id task_id idempotency_key"),
     ("replace_job", "replace"),
     ("delay_s", "delay delay_ms countdown"),
@@ -42,7 +42,7 @@ pub(crate) struct Parameters {
 impl Parameters {
     /// Reads the parameters from a tool's schema. Returns `None` if the tool may accept other arguments, or if its
     /// schema doesn't say.
-    pub(crate) fn of(spec: &ToolSpec) -> Option<Self> {
+    pub(crate) fn from_spec(spec: &ToolSpec) -> Option<Self> {
         let schema: Json = serde_json::from_str(&spec.input_schema_json).ok()?;
         if !spec.exact_arguments
             || schema["additionalProperties"] != false
@@ -60,14 +60,18 @@ impl Parameters {
     }
 
     /// Whether these parameters accept every call that `earlier` accepts.
-    pub(crate) fn include(&self, earlier: &Self) -> bool {
+    pub(crate) fn is_compatible_with(&self, earlier: &Self) -> bool {
         self.names.is_superset(&earlier.names)
             && self.required.iter().all(|it| earlier.required.contains(it))
             && (earlier.needs_session || !self.needs_session)
     }
 
     /// Returns what is wrong with the arguments, and a hint. Neither quotes argument values.
-    pub(crate) fn problem(&self, submit: &Submit, has_session: bool) -> Option<(String, String)> {
+    pub(crate) fn find_mismatch(
+        &self,
+        submit: &Submit,
+        has_session: bool,
+    ) -> Option<(String, String)> {
         if self.needs_session && !has_session {
             let hint = "use session.submit or --session, or let the tool take Session | None";
             return Some(("needs a session".to_owned(), hint.to_owned()));
@@ -84,7 +88,7 @@ impl Parameters {
                 && !submit.parameters_if_declared.contains_key(*name)
         };
         let missing: Vec<_> = self.required.iter().filter(is_missing).collect();
-        let problem = || format!("needs an argument for {}", listed(&missing));
+        let problem = || format!("needs an argument for {}", format_names(&missing));
         (!missing.is_empty()).then(|| (problem(), "give arguments by name".to_owned()))
     }
 
@@ -93,11 +97,11 @@ impl Parameters {
             return format!("give {unknown} to @durable, not to the submit");
         }
         let is_alias = |aliases: &str| aliases.split(' ').any(|alias| alias == unknown);
-        if let Some((option, _)) = OPTIONS.iter().find(|(_, aliases)| is_alias(aliases)) {
+        if let Some((option, _)) = OPTION_ALIASES.iter().find(|(_, aliases)| is_alias(aliases)) {
             return format!("did you mean the option {option}?");
         }
         let parameters = self.names.iter().map(|name| ("parameter", &**name));
-        let known = parameters.chain(OPTIONS.iter().map(|(name, _)| ("option", *name)));
+        let known = parameters.chain(OPTION_ALIASES.iter().map(|(name, _)| ("option", *name)));
         let known = known.filter(|(_, name)| name.len() <= NAME_CHARS_MAX);
         let distance = |name: &str| strsim::osa_distance(name, unknown);
         match known.min_by_key(|(_, name)| distance(name)) {
@@ -105,7 +109,7 @@ impl Parameters {
                 format!("did you mean the {kind} {name}?")
             }
             _ if self.names.is_empty() => "it takes no arguments".to_owned(),
-            _ => format!("its parameters are {}", listed(&self.names)),
+            _ => format!("its parameters are {}", format_names(&self.names)),
         }
     }
 }
@@ -118,7 +122,7 @@ pub(crate) fn check(
 ) -> Result<(), Failure> {
     let problems = versions
         .iter()
-        .map(|version| version.problem(submit, has_session));
+        .map(|version| version.find_mismatch(submit, has_session));
     let problems: Option<Vec<_>> = problems.collect();
     match problems.as_deref() {
         Some([(problem, hint), ..]) => Err(Failure::Invalid(format!(
@@ -130,7 +134,7 @@ pub(crate) fn check(
 }
 
 /// Formats names as a comma-separated list for an error message, truncating long lists and long names.
-pub(crate) fn listed(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+pub(crate) fn format_names(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let names = names.into_iter().take(NAMES_MAX + 1).enumerate();
     let names = names.map(|(index, name)| match index {
         NAMES_MAX => "…".to_owned(),

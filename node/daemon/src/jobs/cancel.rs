@@ -10,7 +10,7 @@ use snakepit_machine::{
 use super::Jobs;
 use super::read::live_session;
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::job_effects::id_reused;
+use crate::replica::job_effects::job_request_mismatch_error;
 use crate::request::RequestContext;
 
 /// Maximum number of jobs that one request can name.
@@ -36,7 +36,7 @@ impl Jobs {
         names.iter().try_for_each(|name| check_job_name(name))?;
         // The state machine ignores unknown jobs, so check here: a typo must not look like a job that already finished.
         let now_ms = self.replica.catch_up(context.deadline).await?.time_ms;
-        let (id, asked) = (session_id.to_owned(), names.clone());
+        let (id, requested_names) = (session_id.to_owned(), names.clone());
         let known = self.replica.read_view(move |_, rows| {
             for name in &names {
                 live_session(rows, &id, name, now_ms)?;
@@ -60,12 +60,12 @@ impl Jobs {
         }
         let body = Body::StopJobs(StopJobs {
             outcome,
-            ..cancel_command(session_id, asked.clone(), submitted, reason)
+            ..cancel_command(session_id, requested_names.clone(), submitted, reason)
         });
         match self.replica.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => {
-                match names.iter().find(|name| !asked.contains(name)) {
-                    Some(other) => Err(id_reused(other)),
+                match names.iter().find(|name| !requested_names.contains(name)) {
+                    Some(other) => Err(job_request_mismatch_error(other)),
                     None => Ok((index, names)),
                 }
             }
@@ -92,7 +92,7 @@ impl Jobs {
                 break failure;
             }
         };
-        Err(failure.partly_done(|message| {
+        Err(failure.mark_partly_done(|message| {
             format!(
                 "{}; jobs of session {} may have been cancelled already; hint: delete the session again",
                 without_hint(message),
@@ -114,7 +114,9 @@ impl Jobs {
         for only_dependents in [true, false] {
             let mut after = String::new();
             loop {
-                let names = self.open_names(session_id, after, only_dependents).await?;
+                let names = self
+                    .open_job_names(session_id, after, only_dependents)
+                    .await?;
                 let Some(last) = names.last().cloned() else {
                     break;
                 };
@@ -129,7 +131,7 @@ impl Jobs {
     }
 
     /// Returns the next batch of open job names after `after`, as many as one command can stop.
-    async fn open_names(
+    async fn open_job_names(
         &self,
         session_id: &str,
         after: String,
@@ -140,6 +142,7 @@ impl Jobs {
             let mut names = Vec::new();
             for job in rows.open_jobs(Some(&id), Some((&id, &after)))? {
                 let job = job?;
+                // `JobPlace::Line` means that a serial job is queued behind an earlier one.
                 let is_dependent = matches!(job.place, JobPlace::Awaiting { .. } | JobPlace::Line);
                 if !only_dependents || is_dependent {
                     names.push(job.name.clone());

@@ -37,7 +37,7 @@ impl FollowedJob {
         context.permit = None;
         Self {
             request: get_job_request(&id),
-            waiter: jobs.waiters.waiter(&jobs.replica, id),
+            waiter: jobs.waiters.subscribe(&jobs.replica, id),
             jobs,
             context,
             now_ms: 0,
@@ -82,7 +82,8 @@ impl FollowedJob {
         let read = jobs.read_job(context, request, self.now_ms).await?;
         jobs.check_may_read_values(context, &read.0)?;
         let key = jobs.replica.session_key(context, &request.session_id);
-        jobs.add_values_with(Ok(key.await?), request, read).await
+        jobs.add_values_with_key(Ok(key.await?), request, read)
+            .await
     }
 
     /// Fails if the session is sealed and its subject has been erased.

@@ -31,37 +31,47 @@ impl Jobs {
             return Ok(());
         };
         // An atomic tool's final commit comes from the node, not from the tool call.
-        let ends_parent = context.call.is_none() && attempt == call_id;
+        let commits_with_parent = context.call.is_none() && attempt == call_id;
         let sealing_key = self.replica.session_key(context, session_id).await?;
         let parent_key = parent.idempotency_key();
-        derive(&parent_key, ends_parent, sealing_key.as_deref(), jobs);
+        derive(
+            &parent_key,
+            commits_with_parent,
+            sealing_key.as_deref(),
+            jobs,
+        );
         Ok(())
     }
 }
 
-/// Derives each job's key. `ends_parent` means that the jobs commit together with their parent's success, which happens
-/// only once.
-fn derive(parent_key: &str, ends_parent: bool, sealing_key: Option<&Key>, jobs: &mut [SubmitJob]) {
-    let mut numbers = BTreeMap::new();
+/// Derives each job's key. `commits_with_parent` means that the jobs commit together with their parent's success, which
+/// happens only once.
+fn derive(
+    parent_key: &str,
+    commits_with_parent: bool,
+    sealing_key: Option<&Key>,
+    jobs: &mut [SubmitJob],
+) {
+    let mut occurrences = BTreeMap::new();
     for job in jobs {
         let (parent, tool) = (parent_key.as_bytes(), job.tool.as_bytes());
-        if ends_parent && may_be_random(&job.name) {
-            let mut work = hash(&[tool, &job.arguments]).into_bytes();
+        if commits_with_parent && looks_generated(&job.name) {
+            let mut fingerprint = hash(&[tool, &job.arguments]).into_bytes();
             // Idempotency keys are logged in plaintext, so use a keyed hash to prevent guessing the arguments.
             if let Some(key) = sealing_key {
-                work = key.digest(&work);
+                fingerprint = key.digest(&fingerprint);
             }
-            let number: &mut u64 = numbers.entry(work.clone()).or_default();
-            *number += 1;
-            job.key = hash(&[b"number", parent, &work, &number.to_le_bytes()]);
-        } else if ends_parent || job.replace == Replace::Never {
+            let occurrence: &mut u64 = occurrences.entry(fingerprint.clone()).or_default();
+            *occurrence += 1;
+            job.key = hash(&[b"number", parent, &fingerprint, &occurrence.to_le_bytes()]);
+        } else if commits_with_parent || job.replace == Replace::Never {
             job.key = hash(&[b"name", parent, tool, job.name.as_bytes()]);
         }
     }
 }
 
 /// Whether a name looks like one that clients generate for unnamed jobs.
-fn may_be_random(name: &str) -> bool {
+fn looks_generated(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
@@ -85,7 +95,7 @@ mod tests {
     /// Derives the keys for `(name, arguments)` pairs. An empty name is replaced with a random one.
     fn keys(
         parent: &str,
-        ends_parent: bool,
+        commits_with_parent: bool,
         replace: Replace,
         jobs: &[(&str, &str)],
     ) -> Vec<String> {
@@ -102,7 +112,7 @@ mod tests {
             replace,
             ..SubmitJob::default()
         }));
-        derive(parent, ends_parent, None, &mut jobs);
+        derive(parent, commits_with_parent, None, &mut jobs);
         jobs.into_iter().map(|job| job.key).collect()
     }
 

@@ -13,9 +13,9 @@ use snakepit_proto::session::{Job, ListJobsRequest, ListJobsResponse, ToolJobs};
 use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
 use super::Jobs;
-use super::read::job_message;
+use super::read::job_from_row;
 use crate::failure::Failure;
-use crate::jobs::split_job_id;
+use crate::jobs::parse_job_id;
 use crate::messages::pages::{ResponseBudget, page_size};
 use crate::request::{JOBS_PREFIX, RequestContext, VerifiedUser};
 
@@ -47,7 +47,7 @@ impl Jobs {
                 "a tool cannot list the jobs of all sessions; hint: name its session".into(),
             ));
         }
-        let selected = states(&request.states)?;
+        let selected = parse_states(&request.states)?;
         let mut states = selected.clone();
         states.extend(
             selected
@@ -56,7 +56,7 @@ impl Jobs {
         );
         // Reserve half of the message for the per-tool counts and for reasons that are added later.
         let bytes_max = PAGE_BYTES.min(context.message_bytes_max / 2);
-        let search = Search {
+        let query = JobQuery {
             state: self.replica.state.clone(),
             states,
             size: page_size("page_size", request.page_size, PAGE_SIZE)?,
@@ -67,7 +67,7 @@ impl Jobs {
         let barrier = self.replica.barrier(context).await?;
         let read = self
             .replica
-            .read_view(move |_, rows| search.page(rows, barrier.time_ms));
+            .read_view(move |_, rows| query.page(rows, barrier.time_ms));
         let (mut page, sources) = read.await?;
         // Add the arguments. Jobs that no longer fit move to the next page.
         let mut budget = ResponseBudget::new(bytes_max);
@@ -75,9 +75,9 @@ impl Jobs {
             // Listings don't include results.
             Arc::make_mut(&mut source.row).ending = None;
             let read = (source.row, std::mem::take(&mut page.jobs[number]));
-            let job = self.add_submit_and_result(context, &source.subject, read);
+            let job = self.add_arguments_and_result(context, &source.subject, read);
             page.jobs[number] = job.await?;
-            if !budget.take(&page.jobs[number]) {
+            if !budget.try_add(&page.jobs[number]) {
                 page.jobs.truncate(number);
                 page.next_page_token = source.token;
                 break;
@@ -96,7 +96,7 @@ struct ArgumentSource {
     token: String,
 }
 
-fn states(names: &[String]) -> Result<Vec<JobState>, Failure> {
+fn parse_states(names: &[String]) -> Result<Vec<JobState>, Failure> {
     let state = |name: &String| {
         JobState::from_name(name).ok_or_else(|| {
             let all: Vec<_> = JobState::ALL.iter().map(|state| state.name()).collect();
@@ -133,12 +133,12 @@ impl Cursor {
         format!("{epoch}/{}@{}", self.name, self.session_id)
     }
 
-    fn of_token(token: &str) -> Option<Self> {
+    fn from_token(token: &str) -> Option<Self> {
         if token.is_empty() {
             return Some(Self::default());
         }
         let (epoch, id) = token.split_once('/')?;
-        let JobId { name, session } = split_job_id(id)?;
+        let JobId { name, session } = parse_job_id(id)?;
         let epoch = (!epoch.is_empty()).then(|| epoch.parse());
         let fits = name.len() <= JOB_NAME_BYTES_MAX && session.len() <= ID_BYTES_MAX;
         fits.then_some(Self {
@@ -161,7 +161,7 @@ impl Cursor {
 /// Yields each job with its epoch, as in [`Cursor`].
 type JobIter<'a> = Box<dyn Iterator<Item = io::Result<(Option<u64>, Arc<JobRow>)>> + 'a>;
 
-struct Search {
+struct JobQuery {
     state: Arc<StateStore>,
     request: ListJobsRequest,
     states: Vec<JobState>,
@@ -170,14 +170,14 @@ struct Search {
     bytes_max: usize,
 }
 
-impl Search {
+impl JobQuery {
     fn page(
         &self,
         rows: &StateView<'_>,
         now_ms: u64,
     ) -> Result<(ListJobsResponse, Vec<ArgumentSource>), Failure> {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
-        let cursor = Cursor::of_token(token).ok_or_else(|| {
+        let cursor = Cursor::from_token(token).ok_or_else(|| {
             Failure::Invalid(
                 "page_token is invalid; hint: send the token from the previous page, or omit it"
                     .into(),
@@ -201,21 +201,21 @@ impl Search {
                     running: jobs.running,
                 });
             }
-            ResponseBudget::new(self.bytes_max / 2).shorten(&mut page.tools);
+            ResponseBudget::new(self.bytes_max / 2).truncate_to_fit(&mut page.tools);
         }
-        let sources = self.fill(rows, cursor, &mut page)?;
+        let sources = self.fill_page(rows, cursor, &mut page)?;
         Ok((page, sources))
     }
 
-    fn fill(
+    fn fill_page(
         &self,
         rows: &StateView<'_>,
         mut cursor: Cursor,
         page: &mut ListJobsResponse,
     ) -> Result<Vec<ArgumentSource>, Failure> {
-        let (mut budget, mut searched, mut sources) =
+        let (mut budget, mut scanned, mut sources) =
             (ResponseBudget::new(self.bytes_max), 0, Vec::new());
-        let mut found = self.find(rows, &cursor)?;
+        let mut found = self.jobs_after(rows, &cursor)?;
         loop {
             let Some((epoch, row)) = found.next().transpose()? else {
                 if cursor.epoch.is_some() {
@@ -225,20 +225,20 @@ impl Search {
                     epoch: Some(0),
                     ..Cursor::default()
                 };
-                found = self.find(rows, &cursor)?;
+                found = self.jobs_after(rows, &cursor)?;
                 continue;
             };
             if !self.may_list(&row.session_id) {
                 // Never end a page here, because its token would reveal another user's session.
                 let after = Cursor::after_session(&row.session_id, epoch.is_some());
-                found = self.find(rows, &after)?;
+                found = self.jobs_after(rows, &after)?;
                 continue;
             }
-            let job = self.selects(&row).then(|| job_message(rows, &row));
+            let job = self.matches_filter(&row).then(|| job_from_row(rows, &row));
             let job = job.transpose()?;
-            let overflows = |job: &Job| page.jobs.len() == self.size || !budget.take(job);
+            let overflows = |job: &Job| page.jobs.len() == self.size || !budget.try_add(job);
             let is_full = job.as_ref().is_some_and(overflows);
-            if is_full || searched == SCANNED_MAX {
+            if is_full || scanned == SCANNED_MAX {
                 page.next_page_token = cursor.token();
                 return Ok(sources);
             }
@@ -251,7 +251,7 @@ impl Search {
                 });
             }
             page.jobs.extend(job);
-            searched += 1;
+            scanned += 1;
             cursor = Cursor {
                 epoch,
                 session_id: row.session_id.clone(),
@@ -260,7 +260,7 @@ impl Search {
         }
     }
 
-    fn selects(&self, row: &JobRow) -> bool {
+    fn matches_filter(&self, row: &JobRow) -> bool {
         self.states.contains(&row.state()) && ["", &row.tool].contains(&&*self.request.tool)
     }
 
@@ -271,7 +271,11 @@ impl Search {
 
     /// Iterates over the open or the finished jobs after a cursor, depending on its epoch. Skips the scan if the
     /// request's filter can't match any of them.
-    fn find<'a>(&self, rows: &'a StateView<'_>, after: &Cursor) -> Result<JobIter<'a>, Failure> {
+    fn jobs_after<'a>(
+        &self,
+        rows: &'a StateView<'_>,
+        after: &Cursor,
+    ) -> Result<JobIter<'a>, Failure> {
         let session_id = Some(&*self.request.session_id).filter(|id| !id.is_empty());
         let wants = |is_wanted: fn(JobState) -> bool| {
             self.request.node == 0 && self.states.iter().copied().any(is_wanted)
@@ -287,7 +291,7 @@ impl Search {
                 Box::new(jobs.map(|job| job.map(|job| (None, job))))
             }
             None if self.states.contains(&JobState::Running) => {
-                let jobs = self.running(rows, after)?.into_iter();
+                let jobs = self.running_jobs_after(rows, after)?.into_iter();
                 Box::new(jobs.map(|job| Ok((None, job))))
             }
             _ => Box::new(std::iter::empty()),
@@ -296,7 +300,11 @@ impl Search {
 
     /// Returns the running jobs after a cursor. There are few, so this reads the attempts instead of scanning all open
     /// jobs.
-    fn running(&self, rows: &StateView<'_>, after: &Cursor) -> Result<Vec<Arc<JobRow>>, Failure> {
+    fn running_jobs_after(
+        &self,
+        rows: &StateView<'_>,
+        after: &Cursor,
+    ) -> Result<Vec<Arc<JobRow>>, Failure> {
         let mut jobs = Vec::new();
         for (call_id, session_id, name) in self.state.attempts()? {
             let node = self.request.node;
@@ -325,7 +333,7 @@ mod tests {
                 session_id: "team/a@b".into(),
                 name: "1/é".into(),
             };
-            assert_eq!(Cursor::of_token(&cursor.token()), Some(cursor));
+            assert_eq!(Cursor::from_token(&cursor.token()), Some(cursor));
         }
         for wrong in [
             "x",
@@ -334,7 +342,7 @@ mod tests {
             "-1/a@b",
             &format!("/a@{}", "s".repeat(999)),
         ] {
-            assert_eq!(Cursor::of_token(wrong), None, "{wrong}");
+            assert_eq!(Cursor::from_token(wrong), None, "{wrong}");
         }
     }
 }

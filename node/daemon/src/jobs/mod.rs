@@ -42,11 +42,11 @@ pub(crate) use self::arguments::Parameters;
 pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::keys::hash as stable_hash;
 pub(crate) use self::past::{job_events, row_after_event};
-pub(crate) use self::read::explained_job;
+pub(crate) use self::read::job_with_reason;
 pub(crate) use self::submit::{
-    MarkedSubmit, Serial, check_arguments_size, name_job_in_error, submit_of,
+    ResolvedSubmit, Serial, add_job_id_to_error, call_to_submit, check_arguments_size,
 };
-pub(crate) use self::wait::response_of;
+pub(crate) use self::wait::job_to_response;
 use self::waiters::Waiters;
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
@@ -68,7 +68,7 @@ impl Jobs {
 }
 
 /// Splits `NAME@SESSION`. Either part may be empty, and the caller decides what that means.
-pub(crate) fn split_job_id(text: &str) -> Option<JobId> {
+pub(crate) fn parse_job_id(text: &str) -> Option<JobId> {
     let (name, session) = text.split_once('@')?;
     Some(JobId::new(name, session))
 }

@@ -162,7 +162,7 @@ pub(super) fn last_row_before_expiry(
 
 /// Returns the subject whose key encrypted a job's values. A later session with the same id may have a different
 /// subject.
-pub(super) fn subject_of(state: &StateStore, job: &JobRow) -> Result<Option<String>, Failure> {
+pub(super) fn job_subject(state: &StateStore, job: &JobRow) -> Result<Option<String>, Failure> {
     if !is_sealed(&job.session_id) {
         return Ok(None);
     }

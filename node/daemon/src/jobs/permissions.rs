@@ -10,7 +10,7 @@ use crate::request::{
 
 impl Jobs {
     /// Returns the user on whose behalf a request acts, or an empty string if the caller had no token.
-    pub(super) fn user_of(&self, context: &RequestContext) -> Result<String, Failure> {
+    pub(super) fn resolve_user(&self, context: &RequestContext) -> Result<String, Failure> {
         let (principal, call_id) = (&context.origin.principal, &context.origin.call_id);
         let name = principal.name.split('/').next().unwrap_or_default();
         if !principal.verified || name == VerifiedUser::NODE_KEY {
@@ -40,7 +40,7 @@ impl Jobs {
         check_length("session_id", requested, ID_BYTES_MAX)?;
         let mut session_id = requested.to_owned();
         if requested.is_empty() || requested.starts_with(JOBS_PREFIX) {
-            let own = jobs_session(&self.user_of(context)?);
+            let own = jobs_session(&self.resolve_user(context)?);
             if requested.is_empty() {
                 session_id.clone_from(&own);
             }
@@ -50,12 +50,12 @@ impl Jobs {
             }
             let is_free = self.is_usable_for_jobs(&session_id)?;
             if requested.is_empty() && !is_free {
-                return Err(session_id_taken(&own));
+                return Err(session_id_taken_error(&own));
             }
             let call = context.call.as_ref();
             let has_session = call.is_some_and(|call| !call.session_id.is_empty());
             if is_free && session_id == own && !has_session {
-                context.own_jobs.get_or_init(|| own);
+                context.granted_jobs_session.get_or_init(|| own);
             }
         }
         context.check_session(&session_id)?;
@@ -77,7 +77,7 @@ impl Jobs {
         // Auditors and callers that need no token could read the values from the event log anyway. Tools can't.
         let reads_log = |user: &VerifiedUser| user.can(Permission::Audit);
         if (context.call.is_none() && context.user.as_deref().is_none_or(reads_log))
-            || job.belongs_to(&self.user_of(context)?)
+            || job.belongs_to(&self.resolve_user(context)?)
         {
             return Ok(());
         }
@@ -105,7 +105,7 @@ impl Jobs {
         }
         let users = self.replica.state.rows().users()?;
         let user = users.get(name).map(|row| VerifiedUser::from_row(name, row));
-        let problem = match user.map(|user| user.with_store(&self.replica.state)) {
+        let problem = match user.map(|user| user.with_jobs_restriction(&self.replica.state)) {
             None => "was removed",
             Some(user) if !user.can(Permission::Call) => "may no longer call tools",
             Some(user) if !user.may_use_jobs(session_id) => "may no longer use its session",
@@ -117,7 +117,7 @@ impl Jobs {
     }
 }
 
-pub(super) fn session_id_taken(session_id: &str) -> Failure {
+pub(super) fn session_id_taken_error(session_id: &str) -> Failure {
     Failure::Refused(format!(
         "jobs without a session would be kept in {session_id}, but an ordinary session has this id; hint: give the job a session, or delete that one"
     ))

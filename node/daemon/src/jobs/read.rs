@@ -21,7 +21,7 @@ use super::{Jobs, job_events};
 use crate::failure::{Failure, invalid_data};
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::events::{cached_event_at, event_at};
-use crate::replica::sealing::{arguments_aad, open_with};
+use crate::replica::sealing::{arguments_aad, decrypt_bytes};
 use crate::request::{JOBS_PREFIX, RequestContext};
 
 /// Limits on a job's attempt history: attempts returned, events read, and result bytes read.
@@ -32,7 +32,7 @@ const RESULTS_BYTES_MAX: usize = 32 << 20;
 const MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// Converts a job's row to a message, without arguments or result.
-pub(super) fn job_message(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
+pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
     let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
     let last_reason = ending.map_or("", |ending| &ending.reason);
     let reason = match rows.job_wait(row)? {
@@ -78,13 +78,13 @@ pub(super) fn job_message(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsErr
     })
 }
 
-/// Like [`job_message`], but may read events to give a more detailed reason.
-pub(crate) fn explained_job(
+/// Like [`job_from_row`], but may read events to give a more detailed reason.
+pub(crate) fn job_with_reason(
     state: &StateStore,
     rows: &impl Rows,
     row: &JobRow,
 ) -> Result<Job, RowsError> {
-    let mut job = job_message(rows, row)?;
+    let mut job = job_from_row(rows, row)?;
     // Ignore errors: the state is known even if the events are in a segment that this node is missing.
     if let Ok(Some(reason)) = reason_from_events(state, rows, row) {
         job.reason = reason;
@@ -127,7 +127,7 @@ fn reason_from_events(
             }
         }
         Some(wait @ JobWait::Jobs(count)) => {
-            for name in submitted_at(state, row.submitted)?.when_ended {
+            for name in submit_event_at(state, row.submitted)?.when_ended {
                 // A newer job that reuses the name isn't a dependency.
                 let open = rows.open_job(&row.session_id, &name)?;
                 if open.is_some_and(|open| open.submitted < row.submitted) {
@@ -159,7 +159,10 @@ pub(super) fn live_session(
 }
 
 /// Reads the submit event at `position`.
-pub(super) fn submitted_at(state: &StateStore, position: u64) -> io::Result<stored::JobSubmitted> {
+pub(super) fn submit_event_at(
+    state: &StateStore,
+    position: u64,
+) -> io::Result<stored::JobSubmitted> {
     match event_at(state, position)?.payload {
         Payload::JobSubmitted(submitted) => Ok(submitted),
         _ => Err(invalid_data(format!("event {position} submits no job"))),
@@ -177,7 +180,7 @@ fn cached_job(
     let session = live_session(&rows, id, name, now_ms).ok()?;
     let row = rows.job(id, name).ok()?;
     let row = row.filter(|row| row.state() != JobState::Waiting)?;
-    Some((session, job_message(&rows, &row).ok()?, row))
+    Some((session, job_from_row(&rows, &row).ok()?, row))
 }
 
 impl Jobs {
@@ -189,7 +192,7 @@ impl Jobs {
         now_ms: u64,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
         if let Some((session, job, row)) = cached_job(&self.replica.state, request, now_ms) {
-            self.replica.record_use(context, &session, now_ms);
+            self.replica.record_session_use(context, &session, now_ms);
             return Ok((row, job));
         }
         let (id, name) = (request.session_id.clone(), request.name.clone());
@@ -200,10 +203,10 @@ impl Jobs {
                 stored => stored,
             };
             let row = row.ok_or_else(|| Rejection::no_job(&id, &name))?;
-            Ok((session, explained_job(state, rows, &row)?, row))
+            Ok((session, job_with_reason(state, rows, &row)?, row))
         });
         let (session, job, row) = read.await?;
-        self.replica.record_use(context, &session, now_ms);
+        self.replica.record_session_use(context, &session, now_ms);
         Ok((row, job))
     }
 
@@ -218,12 +221,12 @@ impl Jobs {
             Ok(()) => self.replica.session_key(context, &row.session_id).await,
             Err(failure) => Err(failure),
         };
-        self.add_values_with(key, request, (row, job)).await
+        self.add_values_with_key(key, request, (row, job)).await
     }
 
     /// Adds the arguments and the result to a job in a listing or a watch. `subject` is the session's subject, or
     /// empty.
-    pub(crate) async fn add_submit_and_result(
+    pub(crate) async fn add_arguments_and_result(
         &self,
         context: &RequestContext,
         subject: &str,
@@ -236,7 +239,7 @@ impl Jobs {
             with_submit: true,
             ..GetJobRequest::default()
         };
-        self.add_values_with(key, &request, (row, job)).await
+        self.add_values_with_key(key, &request, (row, job)).await
     }
 
     /// Returns the subject's key, if there is a subject. `visible` is the result of the permission check, and its error
@@ -255,14 +258,14 @@ impl Jobs {
 
     /// Like [`Self::add_values`], but takes the session's key, or the reason why the caller may not read values. If the
     /// requested details need events that are unavailable, the job is returned without them and with `refusal` set.
-    pub(super) async fn add_values_with(
+    pub(super) async fn add_values_with_key(
         &self,
         key: Result<Option<Arc<Key>>, Failure>,
         request: &GetJobRequest,
         (row, mut job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
         let values = match key {
-            Ok(key) => Some(Values { key }),
+            Ok(key) => Some(ValueDecoder { key }),
             Err(Failure::Rejected(rejection)) => {
                 job.refusal_kind = rejection.kind.name().to_owned();
                 job.refusal = rejection.message;
@@ -273,13 +276,14 @@ impl Jobs {
         let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
         // A lost attempt's output only appears with the history, so that waiting clients don't mistake it for a result.
         let ending = ending.filter(|it| request.with_history || !ended_as(it, LoggedOutcome::Lost));
-        let result_at = ending.map_or(0, |ending| ending.call_position);
+        let result_position = ending.map_or(0, |ending| ending.call_position);
         let (with_submit, with_history) = (request.with_submit, request.with_history);
         if !with_submit && !with_history {
-            let Some(values) = values.as_ref().filter(|_| result_at > 0) else {
+            let Some(values) = values.as_ref().filter(|_| result_position > 0) else {
                 return Ok(job);
             };
-            let cached = cached_event_at(&self.replica.state, result_at).map(|event| event.payload);
+            let cached =
+                cached_event_at(&self.replica.state, result_position).map(|event| event.payload);
             if let Some(Payload::CallEnded(ended)) = cached {
                 job.result = values.response(&ended)?;
                 return Ok(job);
@@ -287,12 +291,12 @@ impl Jobs {
         }
         let allows_partial = (with_submit || with_history) && request.wait_ms == 0;
         let add = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
-            if let Some(values) = values.as_ref().filter(|_| result_at > 0) {
-                job.result = values.response(&call_ended_at(state, result_at)?)?;
+            if let Some(values) = values.as_ref().filter(|_| result_position > 0) {
+                job.result = values.response(&call_ended_at(state, result_position)?)?;
             }
             *part = "arguments";
             if with_submit {
-                job.submit = Some(submit(state, &row, values.as_ref())?);
+                job.submit = Some(load_submit(state, &row, values.as_ref())?);
             }
             *part = "earlier attempts";
             if with_history {
@@ -320,12 +324,12 @@ impl Jobs {
     }
 
     /// Reads a job's arguments from its submit event.
-    pub(crate) async fn arguments_of(&self, row: &JobRow) -> Result<Submit, Failure> {
+    pub(crate) async fn load_arguments(&self, row: &JobRow) -> Result<Submit, Failure> {
         let position = row.submitted;
-        let read = move |state: &StateStore| Ok(submitted_at(state, position)?);
+        let read = move |state: &StateStore| Ok(submit_event_at(state, position)?);
         let submitted = self.replica.read_blocking(read).await?;
         let request = self.job_request(&row.session_id, &row.name, &submitted);
-        Ok(super::submit_of(request.await?, &*row.name))
+        Ok(super::call_to_submit(request.await?, &*row.name))
     }
 
     /// Builds the tool call that runs a job. Fails with a rejection if the session's subject was erased.
@@ -335,9 +339,9 @@ impl Jobs {
         name: &str,
         submitted: &stored::JobSubmitted,
     ) -> Result<ExecuteToolRequest, Failure> {
-        let context = self.replica.context_in_any_state(Default::default());
+        let context = self.replica.context_without_admission(Default::default());
         let key = self.replica.session_key(&context, session_id).await?;
-        let mut request = Values { key }.arguments(session_id, name, submitted)?;
+        let mut request = ValueDecoder { key }.arguments(session_id, name, submitted)?;
         request.tool_name.clone_from(&submitted.tool);
         let metadata = submitted.metadata.clone().into_iter();
         request
@@ -351,12 +355,12 @@ impl Jobs {
 }
 
 /// Decrypts and decodes a job's values. Only construct one after checking that the caller may see them.
-struct Values {
+struct ValueDecoder {
     /// The session's key, if it is sealed.
     key: Option<Arc<Key>>,
 }
 
-impl Values {
+impl ValueDecoder {
     fn arguments(
         &self,
         session_id: &str,
@@ -364,7 +368,7 @@ impl Values {
         submitted: &stored::JobSubmitted,
     ) -> Result<ExecuteToolRequest, Failure> {
         let aad = arguments_aad(session_id, name);
-        let bytes = open_with(self.key.as_deref(), &aad, &submitted.arguments)?;
+        let bytes = decrypt_bytes(self.key.as_deref(), &aad, &submitted.arguments)?;
         Ok(ExecuteToolRequest::decode(&*bytes)?)
     }
 
@@ -373,7 +377,7 @@ impl Values {
         if ended.result.is_empty() {
             return Ok(None);
         }
-        let bytes = open_with(self.key.as_deref(), &ended.call_id, &ended.result)?;
+        let bytes = decrypt_bytes(self.key.as_deref(), &ended.call_id, &ended.result)?;
         Ok(Some(ExecuteToolResponse::decode(&*bytes)?))
     }
 }
@@ -386,8 +390,12 @@ fn call_ended_at(state: &StateStore, position: u64) -> io::Result<stored::CallEn
 }
 
 /// Reconstructs a job's submit: its options, plus its arguments if the caller may see them.
-fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<Submit, Failure> {
-    let submitted = submitted_at(state, row.submitted)?;
+fn load_submit(
+    state: &StateStore,
+    row: &JobRow,
+    values: Option<&ValueDecoder>,
+) -> Result<Submit, Failure> {
+    let submitted = submit_event_at(state, row.submitted)?;
     let arguments = values.map(|values| values.arguments(&row.session_id, &row.name, &submitted));
     let arguments = arguments.transpose()?.unwrap_or_default();
     let has_time = row.cron.is_empty() && submitted.due_ms != row.submitted_ms;
@@ -415,7 +423,7 @@ fn submit(state: &StateStore, row: &JobRow, values: Option<&Values>) -> Result<S
 fn add_history(
     state: &StateStore,
     row: &JobRow,
-    values: Option<&Values>,
+    values: Option<&ValueDecoder>,
     attempts: &mut Vec<JobAttempt>,
 ) -> Result<(), Failure> {
     let mut bytes = 0;
@@ -455,7 +463,7 @@ fn add_history(
             bytes += call.result.len();
             if let Some(values) = values.filter(|_| !call.error_type.is_empty()) {
                 let message = values.response(&call)?.unwrap_or_default().error_message;
-                attempt.error_message = shortened(message);
+                attempt.error_message = truncate_message(message);
             }
             (attempt.worker, attempt.error_type) = (call.worker, call.error_type);
             (attempt.code, attempt.tool_version) = (call.code, call.tool_version);
@@ -473,7 +481,7 @@ fn add_history(
     Ok(())
 }
 
-fn shortened(message: String) -> String {
+fn truncate_message(message: String) -> String {
     match message.floor_char_boundary(MESSAGE_BYTES_MAX) {
         end if end < message.len() => format!("{}…", &message[..end]),
         _ => message,

@@ -6,8 +6,8 @@ use snakepit_machine::{
     SERIAL_GUESS, SubmitJob, check_job_name, submit_digest,
 };
 
-use super::read::submitted_at;
-use super::submit::{digest_for, submit_command};
+use super::read::submit_event_at;
+use super::submit::{digest_with_caller, submit_command};
 use super::{Jobs, cron};
 use crate::failure::Failure;
 use crate::replica::job_effects::JobEffect;
@@ -29,7 +29,7 @@ impl Jobs {
         // for a stored answer both before and after.
         let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
-            None => match self.submit_again(context, session_id, name, position).await {
+            None => match self.resubmit(context, session_id, name, position).await {
                 Err(refusal @ Failure::Rejected(_)) => {
                     let stored = replica.stored_answer(context, session_id).await?;
                     stored.ok_or(refusal)?
@@ -44,7 +44,7 @@ impl Jobs {
         Ok(index)
     }
 
-    async fn submit_again(
+    async fn resubmit(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -56,7 +56,7 @@ impl Jobs {
         let read = replica.read_session(context, session_id, move |state, _, _| {
             let job = state.with_view(|rows| rows.job(&id, &name))?;
             let job = job.ok_or_else(|| Rejection::no_job(&id, &name))?;
-            Ok((submitted_at(state, job.submitted)?, job))
+            Ok((submit_event_at(state, job.submitted)?, job))
         });
         let (_, (submitted, job)) = read.await?;
         // The caller will own the new job and be able to read its arguments, so they must already be allowed to.
@@ -69,14 +69,14 @@ impl Jobs {
             .into());
         }
         check_can_retry(&job)?;
-        let mut common = self.common_fields(context, session_id).await?;
+        let mut template = self.job_template(context, session_id).await?;
         let principal = &context.origin.principal.name;
-        let is_same_caller = common.user == job.user && *principal == job.principal.name;
+        let is_same_caller = template.user == job.user && *principal == job.principal.name;
         let digest = submit_digest(&submitted.digest);
         if job.serial && submitted.metadata.contains_key(SERIAL_GUESS) {
-            common.metadata.insert(SERIAL_GUESS.into(), String::new());
+            template.metadata.insert(SERIAL_GUESS.into(), String::new());
         }
-        let again = SubmitJob {
+        let resubmitted = SubmitJob {
             name: submitted.name,
             replace: Replace::EndedAt(job.position),
             tool: submitted.tool,
@@ -85,14 +85,14 @@ impl Jobs {
             arguments: submitted.arguments,
             digest: match job.cron.is_empty() || is_same_caller {
                 true => digest.to_vec(),
-                false => digest_for(digest, &common.user, principal),
+                false => digest_with_caller(digest, &template.user, principal),
             },
             options: job.options,
             serial: job.serial,
             without_session: job.without_session,
             start_ms: match job.cron.as_str() {
                 "" => 0,
-                text => cron::next_ms(text, self.now_ms(context).await?)?,
+                text => cron::next_run_ms(text, self.now_ms(context).await?)?,
             },
             cron: submitted.cron,
             // Older state machine versions reject the retry if one of these dependencies has been pruned.
@@ -100,9 +100,9 @@ impl Jobs {
                 ISOLATION_SINCE.. => submitted.when_ended,
                 _ => Vec::new(),
             },
-            ..common
+            ..template
         };
-        let body = submit_command(session_id, vec![again]);
+        let body = submit_command(session_id, vec![resubmitted]);
         Ok(replica.commit_jobs(context, body).await?.0)
     }
 }

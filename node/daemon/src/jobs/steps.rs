@@ -13,7 +13,7 @@ use snakepit_proto::session::{PutStepRequest, StepResult};
 use super::Jobs;
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::event_at;
-use crate::replica::sealing::{open_with, step_aad};
+use crate::replica::sealing::{decrypt_bytes, step_aad};
 use crate::request::RequestContext;
 
 impl Jobs {
@@ -25,7 +25,7 @@ impl Jobs {
         digest: Vec<u8>,
     ) -> Result<Option<StepResult>, Failure> {
         let replica = &self.replica;
-        let attempt = self.own_attempt(context)?;
+        let attempt = self.calling_attempt(context)?;
         let key = replica.session_key(context, &attempt.session_id).await?;
         let digest = match &key {
             Some(key) => key.digest(&digest),
@@ -47,7 +47,7 @@ impl Jobs {
         let Some(bytes) = read.await? else {
             return Ok(None);
         };
-        let bytes = open_with(key.as_deref(), &aad, &bytes)?;
+        let bytes = decrypt_bytes(key.as_deref(), &aad, &bytes)?;
         Ok(Some(StepResult::decode(&*bytes)?))
     }
 
@@ -57,21 +57,26 @@ impl Jobs {
         context: &RequestContext,
         request: PutStepRequest,
     ) -> Result<(u64, bool), Failure> {
-        let session_id = self.own_attempt(context)?.session_id.clone();
+        let session_id = self.calling_attempt(context)?.session_id.clone();
         // A job without a session is stored in a jobs session, which its call doesn't name.
-        context.own_jobs.get_or_init(|| session_id.clone());
+        context
+            .granted_jobs_session
+            .get_or_init(|| session_id.clone());
         let body = Body::PutStep(PutStep {
             session_id,
             step: request.step,
             digest: request.digest.into(),
             result: request.result.unwrap_or_default().encode_to_vec(),
         });
-        let (index, existed) = self.replica.propose_done(context, body).await?;
+        let (index, existed) = self
+            .replica
+            .propose_and_check_existed(context, body)
+            .await?;
         self.replica.wait_until_applied(context, index).await?;
         Ok((index, existed))
     }
 
-    fn own_attempt(&self, context: &RequestContext) -> Result<Arc<AttemptRow>, Failure> {
+    fn calling_attempt(&self, context: &RequestContext) -> Result<Arc<AttemptRow>, Failure> {
         let call_id = context.origin.call_id.as_str();
         if attempt_of(call_id) != Some(call_id) {
             return Err(Failure::Refused(

@@ -17,10 +17,10 @@ use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_proto::session::Submit;
 use snakepit_raft::Consistency;
 
-use super::permissions::session_id_taken;
+use super::permissions::session_id_taken_error;
 use super::{Jobs, cron};
 use crate::failure::{Failure, request_id_reused};
-use crate::replica::stores_value_digests;
+use crate::replica::supports_value_digests;
 use crate::request::{JOBS_CONFIG, RequestContext, has_jobs_config};
 use crate::telemetry::correlation::METADATA_KEY as CORRELATION_ID;
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -30,11 +30,11 @@ const SUBMITS_MAX: usize = 2_000;
 /// The TTL of jobs sessions, before clamping to the configured limits. Finished jobs expire with their session.
 const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
 /// The metadata key that marks a session as a fork made by `snakepit call replay`.
-const REPLAY_MARK: &str = "snakepit.replay";
+const REPLAY_METADATA_KEY: &str = "snakepit.replay";
 
 /// A submit, and whether its tool is serial.
 #[derive(Debug)]
-pub(crate) struct MarkedSubmit {
+pub(crate) struct ResolvedSubmit {
     pub submit: Submit,
     pub serial: Serial,
 }
@@ -49,7 +49,7 @@ pub(crate) enum Serial {
 }
 
 /// Converts a call to the submit that runs it as a job. Omits everything that can differ between retries of the call.
-pub(crate) fn submit_of(request: ExecuteToolRequest, name: impl Into<String>) -> Submit {
+pub(crate) fn call_to_submit(request: ExecuteToolRequest, name: impl Into<String>) -> Submit {
     let mut metadata = request.metadata;
     metadata.remove(READS_JSON);
     metadata.remove("timeout_ms");
@@ -77,7 +77,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         session_id: &str,
-        submits: Vec<MarkedSubmit>,
+        submits: Vec<ResolvedSubmit>,
     ) -> Result<(u64, String), Failure> {
         let submit = self.new_jobs(context, session_id, submits).await?;
 
@@ -97,7 +97,7 @@ impl Jobs {
             }
             (committed, _) => committed,
         };
-        match committed.map_err(|failure| name_job_in_error(failure, first))? {
+        match committed.map_err(|failure| add_job_id_to_error(failure, first))? {
             (index, Answer::Committed { .. }) => Ok((index, stored_in)),
             _ => Err(request_id_reused()),
         }
@@ -129,7 +129,7 @@ impl Jobs {
         self.replica.wait_until_applied(context, index).await?;
         match self.is_usable_for_jobs(session_id)? {
             true => Ok(()),
-            false => Err(session_id_taken(session_id)),
+            false => Err(session_id_taken_error(session_id)),
         }
     }
 
@@ -139,7 +139,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
         session_id: &str,
-        submits: Vec<MarkedSubmit>,
+        submits: Vec<ResolvedSubmit>,
     ) -> Result<Vec<SubmitJob>, Failure> {
         if submits.len() > SUBMITS_MAX {
             return Err(Rejection::invalid(format!(
@@ -152,9 +152,9 @@ impl Jobs {
         if submits.is_empty() {
             return Ok(Vec::new());
         }
-        let common = self.common_fields(context, session_id).await?;
+        let template = self.job_template(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
-        let new_job = |marked| self.new_job(context, marked, common.clone(), now_ms);
+        let new_job = |resolved| self.new_job(context, resolved, template.clone(), now_ms);
         let jobs = submits.into_iter().map(new_job).collect::<Result<_, _>>()?;
         let mut jobs = choose_digests(self, context, session_id, jobs).await?;
         self.derive_keys(context, session_id, &mut jobs).await?;
@@ -163,12 +163,12 @@ impl Jobs {
 
     /// Fails if a running job submits a job with its own name. That would either do nothing, or cancel the job before
     /// its remaining writes. Only the commit that finishes the job can reuse the name.
-    pub(crate) fn check_own_name(
+    pub(crate) fn reject_self_submit(
         &self,
         context: &RequestContext,
         session_id: &str,
         submits: &[Submit],
-        is_of_atomic_tool: bool,
+        is_from_atomic_tool: bool,
     ) -> Result<(), Failure> {
         let call_id = &context.origin.call_id;
         let Some(id) = attempt_of(call_id) else {
@@ -178,7 +178,7 @@ impl Jobs {
         let Some(own) = attempt.filter(|attempt| attempt.session_id == session_id) else {
             return Ok(());
         };
-        let ends_job = is_of_atomic_tool && id == call_id;
+        let ends_job = is_from_atomic_tool && id == call_id;
         // A cron job may resubmit itself, because it stays open anyway.
         let is_allowed = |submit: &Submit| {
             submit.name != own.name || !submit.cron.is_empty() || (submit.replace && ends_job)
@@ -193,7 +193,7 @@ impl Jobs {
     }
 
     /// Returns a template with the fields that all jobs in a request share.
-    pub(super) async fn common_fields(
+    pub(super) async fn job_template(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -209,7 +209,7 @@ impl Jobs {
             false => "",
         };
         Ok(SubmitJob {
-            user: self.user_of(context)?,
+            user: self.resolve_user(context)?,
             metadata: ids.map(|(key, id)| (key.to_owned(), id)).collect(),
             without_session: session_id.is_empty(),
             cancel_reason: cancel_reason.to_owned(),
@@ -232,7 +232,7 @@ impl Jobs {
             self.replica.catch_up(context.deadline).await?;
         }
         let session = self.replica.state.rows().session(session_id)?;
-        Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_MARK)))
+        Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_METADATA_KEY)))
     }
 
     /// Returns this node's estimate of the cluster time, without contacting the leader.
@@ -247,14 +247,14 @@ impl Jobs {
     fn new_job(
         &self,
         context: &RequestContext,
-        MarkedSubmit { mut submit, serial }: MarkedSubmit,
+        ResolvedSubmit { mut submit, serial }: ResolvedSubmit,
         mut job: SubmitJob,
         now_ms: u64,
-    ) -> Result<(SubmitJob, OtherDigests), Failure> {
+    ) -> Result<(SubmitJob, AlternativeDigests), Failure> {
         let limits = &self.replica.settings.limits;
         check_job_name(&submit.name)?;
         check_times(&submit, limits.ttl_max_ms)?;
-        submit.cron = cron::standard_form(take(&mut submit.cron));
+        submit.cron = cron::normalize_schedule(take(&mut submit.cron));
         // These ids differ between otherwise identical submits, so keep them out of the arguments.
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata
@@ -292,12 +292,12 @@ impl Jobs {
             .retain(|key, _| !key.starts_with("dtypes:"));
         let without_dtypes = request.encode_to_vec();
         canonical::rewrite(request.parameters.values_mut());
-        let spellings = [&arguments, &without_dtypes, &request.encode_to_vec()];
-        let [digest, without_dtypes, by_value] = spellings.map(|arguments| {
+        let encodings = [&arguments, &without_dtypes, &request.encode_to_vec()];
+        let [digest, without_dtypes, by_value] = encodings.map(|arguments| {
             let digest = digest(arguments, &submit);
             match submit.cron.is_empty() {
                 true => digest,
-                false => digest_for(&digest, &job.user, &context.origin.principal.name),
+                false => digest_with_caller(&digest, &job.user, &context.origin.principal.name),
             }
         });
         // Concatenated protobuf messages decode as one.
@@ -318,7 +318,7 @@ impl Jobs {
             delay_ms: submit.delay_ms,
             start_ms: match submit.cron.as_str() {
                 "" => submit.start_at_ms,
-                text => cron::first_ms(text, now_ms)?,
+                text => cron::first_run_ms(text, now_ms)?,
             },
             tool: submit.tool,
             pool: submit.pool,
@@ -326,7 +326,7 @@ impl Jobs {
             cron: submit.cron,
             ..job
         };
-        let others = OtherDigests {
+        let others = AlternativeDigests {
             without_dtypes,
             by_value,
         };
@@ -336,7 +336,7 @@ impl Jobs {
 
 /// Adds a job's id to the error of a submit that may have taken effect. The caller may not know the job's name, and
 /// submitting again would create a second job.
-pub(crate) fn name_job_in_error(failure: Failure, id: Option<JobId>) -> Failure {
+pub(crate) fn add_job_id_to_error(failure: Failure, id: Option<JobId>) -> Failure {
     let Some(id) = id.filter(|_| failure.maybe_done()) else {
         return failure;
     };
@@ -346,7 +346,7 @@ pub(crate) fn name_job_in_error(failure: Failure, id: Option<JobId>) -> Failure 
             without_hint(message)
         )
     };
-    failure.partly_done(message).with_job_id(&id)
+    failure.mark_partly_done(message).with_job_id(&id)
 }
 
 /// Builds a commit that submits jobs and changes nothing else.
@@ -364,7 +364,7 @@ pub(super) fn submit_command(session_id: &str, submit: Vec<SubmitJob>) -> Commit
 
 /// Alternatives to the text digest, which hashes the arguments exactly as sent and is the same in all releases. One
 /// omits array dtypes, and the other also canonicalizes the JSON.
-struct OtherDigests {
+struct AlternativeDigests {
     without_dtypes: Vec<u8>,
     by_value: Vec<u8>,
 }
@@ -372,27 +372,27 @@ struct OtherDigests {
 /// Switches jobs to their value digests once the cluster supports them. If an older release already stored the same job
 /// under a text digest, the job keeps that one.
 async fn choose_digests(
-    owner: &Jobs,
+    job_service: &Jobs,
     context: &RequestContext,
     session_id: &str,
-    mut jobs: Vec<(SubmitJob, OtherDigests)>,
+    mut jobs: Vec<(SubmitJob, AlternativeDigests)>,
 ) -> Result<Vec<SubmitJob>, Failure> {
-    let replica = &*owner.replica;
-    let differs = |(job, other): &(SubmitJob, OtherDigests)| job.digest != other.by_value;
-    if jobs.iter().any(differs) && stores_value_digests(replica, context).await {
+    let replica = &*job_service.replica;
+    let differs = |(job, other): &(SubmitJob, AlternativeDigests)| job.digest != other.by_value;
+    if jobs.iter().any(differs) && supports_value_digests(replica, context).await {
         let stored_in = match session_id {
-            "" => owner.resolve_session(context, "").await?,
+            "" => job_service.resolve_session(context, "").await?,
             id => id.to_owned(),
         };
         for (job, other) in &mut jobs {
-            let texts = [take(&mut job.digest), take(&mut other.without_dtypes)];
+            let text_digests = [take(&mut job.digest), take(&mut other.without_dtypes)];
             job.digest = take(&mut other.by_value);
             let Some(stored) = replica.state.rows().job(&stored_in, &job.name)? else {
                 continue;
             };
-            for text in texts {
+            for text in text_digests {
                 let logged = replica
-                    .logged_digest(context, &stored_in, text.clone())
+                    .digest_as_logged(context, &stored_in, text.clone())
                     .await?;
                 if submit_digest(&stored.digest) == logged {
                     job.digest = text;
@@ -455,7 +455,7 @@ fn digest(arguments: &[u8], options: &Submit) -> Vec<u8> {
 
 /// Mixes the caller into a cron job's digest, so that cron jobs only match if they run as the same caller. Otherwise, a
 /// service that switches users would keep the old user's job, which stops working when that user is removed.
-pub(super) fn digest_for(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
+pub(super) fn digest_with_caller(digest: &[u8], user: &str, principal: &str) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(digest);
     // User names can't contain a slash, so this is unambiguous.
@@ -478,7 +478,10 @@ mod tests {
         let expected = blake3::hash(b"\x07\x12\x01t\x40\x05\x68\x00arguments");
         assert_eq!(digest(b"arguments", &options), expected.as_bytes());
         let expected = blake3::hash(b"digestann/ann/web");
-        assert_eq!(digest_for(b"digest", "ann", "ann/web"), expected.as_bytes());
+        assert_eq!(
+            digest_with_caller(b"digest", "ann", "ann/web"),
+            expected.as_bytes()
+        );
     }
 
     #[test]
@@ -494,7 +497,7 @@ mod tests {
                 metadata: metadata.map(|(key, text)| (key.into(), text.into())).into(),
                 ..ExecuteToolRequest::default()
             };
-            submit_of(request, "name")
+            call_to_submit(request, "name")
         };
         let first = submit("100");
         assert_eq!(first, submit("50"));

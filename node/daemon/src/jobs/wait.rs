@@ -14,11 +14,11 @@ use snakepit_storage::state_store::is_unreachable;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
-use super::past::{last_row_before_expiry, subject_of};
+use super::past::{job_subject, last_row_before_expiry};
 use super::{JobExt as _, Jobs};
-use crate::failure::{ErrorKind, Failure, marked_status};
+use crate::failure::{ErrorKind, Failure, status_with_metadata};
 use crate::jobs::get_job_request;
-use crate::jobs::read::job_message;
+use crate::jobs::read::job_from_row;
 use crate::messages::outcome::LoggedOutcome::{Deadline, Lost};
 use crate::replica::events::Subscriber as _;
 use crate::request::{JOBS_PREFIX, RequestContext};
@@ -37,8 +37,8 @@ impl Jobs {
         check_job_name(&request.name)?;
         let barrier = self.replica.barrier(context).await?;
         let mut read = match self.read_job(context, request, barrier.time_ms).await {
-            // Only history requests search expired sessions. Clients that wait for a job must still learn that it is
-            // gone.
+            // Only requests with `with_history` search expired sessions. Clients that wait for a job must still learn
+            // that it is gone.
             Err(Failure::Rejected(missing))
                 if request.with_history && missing.kind == RejectionKind::NotFound =>
             {
@@ -55,7 +55,7 @@ impl Jobs {
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
             let until = context.deadline.min(Instant::now() + wait);
-            let end = self.await_end(context, request, barrier.time_ms, until);
+            let end = self.wait_until_finished(context, request, barrier.time_ms, until);
             read = end.await?;
         }
         let index = barrier.index.max(self.replica.group.applied_index().get());
@@ -74,7 +74,7 @@ impl Jobs {
             let Some(row) = last_row_before_expiry(state, &id, &name, now_ms)? else {
                 return Ok(None);
             };
-            let subject = subject_of(state, &row)?;
+            let subject = job_subject(state, &row)?;
             Ok(Some((row, subject)))
         });
         let (row, subject) = match read.await {
@@ -94,7 +94,7 @@ impl Jobs {
             return Ok(None);
         }
         let key = self.key_if_visible(visible, subject.as_deref()).await;
-        let mut job = job_message(&self.replica.state.rows(), &row)?;
+        let mut job = job_from_row(&self.replica.state.rows(), &row)?;
         // Drop the stored hint, which may suggest a retry.
         job.reason = match without_hint(&job.reason) {
             "" => "its session has expired".to_owned(),
@@ -102,12 +102,12 @@ impl Jobs {
                 "{why}; its session has expired, so it cannot be retried; hint: submit a new job"
             ),
         };
-        let read = self.add_values_with(key, request, (Arc::new(row), job));
+        let read = self.add_values_with_key(key, request, (Arc::new(row), job));
         read.await.map(Some)
     }
 
     /// Waits until a job finishes or `until` passes, and returns its latest state.
-    async fn await_end(
+    async fn wait_until_finished(
         &self,
         context: &RequestContext,
         request: &GetJobRequest,
@@ -115,7 +115,7 @@ impl Jobs {
         until: Instant,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
         let id = JobId::new(&request.name, &request.session_id);
-        let mut waiter = self.waiters.waiter(&self.replica, id);
+        let mut waiter = self.waiters.subscribe(&self.replica, id);
         loop {
             let read = self.read_job(context, request, now_ms).await?;
             if !read.0.state().is_open() || Instant::now() >= until {
@@ -141,7 +141,9 @@ impl Jobs {
                 let latest = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(latest, |deadline| deadline.min(latest));
                 let now_ms = self.replica.catch_up(until).await?.time_ms;
-                let read = self.await_end(context, &request, now_ms, until).await?;
+                let read = self
+                    .wait_until_finished(context, &request, now_ms, until)
+                    .await?;
                 if !read.0.state().is_open() || until < latest {
                     return self.add_values(context, &request, read).await;
                 }
@@ -154,19 +156,19 @@ impl Jobs {
                     without_hint(message)
                 )
             };
-            failure.partly_done(message).with_job_id(id)
+            failure.mark_partly_done(message).with_job_id(id)
 });
-        response_of(job?)
+        job_to_response(job?)
     }
 
     /// Fails all requests that are waiting for jobs. Called at shutdown.
-    pub(crate) fn end_job_waits(&self) {
+    pub(crate) fn abort_job_waits(&self) {
         self.waiters.stop();
     }
 }
 
 /// Converts a job to the response or error for the caller of a durable tool.
-pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
+pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> {
     let id = job.id();
     let (reason, hint) = split_hint(&job.reason);
     let ended = |how: &str| {
@@ -213,7 +215,7 @@ pub(crate) fn response_of(job: Job) -> Result<ExecuteToolResponse, Failure> {
             ended("has no result"),
         ),
     };
-    let status = marked_status(code, kind, is_open || job.attempt > 0, message);
+    let status = status_with_metadata(code, kind, is_open || job.attempt > 0, message);
     Err(Failure::Remote(status).with_job_id(&id))
 }
 
@@ -243,7 +245,7 @@ mod tests {
                 result: (state == "ready").then(Default::default),
                 ..Job::default()
             };
-            let status = response_of(job).unwrap_err().into_status();
+            let status = job_to_response(job).unwrap_err().into_status();
             let found = (error_kind(&status).unwrap(), maybe_done(&status).unwrap());
             assert_eq!(found, expected, "{status}");
             assert_eq!(status.metadata().get(headers::JOB).unwrap(), "n@s");

@@ -37,7 +37,7 @@ pub(super) struct Waiter {
 
 impl Waiters {
     /// Subscribes to a job's future changes. Read the job's row after subscribing, so that you don't miss a change.
-    pub(super) fn waiter(self: &Arc<Self>, replica: &Arc<Replica>, id: JobId) -> Waiter {
+    pub(super) fn subscribe(self: &Arc<Self>, replica: &Arc<Replica>, id: JobId) -> Waiter {
         let mut inner = self.inner.locked();
         if !std::mem::replace(&mut inner.is_running, true) {
             tail(replica.clone(), self.clone());

@@ -17,14 +17,14 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    /// Protects the connection from eviction until `access_end`, now that a token has identified its user. Returns
+    /// Protects the connection from eviction until `access_lost`, now that a token has identified its user. Returns
     /// false if that user has too many connections.
-    pub(crate) fn keep_connection(
+    pub(crate) fn protect_connection(
         &self,
         user: &str,
-        access_end: impl Future + Send + 'static,
+        access_lost: impl Future + Send + 'static,
     ) -> bool {
-        self.slot.claim_until(user, access_end)
+        self.slot.claim_until(user, access_lost)
     }
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Caller {
     /// The Unix user who runs the node, according to the kernel.
     LocalUser,
     /// An unauthenticated caller whom the node is configured to trust.
-    Anyone,
+    TrustedAnonymous,
     /// A caller who needs a token for anything but health checks.
     Untrusted(Untrusted),
 }
@@ -46,7 +46,7 @@ impl Caller {
     pub(crate) fn untrusted(self) -> Option<Untrusted> {
         match self {
             Self::Untrusted(untrusted) => Some(untrusted),
-            Self::Node | Self::LocalUser | Self::Anyone => None,
+            Self::Node | Self::LocalUser | Self::TrustedAnonymous => None,
         }
     }
 }
@@ -71,7 +71,7 @@ impl Untrusted {
     }
 
     /// The error message for this caller's requests.
-    pub(crate) fn refusal(self) -> &'static str {
+    pub(crate) fn rejection_message(self) -> &'static str {
         match self {
             Self::OtherUser => {
                 "this node serves only the user who runs it; hint: run the command as that user"
@@ -91,13 +91,13 @@ impl Untrusted {
 
 /// What a connection proves about its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Proof {
+pub(super) enum ConnectionSecurity {
     /// It is encrypted, and the caller has the node key.
     NodeKey,
     /// It is encrypted, but the caller is anonymous.
-    Encryption,
+    Tls,
     /// It isn't encrypted.
-    Nothing,
+    Plaintext,
 }
 
 /// Whom a listener trusts without the node key.
@@ -115,7 +115,7 @@ pub(super) enum Trust {
 
 impl Trust {
     /// The trust level of a listener. The operations port (`is_http`) serves no data, so it trusts all local clients.
-    pub(super) fn of(node: &NodeSettings, is_http: bool) -> Self {
+    pub(super) fn from_settings(node: &NodeSettings, is_http: bool) -> Self {
         if node.same_user_only && !is_http {
             Self::SameUser
         } else if node.insecure {
@@ -128,15 +128,26 @@ impl Trust {
     }
 
     /// Identifies the caller of a connection.
-    pub(super) fn caller(self, proof: Proof, stream: &TcpStream, peer: SocketAddr) -> Caller {
+    pub(super) fn caller(
+        self,
+        security: ConnectionSecurity,
+        stream: &TcpStream,
+        peer: SocketAddr,
+    ) -> Caller {
         let is_local = peer.ip().to_canonical().is_loopback();
-        match (self, proof) {
-            (_, Proof::NodeKey) => Caller::Node,
-            (Self::Everyone, _) => Caller::Anyone,
-            (Self::Localhost, _) if is_local => Caller::Anyone,
-            (Self::SameUser, Proof::Nothing) if is_local => local_caller(stream, peer),
-            (_, Proof::Nothing) if !is_local => Caller::Untrusted(Untrusted::Plaintext),
-            (_, Proof::Encryption | Proof::Nothing) => Caller::Untrusted(Untrusted::Anonymous),
+        match (self, security) {
+            (_, ConnectionSecurity::NodeKey) => Caller::Node,
+            (Self::Everyone, _) => Caller::TrustedAnonymous,
+            (Self::Localhost, _) if is_local => Caller::TrustedAnonymous,
+            (Self::SameUser, ConnectionSecurity::Plaintext) if is_local => {
+                local_caller(stream, peer)
+            }
+            (_, ConnectionSecurity::Plaintext) if !is_local => {
+                Caller::Untrusted(Untrusted::Plaintext)
+            }
+            (_, ConnectionSecurity::Tls | ConnectionSecurity::Plaintext) => {
+                Caller::Untrusted(Untrusted::Anonymous)
+            }
         }
     }
 }
@@ -176,7 +187,7 @@ mod tests {
         let remote = "10.0.0.2:40000".parse().unwrap();
         let [anonymous, plain] =
             [Untrusted::Anonymous, Untrusted::Plaintext].map(Caller::Untrusted);
-        let (anyone, user) = (Caller::Anyone, Caller::LocalUser);
+        let (anyone, user) = (Caller::TrustedAnonymous, Caller::LocalUser);
         // In order: local plaintext, remote plaintext, local TLS, remote TLS.
         for (trust, expected) in [
             (Trust::Everyone, [anyone, anyone, anyone, anyone]),
@@ -184,22 +195,23 @@ mod tests {
             (Trust::SameUser, [user, plain, anonymous, anonymous]),
             (Trust::Nobody, [anonymous, plain, anonymous, anonymous]),
         ] {
-            let caller = |proof, peer| trust.caller(proof, &stream, peer);
+            let caller = |security, peer| trust.caller(security, &stream, peer);
             let callers = [
-                caller(Proof::Nothing, local),
-                caller(Proof::Nothing, remote),
-                caller(Proof::Encryption, local),
-                caller(Proof::Encryption, remote),
+                caller(ConnectionSecurity::Plaintext, local),
+                caller(ConnectionSecurity::Plaintext, remote),
+                caller(ConnectionSecurity::Tls, local),
+                caller(ConnectionSecurity::Tls, remote),
             ];
             assert_eq!(callers, expected, "{trust:?}");
-            assert_eq!(caller(Proof::NodeKey, remote), Caller::Node);
+            assert_eq!(caller(ConnectionSecurity::NodeKey, remote), Caller::Node);
         }
     }
 
     #[test]
     fn a_node_key_disables_trust_in_localhost() {
         let mut node = NodeSettings::default();
-        let trust = |node: &NodeSettings| [false, true].map(|is_http| Trust::of(node, is_http));
+        let trust =
+            |node: &NodeSettings| [false, true].map(|is_http| Trust::from_settings(node, is_http));
         assert_eq!(trust(&node), [Trust::Localhost; 2]);
         node.key = "node.key".into();
         assert_eq!(trust(&node), [Trust::Nobody, Trust::Localhost]);

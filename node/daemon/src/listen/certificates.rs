@@ -103,7 +103,7 @@ impl Certificates {
     }
 
     /// Reloads the files if they no longer match `digest`, and returns their current digest.
-    fn update(&self, digest: blake3::Hash) -> blake3::Hash {
+    fn reload_if_changed(&self, digest: blake3::Hash) -> blake3::Hash {
         let new_digest = self.files.digest();
         if new_digest == digest {
             return digest;
@@ -134,7 +134,7 @@ async fn watch_files(certificates: Weak<Certificates>, mut digest: blake3::Hash)
             days.report(reported);
         }
         reported = days_left;
-        let update = tasks::spawn_blocking(move || certificates.update(digest));
+        let update = tasks::spawn_blocking(move || certificates.reload_if_changed(digest));
         match update.await {
             Ok(new_digest) => digest = new_digest,
             // The runtime is shutting down.
@@ -161,13 +161,13 @@ impl Files {
         // Only the leaf certificate counts, because clients may know newer certificates for its issuers.
         let custom_expiry = custom
             .as_ref()
-            .and_then(|custom| Expiry::of(custom.cert.first()?));
+            .and_then(|custom| Expiry::from_certificate(custom.cert.first()?));
         let keys = is_set(&self.node_key).then(|| NodeKeys::load(&self.node_key));
         let keys = keys.transpose();
         let keys = keys.map_err(|error| anyhow::anyhow!("node.key cannot be used: {error}"))?;
         let client = match (&keys, custom) {
             (Some(keys), custom) => keys.client_server_config(custom),
-            (None, Some(custom)) => without_node_key(custom)?,
+            (None, Some(custom)) => config_without_node_key(custom)?,
             (None, None) => anyhow::bail!("no file is set"),
         };
         let mut http = ServerConfig::clone(&client);
@@ -187,13 +187,17 @@ impl Files {
     fn custom_certificate(&self) -> anyhow::Result<CertifiedKey> {
         let path = &self.certificate;
         let chain = CertificateDer::pem_file_iter(path).and_then(|items| items.collect());
-        let chain: Vec<_> = chain.map_err(|error| unusable("certificate", path, &error))?;
+        let chain: Vec<_> = chain.map_err(|error| pem_file_error("certificate", path, &error))?;
         if chain.is_empty() {
-            return Err(unusable("certificate", path, &pem::Error::NoItemsFound));
+            return Err(pem_file_error(
+                "certificate",
+                path,
+                &pem::Error::NoItemsFound,
+            ));
         }
         let path = &self.certificate_key;
         let key = PrivateKeyDer::from_pem_file(path);
-        let key = key.map_err(|error| unusable("certificate_key", path, &error))?;
+        let key = key.map_err(|error| pem_file_error("certificate_key", path, &error))?;
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             anyhow::anyhow!(
                 "listen.certificate and listen.certificate_key cannot be used together: {error}; hint: use the \
@@ -204,7 +208,7 @@ impl Files {
 }
 
 /// The error for an unreadable or non-PEM file. It omits the parser's details, which would quote the file.
-fn unusable(setting: &str, path: &Path, error: &pem::Error) -> anyhow::Error {
+fn pem_file_error(setting: &str, path: &Path, error: &pem::Error) -> anyhow::Error {
     let path = path.display();
     match error {
         pem::Error::Io(error) => anyhow::anyhow!(
@@ -219,7 +223,7 @@ fn unusable(setting: &str, path: &Path, error: &pem::Error) -> anyhow::Error {
 }
 
 /// The TLS configuration for clients when there is no node key.
-fn without_node_key(custom: Arc<CertifiedKey>) -> anyhow::Result<Arc<ServerConfig>> {
+fn config_without_node_key(custom: Arc<CertifiedKey>) -> anyhow::Result<Arc<ServerConfig>> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
@@ -255,11 +259,11 @@ mod tests {
                 .public_keys()
         };
         let digest = certificates.files.digest();
-        assert_eq!(certificates.update(digest), digest);
+        assert_eq!(certificates.reload_if_changed(digest), digest);
         assert_eq!(keys(), first);
 
         let both = NodeKeys::add(&path).unwrap().public_keys();
-        let digest = certificates.update(digest);
+        let digest = certificates.reload_if_changed(digest);
         assert_eq!(keys(), both);
         let Security::Node(latest) = certificates.security(false) else {
             panic!("there is a node key");
@@ -267,7 +271,7 @@ mod tests {
         assert_eq!(latest.borrow().public_keys(), both);
 
         fs::write(&path, "damaged").unwrap();
-        assert_ne!(certificates.update(digest), digest);
+        assert_ne!(certificates.reload_if_changed(digest), digest);
         assert_eq!(keys(), both);
     }
 

@@ -169,7 +169,7 @@ mod tests {
             set_tcp_user_timeout(&socket, 30_000).unwrap();
             let same_socket = rustix::io::dup(&socket).unwrap();
             let (stream, slot) = (Either::Left(socket), ConnectionLimit::new(1).acquire());
-            let mut connection = Connection::new(stream, Caller::Anyone, slot, false);
+            let mut connection = Connection::new(stream, Caller::TrustedAnonymous, slot, false);
             let router =
                 Router::new().fallback(move || async move { [(header::CONTENT_TYPE, media_type)] });
             let request = Request::builder().method(method).body(Body::empty());

@@ -18,7 +18,7 @@ pub(super) struct Expiry(i64);
 
 impl Expiry {
     /// Returns `None` if the certificate can't be parsed.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, certificate) = parse_x509_certificate(certificate).ok()?;
         Some(Self(certificate.validity().not_after.timestamp()))
     }
@@ -36,14 +36,14 @@ pub(crate) struct DaysLeft(i64);
 
 impl DaysLeft {
     /// Whether expiry is far enough away not to warn.
-    pub(crate) fn is_enough(self) -> bool {
+    pub(crate) fn is_sufficient(self) -> bool {
         self.0 >= WARNING_DAYS
     }
 
     /// Updates the metric, and warns if expiry is near and the count has changed, which happens once a day.
     pub(super) fn report(self, reported: Option<Self>) {
         metrics::gauge!(CERTIFICATE_DAYS).set(self.0 as f64);
-        if !self.is_enough() && reported != Some(self) {
+        if !self.is_sufficient() && reported != Some(self) {
             tracing::warn!("listen.certificate {self}");
         }
     }
@@ -57,7 +57,7 @@ impl fmt::Display for DaysLeft {
             1 => write!(f, "expires in 1 day")?,
             days => write!(f, "expires in {days} days")?,
         }
-        if !self.is_enough() {
+        if !self.is_sufficient() {
             write!(f, "; hint: replace the file; no restart is needed")?;
         }
         Ok(())
@@ -84,7 +84,7 @@ mod tests {
     fn days_left_round_down_and_go_negative() {
         let now = SystemTime::now();
         let hours = |hours: u64| Duration::from_secs(hours * 60 * 60);
-        for (end, days, is_enough, text) in [
+        for (end, days, is_sufficient, text) in [
             (now + hours(14 * 24 + 1), 14, true, "expires in 14 days"),
             (
                 now + hours(14 * 24 - 1),
@@ -95,11 +95,11 @@ mod tests {
             (now + hours(1), 0, false, "expires today; hint"),
             (now - hours(1), -1, false, "has expired, so clients"),
         ] {
-            let left = Expiry::of(&certificate(end)).unwrap();
+            let left = Expiry::from_certificate(&certificate(end)).unwrap();
             let left = left.days_left();
-            assert_eq!((left.0, left.is_enough()), (days, is_enough));
+            assert_eq!((left.0, left.is_sufficient()), (days, is_sufficient));
             assert!(left.to_string().starts_with(text), "{left}");
         }
-        assert!(Expiry::of(&vec![0_u8; 100].into()).is_none());
+        assert!(Expiry::from_certificate(&vec![0_u8; 100].into()).is_none());
     }
 }

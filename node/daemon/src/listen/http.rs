@@ -15,11 +15,11 @@ use tonic::transport::server::Connected as _;
 
 use super::http2::Http2;
 use super::listener::Listener;
-use super::{IDLE_MAX, unread};
+use super::{CONNECTION_IDLE_TIMEOUT, unread};
 use crate::tasks;
 
 /// Serves HTTP until `stop`, and then waits up to `grace` for running requests. Idle connections are closed after
-/// [`IDLE_MAX`], and every request has a [`Remote`](super::Remote) extension.
+/// [`CONNECTION_IDLE_TIMEOUT`], and every request has a [`Remote`](super::Remote) extension.
 ///
 /// Fails only if the listener has no local address. An error on a connection ends only that connection.
 pub(crate) async fn serve_http(
@@ -31,8 +31,9 @@ pub(crate) async fn serve_http(
     let address = listener.address()?;
     tracing::info!(%address, "serving HTTP");
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
-    let router = router.layer(middleware::map_request(unread::discard_later));
+    http.timer(TokioTimer::new())
+        .header_read_timeout(CONNECTION_IDLE_TIMEOUT);
+    let router = router.layer(middleware::map_request(unread::drain_body_on_drop));
     let http2 = Http2 {
         router: router.clone(),
         limit: listener.limit.clone(),

@@ -27,11 +27,11 @@ use tower::ServiceExt as _;
 
 use super::connection::{Connection, ToolStream};
 use super::limit::ConnectionLimit;
-use super::{IDLE_MAX, Remote, STALL_MAX};
+use super::{CONNECTION_IDLE_TIMEOUT, Remote, STALL_TIMEOUT};
 use crate::tasks;
 
 /// How long an idle client gets to acknowledge a shutdown. Many clients only read during a request.
-const CLOSING_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size limit for request headers, matching hyper's limit for HTTP/1.
 const HEADER_BYTES_MAX: u32 = 408 << 10;
 /// Responses are sent in chunks of one HTTP/2 frame.
@@ -47,7 +47,7 @@ pub(super) struct Http2 {
 }
 
 impl Http2 {
-    /// Serves a connection until it closes, becomes idle after `stop`, or stays idle for [`IDLE_MAX`].
+    /// Serves a connection until it closes, becomes idle after `stop`, or stays idle for [`CONNECTION_IDLE_TIMEOUT`].
     pub(super) async fn serve(self, connection: Connection) {
         let (remote, count) = (connection.connect_info(), watch::Sender::new(0));
         let router = connection.mark_tool_streams(self.router.clone());
@@ -68,12 +68,12 @@ impl Http2 {
         tokio::select! {
             _ = &mut connection => return,
             () = self.stop.cancelled() => {}
-            () = idle(&count, IDLE_MAX) => {}
+            () = wait_until_idle(&count, CONNECTION_IDLE_TIMEOUT) => {}
         }
         connection.as_mut().graceful_shutdown();
         tokio::select! {
             _ = connection => {}
-            () = idle(&count, CLOSING_MAX) => {}
+            () = wait_until_idle(&count, CLOSE_TIMEOUT) => {}
         }
     }
 
@@ -119,7 +119,7 @@ impl Drop for RunningRequest {
 }
 
 /// Resolves once no request has been running for `time`.
-async fn idle(count: &watch::Sender<usize>, time: Duration) {
+async fn wait_until_idle(count: &watch::Sender<usize>, time: Duration) {
     let mut count = count.subscribe();
     loop {
         let _ = count.wait_for(|count| *count == 0).await;
@@ -147,17 +147,17 @@ async fn respond(
     let response = evicted.run_until_cancelled(router.oneshot(request)).await;
     let Ok(response) = response.ok_or(Reason::CANCEL)?;
     let is_tool_stream = response.extensions().get::<ToolStream>().is_some();
-    let stall_max = if is_tool_stream {
+    let stall_timeout = if is_tool_stream {
         Duration::MAX
     } else {
-        STALL_MAX
+        STALL_TIMEOUT
     };
-    Ok(response.map(|body| chunked(body, running, stall_max)))
+    Ok(response.map(|body| chunked_body(body, running, stall_timeout)))
 }
 
 /// Wraps a body so that it holds its request's slot while being sent, and aborts if the client stops reading. TCP
 /// wouldn't notice that, and h2 would buffer the whole response forever.
-fn chunked(body: Body, running: RunningRequest, stall_max: Duration) -> Body {
+fn chunked_body(body: Body, running: RunningRequest, stall_timeout: Duration) -> Body {
     let size = body.size_hint().exact();
     if size.is_some_and(|size| size <= CHUNK_BYTES as u64) {
         return body;
@@ -172,7 +172,7 @@ fn chunked(body: Body, running: RunningRequest, stall_max: Duration) -> Body {
                 for chunk in part.chunks(CHUNK_BYTES) {
                     // Copy, because a slice would keep the whole buffer alive.
                     let chunk = Ok(Bytes::copy_from_slice(chunk));
-                    sender.send_timeout(chunk, stall_max).await.ok()?;
+                    sender.send_timeout(chunk, stall_timeout).await.ok()?;
                 }
             }
             Some(())
@@ -200,18 +200,18 @@ mod tests {
     #[tokio::test]
     async fn an_unread_response_is_aborted_and_frees_its_slot() {
         let (limit, count) = (ConnectionLimit::new(1), watch::Sender::new(0));
-        let send = |stall_max| {
-            let (caller, slot) = (Caller::Anyone, Arc::new(limit.acquire()));
+        let send = |stall_timeout| {
+            let (caller, slot) = (Caller::TrustedAnonymous, Arc::new(limit.acquire()));
             count.send_replace(1);
             let (remote, count) = (Remote { caller, slot }, Some(count.clone()));
             let body = Body::from(vec![7_u8; 1 << 20]);
-            chunked(body, RunningRequest { remote, count }, stall_max)
+            chunked_body(body, RunningRequest { remote, count }, stall_timeout)
         };
-        let read = send(STALL_MAX);
+        let read = send(STALL_TIMEOUT);
         assert_eq!(*count.borrow(), 1);
         assert_eq!(to_bytes(read, 1 << 20).await.unwrap(), vec![7_u8; 1 << 20]);
         let unread = send(Duration::from_millis(1));
-        idle(&count, Duration::ZERO).await;
+        wait_until_idle(&count, Duration::ZERO).await;
         assert!(to_bytes(unread, 1 << 20).await.is_err());
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct ConnectionLimit {
     connections_max: usize,
     /// How many unidentified connections are always allowed.
     reserve: usize,
-    known: Arc<Quota>,
+    user_quota: Arc<Quota>,
     /// How often an identified caller was refused a slot.
     refused: AtomicU64,
     slots: Mutex<Slots>,
@@ -44,7 +44,7 @@ impl ConnectionLimit {
         Arc::new(Self {
             connections_max,
             reserve,
-            known: Quota::with_reserve(connections_max, reserve),
+            user_quota: Quota::with_reserve(connections_max, reserve),
             refused: AtomicU64::new(0),
             slots: Mutex::default(),
         })
@@ -103,7 +103,7 @@ impl Slot {
         }
         // Release the old permit first, so that the slot isn't counted twice.
         *permit = None;
-        *permit = self.limit.known.try_acquire(user);
+        *permit = self.limit.user_quota.try_acquire(user);
         self.set_evictable(permit.is_none());
         permit.is_some().then_some(true)
     }
@@ -123,11 +123,11 @@ impl Slot {
         self.set_evictable(true);
     }
 
-    /// Claims the slot for a user until `access_end`. Returns false if the user is over quota.
+    /// Claims the slot for a user until `access_lost`. Returns false if the user is over quota.
     pub(super) fn claim_until(
         self: &Arc<Self>,
         user: &str,
-        access_end: impl Future + Send + 'static,
+        access_lost: impl Future + Send + 'static,
     ) -> bool {
         let claimed = self.claim(user);
         if claimed.is_none() {
@@ -136,7 +136,7 @@ impl Slot {
             let slot = Arc::downgrade(self);
             let ended = self.ended.token().clone();
             tasks::spawn(async move {
-                if ended.run_until_cancelled(access_end).await.is_some()
+                if ended.run_until_cancelled(access_lost).await.is_some()
                     && let Some(slot) = slot.upgrade()
                 {
                     slot.release();
@@ -171,11 +171,11 @@ mod tests {
     #[test]
     fn the_oldest_unidentified_connection_is_evicted() {
         let limit = ConnectionLimit::new(3);
-        let [known, oldest, newer] = [(); 3].map(|()| limit.acquire());
-        known.claim("").unwrap();
+        let [user_quota, oldest, newer] = [(); 3].map(|()| limit.acquire());
+        user_quota.claim("").unwrap();
         let newest = limit.acquire();
         assert!(oldest.evicted().is_cancelled());
-        for slot in [&known, &newer, &newest] {
+        for slot in [&user_quota, &newer, &newest] {
             assert!(slot.claim("").is_some() && !slot.evicted().is_cancelled());
         }
         drop(oldest);
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(refused.claim(""), None);
         drop(newer);
         assert_eq!(refused.claim(""), Some(true));
-        drop((known, newest, refused));
+        drop((user_quota, newest, refused));
         assert_eq!(limit.slots.locked().taken, 0);
         assert!(limit.slots.locked().evictable.is_empty());
     }
@@ -209,18 +209,19 @@ mod tests {
     #[tokio::test]
     async fn a_revoked_caller_becomes_evictable() {
         let limit = ConnectionLimit::new(2);
-        let [removed, known] = [(); 2].map(|()| Arc::new(limit.acquire()));
-        let (end, access_end) = tokio::sync::oneshot::channel::<()>();
+        let [removed, user_quota] = [(); 2].map(|()| Arc::new(limit.acquire()));
+        let (end, access_lost) = tokio::sync::oneshot::channel::<()>();
         assert!(
-            removed.claim_until("ann", access_end) && known.claim_until("bob", pending::<()>())
+            removed.claim_until("ann", access_lost)
+                && user_quota.claim_until("bob", pending::<()>())
         );
         drop(end);
         while limit.slots.locked().evictable.is_empty() {
             tokio::task::yield_now().await;
         }
         let newest = limit.acquire();
-        assert!(removed.evicted().is_cancelled() && !known.evicted().is_cancelled());
-        drop((removed, known, newest));
+        assert!(removed.evicted().is_cancelled() && !user_quota.evicted().is_cancelled());
+        drop((removed, user_quota, newest));
         assert_eq!(limit.slots.locked().taken, 0);
     }
 }

@@ -12,12 +12,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::either::Either;
 
-use super::caller::{Proof, Trust};
+use super::caller::{ConnectionSecurity, Trust};
 use super::certificates::Certificates;
 use super::connection::Connection;
 use super::limit::{ConnectionLimit, Slot};
 use super::tls::{Socket, Tls};
-use super::{Port, STALL_MAX};
+use super::{Port, STALL_TIMEOUT};
 use crate::telemetry::CONNECTIONS;
 
 /// The pause after a failed accept, which can happen when there are too many open files.
@@ -99,12 +99,13 @@ impl Listener {
             Port::Web => limits.web_connections_max,
         };
         // Operators check for plaintext clients, and need to see a zero if there are none.
-        for security in ["plain", "tls"] {
-            counter!(CONNECTIONS, "listener" => port.name(), "security" => security).increment(0);
+        for security_label in ["plain", "tls"] {
+            counter!(CONNECTIONS, "listener" => port.name(), "security" => security_label)
+                .increment(0);
         }
         let acceptor = Acceptor {
             port,
-            trust: Trust::of(&settings.node, port == Port::Http),
+            trust: Trust::from_settings(&settings.node, port == Port::Http),
             certificates,
         };
         Ok(Self {
@@ -158,7 +159,7 @@ impl Listener {
         // Disable Nagle's algorithm, which would hold small responses back until earlier ones are acknowledged.
         let _ = stream.set_nodelay(true);
         let Some(tls) = self.acceptor.tls() else {
-            let stream = (Either::Left(stream), Proof::Nothing);
+            let stream = (Either::Left(stream), ConnectionSecurity::Plaintext);
             return Some(self.acceptor.connection(stream, peer, slot));
         };
         let acceptor = self.acceptor.clone();
@@ -204,18 +205,26 @@ impl Acceptor {
         }
     }
 
-    fn connection(&self, stream: (Socket, Proof), peer: SocketAddr, slot: Slot) -> Connection {
-        let (stream, proof) = stream;
-        let (socket, security) = match &stream {
+    fn connection(
+        &self,
+        stream: (Socket, ConnectionSecurity),
+        peer: SocketAddr,
+        slot: Slot,
+    ) -> Connection {
+        let (stream, security) = stream;
+        let (socket, security_label) = match &stream {
             Either::Left(socket) => (socket, "plain"),
             Either::Right(stream) => (stream.get_ref().0, "tls"),
         };
-        counter!(CONNECTIONS, "listener" => self.port.name(), "security" => security).increment(1);
-        let caller = self.trust.caller(proof, socket, peer);
+        counter!(CONNECTIONS, "listener" => self.port.name(), "security" => security_label)
+            .increment(1);
+        let caller = self.trust.caller(security, socket, peer);
         if matches!(self.port, Port::Http | Port::Web) {
             // Close the connection if the client stops reading its response.
-            let _ =
-                rustix::net::sockopt::set_tcp_user_timeout(socket, STALL_MAX.as_millis() as u32);
+            let _ = rustix::net::sockopt::set_tcp_user_timeout(
+                socket,
+                STALL_TIMEOUT.as_millis() as u32,
+            );
         }
         // Connections to the operations port can always be evicted, so that idle ones never block a health check.
         let is_protected = self.port != Port::Http && caller.untrusted().is_none();

@@ -32,9 +32,9 @@ pub(crate) const REQUESTS_GRACE: Duration = snakepit_pool::STOP_GRACE_DEFAULT;
 
 /// How long an idle HTTP connection stays open. Load balancers usually keep theirs for 60 seconds, and a request fails
 /// if the node closes first.
-const IDLE_MAX: Duration = Duration::from_secs(75);
+const CONNECTION_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// An HTTP response is abandoned if the client reads nothing for this long, unless it is a tool's stream.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 snakepit_machine::text_enum! {
     /// What a listener is for. The text is its name in the `[listen]` section and in metrics.

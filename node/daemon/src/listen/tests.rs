@@ -83,7 +83,7 @@ async fn one_port_takes_tls_and_plain_text() {
     let dir = tempfile::tempdir().unwrap();
     let (mut settings, keys) = settings(&dir);
     let anonymous = Caller::Untrusted(Untrusted::Anonymous);
-    for (insecure, untrusted) in [(false, anonymous), (true, Caller::Anyone)] {
+    for (insecure, untrusted) in [(false, anonymous), (true, Caller::TrustedAnonymous)] {
         settings.node.insecure = insecure;
         let mut listener = listen(&settings).await.client;
         let address = listener.address().unwrap();
@@ -200,7 +200,7 @@ async fn clients_choose_the_certificate_by_its_name() {
     ] {
         let address = listener.address().unwrap();
         let (connection, _client) = tokio::join!(listener.accept(), connect(address, tls));
-        assert_eq!(connection.connect_info().caller, Caller::Anyone);
+        assert_eq!(connection.connect_info().caller, Caller::TrustedAnonymous);
     }
 }
 

@@ -10,10 +10,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use super::caller::Proof;
+use super::caller::ConnectionSecurity;
 
 /// The first byte of a TLS connection. HTTP starts with a letter.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// A plaintext or TLS stream.
 pub(super) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -28,21 +28,21 @@ pub(super) struct Tls {
 
 impl Tls {
     /// Waits for a connection's first byte, and completes the handshake if that byte starts one.
-    pub(super) async fn open(self, stream: TcpStream) -> io::Result<(Socket, Proof)> {
+    pub(super) async fn open(self, stream: TcpStream) -> io::Result<(Socket, ConnectionSecurity)> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if first != [HANDSHAKE] {
-            return Ok((Either::Left(stream), Proof::Nothing));
+        if first != [TLS_HANDSHAKE_BYTE] {
+            return Ok((Either::Left(stream), ConnectionSecurity::Plaintext));
         }
         let stream = TlsAcceptor::from(self.config).accept(stream).await?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let is_node = self.keys.is_some_and(|keys| keys.is_node(certificates));
-        let proof = match is_node {
-            true => Proof::NodeKey,
-            false => Proof::Encryption,
+        let security = match is_node {
+            true => ConnectionSecurity::NodeKey,
+            false => ConnectionSecurity::Tls,
         };
-        Ok((Either::Right(Box::new(stream)), proof))
+        Ok((Either::Right(Box::new(stream)), security))
     }
 }

@@ -19,7 +19,7 @@ use futures_util::StreamExt as _;
 use http_body::Body as _;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Request, Response};
-use snakepit_pool::OwnProcesses;
+use snakepit_pool::OwnProcesses as ChildProcessListener;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
@@ -28,15 +28,15 @@ use tonic::Code;
 use tonic::body::Body;
 use tower::{Service, ServiceExt as _};
 
-use crate::failure::{ErrorKind, marked_status};
+use crate::failure::{ErrorKind, status_with_metadata};
 use crate::tasks;
 
 /// The socket's file name, which must not be longer than the gRPC socket's.
-const NAME: &str = "tools.sock";
+const SOCKET_FILE_NAME: &str = "tools.sock";
 /// The size limits for a request's head and body. Larger requests use gRPC, which limits their total size.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const BODY_BYTES_MAX: usize = 32 << 10;
-const SIZES_BYTES: usize = 8;
+const PREFIX_BYTES: usize = 8;
 /// How much buffer space to reserve for each read.
 const READ_BYTES: usize = 4 << 10;
 /// The pause after a failed accept.
@@ -44,12 +44,15 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The socket's path. Workers look for it next to the gRPC socket.
 pub(crate) fn socket_path(grpc_socket: &Path) -> PathBuf {
-    grpc_socket.with_file_name(NAME)
+    grpc_socket.with_file_name(SOCKET_FILE_NAME)
 }
 
 /// Serves connections until `stop`, and then waits for running requests.
-pub(crate) async fn serve<S>(mut listener: OwnProcesses, service: S, stop: CancellationToken)
-where
+pub(crate) async fn serve<S>(
+    mut listener: ChildProcessListener,
+    service: S,
+    stop: CancellationToken,
+) where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S: Clone + Send + 'static,
     S::Future: Send,
@@ -89,14 +92,18 @@ where
         let response = async {
             let Ok(service) = service.ready().await;
             let Ok(response) = service.call(request).await;
-            message_of(response).await
+            read_unary_response(response).await
         };
         let response = tokio::select! {
             biased;
             response = response => response,
             _ = stream.read_u8() => return,
         };
-        if stream.write_all_buf(&mut encode(response)).await.is_err() {
+        if stream
+            .write_all_buf(&mut encode_response(response))
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -104,17 +111,17 @@ where
 
 /// Reads the next request. Returns `None` if the connection has closed or the frame is invalid.
 async fn read_request(stream: &mut UnixStream, buffer: &mut BytesMut) -> Option<Request<Body>> {
-    fill(stream, buffer, SIZES_BYTES).await?;
+    read_at_least(stream, buffer, PREFIX_BYTES).await?;
     let (head_bytes, body_bytes) = (buffer.get_u32() as usize, buffer.get_u32() as usize);
     if head_bytes > HEAD_BYTES_MAX || body_bytes > BODY_BYTES_MAX {
         return None;
     }
-    fill(stream, buffer, head_bytes + body_bytes).await?;
+    read_at_least(stream, buffer, head_bytes + body_bytes).await?;
     let head = buffer.split_to(head_bytes).freeze();
-    decode(&head, buffer.split_to(body_bytes).freeze())
+    decode_request(&head, buffer.split_to(body_bytes).freeze())
 }
 
-async fn fill(stream: &mut UnixStream, buffer: &mut BytesMut, bytes: usize) -> Option<()> {
+async fn read_at_least(stream: &mut UnixStream, buffer: &mut BytesMut, bytes: usize) -> Option<()> {
     while buffer.len() < bytes {
         buffer.reserve(READ_BYTES.max(bytes - buffer.len()));
         let read = stream.read_buf(buffer).await;
@@ -123,7 +130,7 @@ async fn fill(stream: &mut UnixStream, buffer: &mut BytesMut, bytes: usize) -> O
     Some(())
 }
 
-fn decode(head: &Bytes, body: Bytes) -> Option<Request<Body>> {
+fn decode_request(head: &Bytes, body: Bytes) -> Option<Request<Body>> {
     let mut lines = head.split(|byte| *byte == b'\n');
     let mut request = Request::new(Body::new(axum::body::Body::from(body)));
     *request.uri_mut() = hyper::Uri::from_maybe_shared(head.slice_ref(lines.next()?)).ok()?;
@@ -138,7 +145,7 @@ fn decode(head: &Bytes, body: Bytes) -> Option<Request<Body>> {
 }
 
 /// Extracts a response's only message, or the headers of its error.
-async fn message_of(response: Response<Body>) -> Result<Bytes, HeaderMap> {
+async fn read_unary_response(response: Response<Body>) -> Result<Bytes, HeaderMap> {
     let headers_of = |status: tonic::Status| status.into_http::<()>().into_parts().0.headers;
     let (parts, mut body) = response.into_parts();
     let (mut headers, mut message) = (parts.headers, None);
@@ -146,7 +153,8 @@ async fn message_of(response: Response<Body>) -> Result<Bytes, HeaderMap> {
         match frame.map_err(headers_of)?.into_data() {
             Ok(_) if message.is_some() => {
                 let reason = "this socket does not support streams; hint: use the gRPC socket";
-                let status = marked_status(Code::Unimplemented, ErrorKind::Invalid, true, reason);
+                let status =
+                    status_with_metadata(Code::Unimplemented, ErrorKind::Invalid, true, reason);
                 return Err(headers_of(status));
             }
             Ok(data) => message = Some(data),
@@ -157,7 +165,7 @@ async fn message_of(response: Response<Body>) -> Result<Bytes, HeaderMap> {
     message.filter(|_| is_success).ok_or(headers)
 }
 
-fn encode(response: Result<Bytes, HeaderMap>) -> impl Buf {
+fn encode_response(response: Result<Bytes, HeaderMap>) -> impl Buf {
     let mut head = Vec::new();
     let body = response.unwrap_or_else(|headers| {
         let lines = headers.iter();
@@ -166,7 +174,7 @@ fn encode(response: Result<Bytes, HeaderMap>) -> impl Buf {
         head = lines.collect::<Vec<_>>().join(&b'\n');
         Bytes::new()
     });
-    let mut start = BytesMut::with_capacity(SIZES_BYTES + head.len());
+    let mut start = BytesMut::with_capacity(PREFIX_BYTES + head.len());
     for bytes in [head.len(), body.len()] {
         start.put_u32(u32::try_from(bytes).unwrap_or(u32::MAX));
     }

@@ -18,28 +18,31 @@ use tokio::time::timeout;
 use crate::tasks;
 
 /// The total timeout and the idle timeout for draining one body.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits how many bodies are drained at once. A single unauthenticated HTTP/2 connection can have many.
-static DISCARDS: Semaphore = Semaphore::const_new(1_024);
+static DRAIN_PERMITS: Semaphore = Semaphore::const_new(1_024);
 
 /// Wraps a request's body so that it is drained when dropped.
-pub(super) async fn discard_later(request: Request) -> Request {
-    let is_arriving = !request.headers().contains_key(header::EXPECT);
+pub(super) async fn drain_body_on_drop(request: Request) -> Request {
+    let has_pending_data = !request.headers().contains_key(header::EXPECT);
     request.map(|body| match body.is_end_stream() {
         true => body,
-        false => Body::new(DiscardOnDrop { body, is_arriving }),
+        false => Body::new(DrainOnDrop {
+            body,
+            has_pending_data,
+        }),
     })
 }
 
-struct DiscardOnDrop {
+struct DrainOnDrop {
     body: Body,
     /// False after the end of the body, and while the client is waiting for the `100 Continue` that the first read
     /// sends.
-    is_arriving: bool,
+    has_pending_data: bool,
 }
 
-impl http_body::Body for DiscardOnDrop {
+impl http_body::Body for DrainOnDrop {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -48,7 +51,7 @@ impl http_body::Body for DiscardOnDrop {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        self.is_arriving = matches!(frame, Some(Ok(_)));
+        self.has_pending_data = matches!(frame, Some(Ok(_)));
         Poll::Ready(frame)
     }
 
@@ -57,10 +60,10 @@ impl http_body::Body for DiscardOnDrop {
     }
 }
 
-impl Drop for DiscardOnDrop {
+impl Drop for DrainOnDrop {
     fn drop(&mut self) {
-        if self.is_arriving
-            && let Ok(permit) = DISCARDS.try_acquire()
+        if self.has_pending_data
+            && let Ok(permit) = DRAIN_PERMITS.try_acquire()
             && Handle::try_current().is_ok()
         {
             let mut rest = std::mem::take(&mut self.body).into_data_stream();
@@ -68,7 +71,7 @@ impl Drop for DiscardOnDrop {
                 let _permit = permit;
                 while let Ok(Some(Ok(_))) = timeout(IDLE_TIMEOUT, rest.next()).await {}
             };
-            tasks::spawn(async move { _ = timeout(DISCARD_TIMEOUT, discard).await });
+            tasks::spawn(async move { _ = timeout(DRAIN_TIMEOUT, discard).await });
         }
     }
 }

@@ -30,8 +30,8 @@ pub(crate) fn variable(
     readable.note_read(row.version);
     let mut variable = without_value(row, readable.view().now_ms);
     match value.list_span() {
-        Some(span) => put_unsent(&mut variable, span.length(), row.position()),
-        None => put_value(&mut variable, readable.value(value, &row.type_name)?),
+        Some(span) => mark_items_omitted(&mut variable, span.length(), row.position()),
+        None => set_value(&mut variable, readable.value(value, &row.type_name)?),
     }
     Ok(variable)
 }
@@ -47,7 +47,7 @@ pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable 
         free_type,
         source: source(&row.metadata, row.by_tool).into(),
         last_updated_at: Some(times::timestamp(row.updated_ms)),
-        version: version(row.version),
+        version: to_wire_int(row.version),
         created_at: Some(times::timestamp(row.created_ms)),
         optimization_status: row.lock_at(now_ms).map(optimization_status),
         dependencies: dependencies(&row.depends_on),
@@ -62,20 +62,21 @@ pub(crate) fn without_value(row: &VariableRow, now_ms: u64) -> bridge::Variable 
 }
 
 /// Sets a variable message's value and type.
-pub(crate) fn put_value(variable: &mut bridge::Variable, encoded: EncodedValue) {
+pub(crate) fn set_value(variable: &mut bridge::Variable, encoded: EncodedValue) {
     variable.value = Some(encoded.any);
     variable.binary_value = encoded.payload.into();
     variable.r#type = encoded.type_name;
 }
 
-/// Marks a variable as a list whose items were omitted. Clients fetch them with `ReadList` at `position`.
-pub(crate) fn put_unsent(variable: &mut bridge::Variable, length: u64, position: u64) {
+/// Marks a variable as a list whose items were omitted. The protocol calls them `unsent`, and clients fetch them with
+/// `ReadList` at `position`.
+pub(crate) fn mark_items_omitted(variable: &mut bridge::Variable, length: u64, position: u64) {
     (variable.unsent_items, variable.unsent_position) = (length, position);
     "list".clone_into(&mut variable.r#type);
 }
 
 /// Strips a variable message down for requests without `include_metadata`.
-pub(crate) fn bare(variable: bridge::Variable) -> bridge::Variable {
+pub(crate) fn without_metadata(variable: bridge::Variable) -> bridge::Variable {
     bridge::Variable {
         id: variable.id,
         name: variable.name,
@@ -162,7 +163,7 @@ pub(crate) fn session(
     Ok(bridge::GetSessionResponse {
         created_at: Some(times::timestamp(row.created_ms)),
         expires_at: Some(times::timestamp(expires_ms(&row, rows, now_ms)?)),
-        ttl_seconds: seconds(row.ttl_ms),
+        ttl_seconds: to_seconds(row.ttl_ms),
         variable_count: count(row.variables),
         tool_count: count(row.tools),
         revision: row.revision,
@@ -183,11 +184,11 @@ pub(crate) fn session_state(
 ) -> Result<bridge::SessionState, Failure> {
     let row = rows.session(session_id)?;
     let row = row.ok_or_else(|| Rejection::no_session(session_id))?;
-    Ok(state_of(&row))
+    Ok(session_state_from_row(&row))
 }
 
 /// Like [`session_state`], given the session's row.
-pub(crate) fn state_of(row: &SessionRow) -> bridge::SessionState {
+pub(crate) fn session_state_from_row(row: &SessionRow) -> bridge::SessionState {
     let state = SessionState::from(row);
     bridge::SessionState {
         created_ms: state.created_ms,
@@ -201,7 +202,7 @@ pub(crate) fn config(row: &SessionRow) -> bridge::SessionConfig {
         enable_caching: row.config.enable_caching,
         cache_ttl_seconds: i32::try_from(row.config.cache_ttl_ms / 1_000).unwrap_or(i32::MAX),
         enable_telemetry: row.config.enable_telemetry,
-        ttl_seconds: seconds(row.ttl_ms),
+        ttl_seconds: to_seconds(row.ttl_ms),
     }
 }
 
@@ -218,7 +219,7 @@ pub(crate) fn program(
         expires_at: (row.ttl_ms > 0).then(|| times::timestamp(row.deadline_ms(outage_end_ms))),
         value: Some(value),
         binary_value: binary_value.into(),
-        version: version(row.version),
+        version: to_wire_int(row.version),
         created_at: Some(times::timestamp(row.created_ms)),
         updated_at: Some(times::timestamp(row.updated_ms)),
         program_id: row.id,
@@ -226,12 +227,12 @@ pub(crate) fn program(
     })
 }
 
-fn seconds(ms: u64) -> i64 {
+fn to_seconds(ms: u64) -> i64 {
     i64::try_from(ms / 1_000).unwrap_or(i64::MAX)
 }
 
-/// Clamps a version number to the 31 bits that the messages allow.
-pub(crate) fn version(version: u64) -> i32 {
+/// Converts a version or a count to the `int32` that the messages use, saturating on overflow.
+pub(crate) fn to_wire_int(version: u64) -> i32 {
     i32::try_from(version).unwrap_or(i32::MAX)
 }
 
@@ -241,7 +242,7 @@ pub(crate) fn elapsed_ms(since: Instant) -> u64 {
 
 /// Converts a variable with its full value. A list larger than `bytes_max` is omitted, and `unsent_items` is set
 /// instead.
-pub(crate) fn whole_variable(
+pub(crate) fn variable_with_full_value(
     readable: Readable<'_>,
     rows: &(impl Rows + ?Sized),
     row: &VariableRow,
@@ -263,11 +264,14 @@ pub(crate) fn whole_variable(
 }
 
 /// Fails if a list's items were omitted. This is for readers that can't fetch them separately.
-pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Result<(), Failure> {
+pub(crate) fn require_inline_value(
+    variable: &bridge::Variable,
+    view: &ViewContext,
+) -> Result<(), Failure> {
     let hint = "read it in parts with ReadList";
     match variable.unsent_items {
         0 => Ok(()),
-        length => Err(list_too_long(
+        length => Err(list_too_long_error(
             &variable.name,
             length,
             view.value_bytes_max,
@@ -277,7 +281,12 @@ pub(crate) fn check_sent(variable: &bridge::Variable, view: &ViewContext) -> Res
 }
 
 /// The error for a list that is too large to return as one value.
-pub(crate) fn list_too_long(name: &str, length: u64, value_bytes_max: u64, hint: &str) -> Failure {
+pub(crate) fn list_too_long_error(
+    name: &str,
+    length: u64,
+    value_bytes_max: u64,
+    hint: &str,
+) -> Failure {
     Failure::Rejected(Rejection::exhausted(format!(
         "list {name} has {length} items, which are more than one value may have, the limit value_bytes_max is {value_bytes_max}; hint: {hint}"
     ))

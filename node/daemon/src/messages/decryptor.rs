@@ -23,13 +23,13 @@ impl Decryptor {
         let Value::Sealed(sealed) = value else {
             return Ok(Cow::Borrowed(value));
         };
-        let plain = self.open_sealed(aad, sealed)?;
+        let plain = self.decrypt_sealed(aad, sealed)?;
         let value = events::decode_value(&plain).map_err(damaged)?;
         Ok(Cow::Owned(value))
     }
 
     /// Returns the JSON text of each list item, decrypting it if necessary.
-    pub(crate) fn open_items(
+    pub(crate) fn decrypt_items(
         &self,
         session_id: &str,
         name: &str,
@@ -38,13 +38,13 @@ impl Decryptor {
         let aad = item_aad(session_id, name);
         let mut texts = items.json;
         for item in items.sealed {
-            let plain = self.open_sealed(&aad, &item)?;
+            let plain = self.decrypt_sealed(&aad, &item)?;
             texts.push(String::from_utf8(plain).map_err(invalid_data)?);
         }
         Ok(texts)
     }
 
-    fn open_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
+    fn decrypt_sealed(&self, aad: &[u8], sealed: &Sealed) -> Result<Vec<u8>, Failure> {
         let plain = self.key(&sealed.key_id)?.open(aad, &sealed.data);
         plain.map_err(damaged)
     }

@@ -23,15 +23,15 @@ snakepit_machine::text_enum! {
 }
 
 impl LoggedOutcome {
-    pub(crate) fn of_result(result: &Result<ExecuteToolResponse, Failure>) -> Self {
+    pub(crate) fn from_result(result: &Result<ExecuteToolResponse, Failure>) -> Self {
         match result {
             Ok(response) if response.success => Self::Ok,
             Ok(_) => Self::Raised,
-            Err(failure) => Self::of_failure(failure),
+            Err(failure) => Self::from_failure(failure),
         }
     }
 
-    pub(crate) fn of_failure(failure: &Failure) -> Self {
+    pub(crate) fn from_failure(failure: &Failure) -> Self {
         match failure {
             Failure::Call(error) => match error.kind() {
                 CallErrorKind::Unknown => Self::Lost,
@@ -40,14 +40,14 @@ impl LoggedOutcome {
                 CallErrorKind::Tool => Self::Raised,
                 _ => Self::Refused,
             },
-            Failure::Remote(status) => Self::of_status(status),
+            Failure::Remote(status) => Self::from_status(status),
             _ if failure.maybe_done() => Self::Lost,
             _ => Self::Refused,
         }
     }
 
     /// Classifies an error from another node or from a stream.
-    pub(crate) fn of_status(status: &Status) -> Self {
+    pub(crate) fn from_status(status: &Status) -> Self {
         match status.code() {
             _ if error_kind(status) == Some(ErrorKind::Tool) => Self::Raised,
             Code::DeadlineExceeded => Self::Deadline,

@@ -10,14 +10,14 @@ use super::convert::ViewContext;
 use crate::failure::Failure;
 
 /// Bytes reserved for a response's other fields.
-const FIELDS_BYTES: usize = 512;
+const RESPONSE_OVERHEAD_BYTES: usize = 512;
 /// The maximum protobuf overhead (tags and lengths) per list item or map entry, in bytes.
-const ITEM_BYTES: usize = 16;
+const ITEM_OVERHEAD_BYTES: usize = 16;
 
 /// The space remaining in a response.
 #[derive(Debug)]
 pub(crate) struct ResponseBudget {
-    left: usize,
+    remaining: usize,
     is_empty: bool,
 }
 
@@ -25,35 +25,35 @@ impl ResponseBudget {
     /// Creates the budget for a response of at most `message_bytes_max`.
     pub(crate) fn new(message_bytes_max: usize) -> Self {
         Self {
-            left: message_bytes_max.saturating_sub(FIELDS_BYTES),
+            remaining: message_bytes_max.saturating_sub(RESPONSE_OVERHEAD_BYTES),
             is_empty: true,
         }
     }
 
     /// Returns the remaining bytes.
-    pub(crate) fn left(&self) -> u64 {
-        self.left as u64
+    pub(crate) fn remaining(&self) -> u64 {
+        self.remaining as u64
     }
 
     /// Charges an item to the budget, and returns whether it fit. The first item always fits, so that every page makes
     /// progress.
-    pub(crate) fn take(&mut self, item: &impl Message) -> bool {
-        self.take_entry("", item)
+    pub(crate) fn try_add(&mut self, item: &impl Message) -> bool {
+        self.try_add_entry("", item)
     }
 
-    /// Like [`Self::take`], for a map entry.
-    pub(crate) fn take_entry(&mut self, key: &str, item: &impl Message) -> bool {
-        let bytes = key.len() + item.encoded_len() + ITEM_BYTES;
-        let fits = bytes <= self.left || self.is_empty;
+    /// Like [`Self::try_add`], for a map entry.
+    pub(crate) fn try_add_entry(&mut self, key: &str, item: &impl Message) -> bool {
+        let bytes = key.len() + item.encoded_len() + ITEM_OVERHEAD_BYTES;
+        let fits = bytes <= self.remaining || self.is_empty;
         if fits {
-            (self.left, self.is_empty) = (self.left.saturating_sub(bytes), false);
+            (self.remaining, self.is_empty) = (self.remaining.saturating_sub(bytes), false);
         }
         fits
     }
 
     /// Truncates `items` to those that fit. Returns how many were removed.
-    pub(crate) fn shorten(&mut self, items: &mut Vec<impl Message>) -> u64 {
-        let count = items.iter().take_while(|item| self.take(*item)).count();
+    pub(crate) fn truncate_to_fit(&mut self, items: &mut Vec<impl Message>) -> u64 {
+        let count = items.iter().take_while(|item| self.try_add(*item)).count();
         items.drain(count..).count() as u64
     }
 }
@@ -64,7 +64,7 @@ pub(crate) const PAGE_SIZE_MAX: usize = 1_000;
 pub(crate) const PAGE_BYTES: u64 = 8 << 20;
 
 /// Returns a request's glob pattern. An empty one matches all names.
-pub(crate) fn pattern(requested: &str) -> &str {
+pub(crate) fn pattern_or_wildcard(requested: &str) -> &str {
     if requested.len() > ID_BYTES_MAX {
         static WARNING: Once = Once::new();
         let bytes = requested.len();
@@ -74,7 +74,7 @@ pub(crate) fn pattern(requested: &str) -> &str {
 }
 
 /// Collects one page from pairs of message and value size. Also returns whether more messages may follow.
-pub(crate) fn fill<M: Message>(
+pub(crate) fn fill_page<M: Message>(
     messages: impl Iterator<Item = Result<(M, u64), Failure>>,
     size: usize,
     view: &ViewContext,
@@ -83,7 +83,7 @@ pub(crate) fn fill<M: Message>(
     let mut budget = ResponseBudget::new(view.message_bytes_max);
     for message in messages {
         let (message, value_bytes) = message?;
-        if !budget.take(&message) {
+        if !budget.try_add(&message) {
             return Ok((page, true));
         }
         page.push(message);
@@ -114,7 +114,8 @@ mod tests {
     fn lists_end_before_the_limit_but_have_an_item() {
         let shortened = |sizes: &[usize]| {
             let mut items: Vec<_> = sizes.iter().map(|size| "x".repeat(*size)).collect();
-            let left_out = ResponseBudget::new(FIELDS_BYTES + 1_000).shorten(&mut items);
+            let left_out =
+                ResponseBudget::new(RESPONSE_OVERHEAD_BYTES + 1_000).truncate_to_fit(&mut items);
             (items.len(), left_out)
         };
         assert_eq!(shortened(&[400, 400, 400, 1]), (2, 2));

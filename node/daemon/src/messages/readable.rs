@@ -82,11 +82,11 @@ impl ViewContext {
         session_id: &'a str,
         row: &'a VariableRow,
     ) -> Result<Readable<'a>, Rejection> {
-        self.readable_by(session_id, &row.name, &[&row.access_json])
+        self.readable_under(session_id, &row.name, &[&row.access_json])
     }
 
     /// Like [`Self::readable`], but every rule set in `rules` must allow the read.
-    pub fn readable_by<'a>(
+    pub fn readable_under<'a>(
         &'a self,
         session_id: &'a str,
         name: &'a str,
@@ -95,8 +95,8 @@ impl ViewContext {
         self.allow(Action::Read, session_id, name, rules)
     }
 
-    /// Like [`Self::readable_by`], for watching a variable.
-    pub fn watchable_by<'a>(
+    /// Like [`Self::readable_under`], for watching a variable.
+    pub fn watchable_under<'a>(
         &'a self,
         session_id: &'a str,
         name: &'a str,
@@ -202,7 +202,7 @@ impl<'a> Readable<'a> {
     pub fn item_texts(&self, items: ListItems) -> Result<Vec<String>, Failure> {
         self.view
             .decryptor
-            .open_items(self.session_id, self.name, items)
+            .decrypt_items(self.session_id, self.name, items)
     }
 
     /// Encodes list items for clients.

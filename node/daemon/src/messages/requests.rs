@@ -24,7 +24,7 @@ const WRITTEN_AT_BYTES_MAX: usize = 512;
 pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, Rejection> {
     let missing = || Rejection::invalid("the value is missing; hint: send it as an Any with JSON");
     let any = any.ok_or_else(missing)?;
-    match large_array(any).filter(|_| payload.is_empty()) {
+    match large_array_json(any).filter(|_| payload.is_empty()) {
         // 32 MiB is the highest possible `value_bytes_max`.
         Some(text) => array::parse(text, None, &mut (32 << 20)).map(Value::Array),
         None => values::decode(any, payload).map_err(|error| Rejection::invalid(error.0)),
@@ -32,7 +32,7 @@ pub(crate) fn decode_value(any: Option<&Any>, payload: &[u8]) -> Result<Value, R
 }
 
 /// Returns the JSON of a tensor or an embedding, if it is too large to parse into a tree.
-fn large_array(any: &Any) -> Option<Text<'_>> {
+fn large_array_json(any: &Any) -> Option<Text<'_>> {
     let opening = match any.type_url.rsplit(['/', '.']).next()? {
         "tensor" => b'{',
         "embedding" => b'[',
@@ -43,7 +43,7 @@ fn large_array(any: &Any) -> Option<Text<'_>> {
 }
 
 /// Converts a request's number to `u64`, rejecting negative values.
-pub(crate) fn unsigned(
+pub(crate) fn require_non_negative(
     field: &str,
     number: impl Into<i64>,
     hint: impl Display,
@@ -53,20 +53,21 @@ pub(crate) fn unsigned(
     u64::try_from(number).map_err(negative)
 }
 
-/// Like [`unsigned`], for a number where 0 selects a default.
-pub(crate) fn or_default(
+/// Like [`require_non_negative`], for a number where 0 selects a default.
+pub(crate) fn positive_or_default(
     field: &str,
     number: impl Into<i64>,
     default: u64,
 ) -> Result<u64, Failure> {
     let hint = format_args!("use a positive number, or 0 for {default}");
-    unsigned(field, number, hint).map(|number| if number == 0 { default } else { number })
+    require_non_negative(field, number, hint)
+        .map(|number| if number == 0 { default } else { number })
 }
 
 /// Validates a request's expected version. 0 matches any version.
 pub(crate) fn expected_version(version: i32) -> Result<u64, Failure> {
     let hint = "versions begin at 1; 0 accepts any version";
-    unsigned("expected_version", version, hint)
+    require_non_negative("expected_version", version, hint)
 }
 
 /// Converts a client's or a tool's commit request to a command.
@@ -95,7 +96,7 @@ pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
 
 /// Like [`commit`], for a pipelined call, which may have read values from earlier calls in its pipeline. Each such
 /// value becomes a precondition. Clients can't send these, because it would let them guess values.
-pub(crate) fn chained_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
+pub(crate) fn pipelined_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
     let chained = request
         .seen
         .extract_if(.., |seen| seen.chained_value.is_some());
@@ -116,6 +117,7 @@ pub(crate) fn chained_commit(mut request: CommitRequest) -> Result<Commit, Failu
     Ok(body)
 }
 
+/// Converts one of a commit's preconditions: the version of a variable that the client has read.
 fn seen(seen: Seen) -> Result<SeenVariable, Failure> {
     Ok(SeenVariable {
         version: expected_version(seen.version)?,
@@ -129,12 +131,12 @@ fn change(change: Change) -> Result<VariableChange, Rejection> {
     line.drain(..line.ceil_char_boundary(line.len().saturating_sub(WRITTEN_AT_BYTES_MAX)));
     line.shrink_to_fit();
     let action = match change.change {
-        Some(Requested::Set(any)) => decode_value(Some(&any), &change.binary).map(set),
-        Some(Requested::Add(any)) => decode_value(Some(&any), &[]).and_then(add),
-        Some(Requested::List(list)) => change_list(list).map(ChangeAction::List),
+        Some(Requested::Set(any)) => decode_value(Some(&any), &change.binary).map(set_action),
+        Some(Requested::Add(any)) => decode_value(Some(&any), &[]).and_then(add_action),
+        Some(Requested::List(list)) => list_change(list).map(ChangeAction::List),
         Some(Requested::TrimmedList(trimmed)) => {
             let keep_last = trimmed.keep_last;
-            let list = change_list(trimmed.list.unwrap_or_default());
+            let list = list_change(trimmed.list.unwrap_or_default());
             list.map(|list| ChangeAction::TrimmedList { list, keep_last })
         }
         Some(Requested::Delete(true)) => Ok(ChangeAction::Delete),
@@ -150,14 +152,14 @@ fn change(change: Change) -> Result<VariableChange, Rejection> {
     })
 }
 
-fn set(value: Value) -> ChangeAction {
+fn set_action(value: Value) -> ChangeAction {
     ChangeAction::Set {
         value: Ok(value),
         type_name: String::new(),
     }
 }
 
-fn add(amount: Value) -> Result<ChangeAction, Rejection> {
+fn add_action(amount: Value) -> Result<ChangeAction, Rejection> {
     match amount {
         Value::Integer(_) | Value::Float(_) => Ok(ChangeAction::Add {
             amount: Ok(amount),
@@ -170,7 +172,7 @@ fn add(amount: Value) -> Result<ChangeAction, Rejection> {
     }
 }
 
-fn change_list(change: session::ListChange) -> Result<ListChange, Rejection> {
+fn list_change(change: session::ListChange) -> Result<ListChange, Rejection> {
     let items = change.items.into_iter().map(|any| {
         let value = decode_value(Some(&any), &[])?;
         let text = values::to_item_text(&value).map_err(|error| Rejection::invalid(error.0))?;

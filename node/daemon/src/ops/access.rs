@@ -6,8 +6,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use tonic::{Code, Status};
 
-use crate::failure::plain_page;
-use crate::gate::{MetricsGate, is_local_host};
+use crate::failure::to_plain_text;
+use crate::gate::{MetricsGate, is_localhost_or_ip};
 use crate::listen::{Caller, Remote, Untrusted};
 
 /// The endpoints that need no authentication.
@@ -28,31 +28,31 @@ pub(super) async fn check(
     });
     match gate.check(caller, request.headers_mut()).await {
         Ok(()) => next.run(request).await,
-        Err(status) => refusal(&status),
+        Err(status) => denied_response(&status),
     }
 }
 
 /// The response for a caller who is denied access.
-fn refusal(status: &Status) -> Response {
+fn denied_response(status: &Status) -> Response {
     let code = match status.code() {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let page = plain_page(status);
+    let body = to_plain_text(status);
     // HTTP requires this header with status 401.
-    (code, [(header::WWW_AUTHENTICATE, "Bearer")], page).into_response()
+    (code, [(header::WWW_AUTHENTICATE, "Bearer")], body).into_response()
 }
 
 /// Rejects requests whose `Host` header isn't local, which protects a loopback listener from DNS rebinding.
 pub(super) async fn check_host(request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST);
-    let is_allowed = host.is_none_or(|host| host.to_str().is_ok_and(is_local_host));
+    let is_allowed = host.is_none_or(|host| host.to_str().is_ok_and(is_localhost_or_ip));
     if is_allowed {
         return next.run(request).await;
     }
-    let page = "this address accepts only requests for 127.0.0.1 and localhost\nhint: use one of them in the URL, or set listen.http to an address that is not loopback\n";
-    (StatusCode::MISDIRECTED_REQUEST, page).into_response()
+    let body = "this address accepts only requests for 127.0.0.1 and localhost\nhint: use one of them in the URL, or set listen.http to an address that is not loopback\n";
+    (StatusCode::MISDIRECTED_REQUEST, body).into_response()
 }
 
 #[cfg(test)]
@@ -76,9 +76,9 @@ mod tests {
             *request.uri_mut() = path.parse().unwrap();
             let response = router.clone().oneshot(request).await.unwrap();
             assert_eq!(response.status(), expected, "{path}");
-            let page = to_bytes(response.into_body(), 1_000).await.unwrap();
-            let names_remedy = String::from_utf8_lossy(&page).contains("\nhint: use https");
-            assert_eq!(names_remedy, expected != StatusCode::OK, "{page:?}");
+            let body = to_bytes(response.into_body(), 1_000).await.unwrap();
+            let names_remedy = String::from_utf8_lossy(&body).contains("\nhint: use https");
+            assert_eq!(names_remedy, expected != StatusCode::OK, "{body:?}");
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::gate::MetricsGate;
 use crate::listen::{Listener, serve_http};
-use crate::ops::health::ReadyChecks;
+use crate::ops::health::ReadinessChecks;
 use crate::telemetry::Metrics;
 
 /// How long running requests get to finish after `stop`.
@@ -27,7 +27,7 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Serves the operations port until `stop`. Fails only if the listener has no local address.
 pub(crate) async fn serve(
     listener: Listener,
-    checks: Arc<dyn ReadyChecks>,
+    checks: Arc<dyn ReadinessChecks>,
     metrics: Metrics,
     gate: MetricsGate,
     stop: CancellationToken,

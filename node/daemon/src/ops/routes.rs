@@ -9,7 +9,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use crate::ops::health::{Check, ReadyChecks, Verdict, report};
+use crate::ops::health::{Check, CheckStatus, ReadinessChecks, report};
 use crate::telemetry::{HTTP_REQUESTS, Metrics};
 
 /// The endpoint list that `/` shows.
@@ -23,19 +23,19 @@ const ENDPOINTS: &str = "\
 /// The content type of the Prometheus text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub(super) fn router(checks: Arc<dyn ReadyChecks>, metrics: Metrics) -> Router {
+pub(super) fn router(checks: Arc<dyn ReadinessChecks>, metrics: Metrics) -> Router {
     Router::new()
         .route("/", get(index))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz).with_state(checks))
         .route("/metrics", get(scrape).with_state(metrics))
-        .fallback(unknown)
+        .fallback(not_found)
 }
 
 async fn index() -> Response {
     let version = env!("CARGO_PKG_VERSION");
-    let page = format!("snakepit {version}\n\n{ENDPOINTS}");
-    respond("/", StatusCode::OK, page)
+    let body = format!("snakepit {version}\n\n{ENDPOINTS}");
+    respond("/", StatusCode::OK, body)
 }
 
 async fn livez() -> Response {
@@ -43,7 +43,7 @@ async fn livez() -> Response {
 }
 
 async fn readyz(
-    State(checks): State<Arc<dyn ReadyChecks>>,
+    State(checks): State<Arc<dyn ReadinessChecks>>,
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
     let mut results = checks.checks();
@@ -52,17 +52,17 @@ async fn readyz(
         let detail = checks.unready_pools(&names);
         results.push(Check {
             name: "pools",
-            verdict: Verdict::of(detail.is_empty()),
+            verdict: CheckStatus::pass_if(detail.is_empty()),
             detail,
         });
     }
-    let (status, page) = match report(&results) {
+    let (status, body) = match report(&results) {
         // Always list the checks when the node isn't ready, to show which one failed.
-        (false, page) => (StatusCode::SERVICE_UNAVAILABLE, page),
-        (true, page) if query.contains_key("verbose") => (StatusCode::OK, page),
+        (false, body) => (StatusCode::SERVICE_UNAVAILABLE, body),
+        (true, body) if query.contains_key("verbose") => (StatusCode::OK, body),
         (true, _) => (StatusCode::OK, "ok".to_owned()),
     };
-    respond("/readyz", status, page)
+    respond("/readyz", status, body)
 }
 
 async fn scrape(State(metrics): State<Metrics>) -> Response {
@@ -70,7 +70,7 @@ async fn scrape(State(metrics): State<Metrics>) -> Response {
     ([(header::CONTENT_TYPE, METRICS_TYPE)], response).into_response()
 }
 
-async fn unknown(uri: Uri) -> Response {
+async fn not_found(uri: Uri) -> Response {
     let hint = match uri.path() {
         "/healthz" | "/health" | "/live" | "/ping" => "did you mean /livez?",
         "/ready" => "did you mean /readyz?",
@@ -79,17 +79,17 @@ async fn unknown(uri: Uri) -> Response {
         }
         _ => "gRPC is served on the client address; this address has:",
     };
-    let page = format!("not found\nhint: {hint}\n\n{ENDPOINTS}");
-    respond("other", StatusCode::NOT_FOUND, page)
+    let body = format!("not found\nhint: {hint}\n\n{ENDPOINTS}");
+    respond("other", StatusCode::NOT_FOUND, body)
 }
 
 /// Builds a plain-text response, and counts the request by endpoint and status.
-fn respond(path: &'static str, status: StatusCode, page: String) -> Response {
+fn respond(path: &'static str, status: StatusCode, body: String) -> Response {
     let code = status.as_str().to_owned();
     metrics::counter!(HTTP_REQUESTS, "path" => path, "status" => code).increment(1);
     let type_and_cache = [
         (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    (status, type_and_cache, page).into_response()
+    (status, type_and_cache, body).into_response()
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::serve;
 use crate::gate::MetricsGate;
 use crate::listen::Listeners;
-use crate::ops::health::{Check, ReadyChecks, Verdict};
+use crate::ops::health::{Check, CheckStatus, ReadinessChecks};
 use crate::telemetry::Metrics;
 
 /// Checks that a test changes while the server runs.
@@ -21,7 +21,7 @@ use crate::telemetry::Metrics;
 struct FakeChecks(Mutex<Vec<Check>>);
 
 impl FakeChecks {
-    fn set(&self, checks: &[(&'static str, Verdict, &str)]) {
+    fn set(&self, checks: &[(&'static str, CheckStatus, &str)]) {
         *self.0.lock().unwrap() = checks
             .iter()
             .map(|&(name, verdict, detail)| Check {
@@ -33,7 +33,7 @@ impl FakeChecks {
     }
 }
 
-impl ReadyChecks for FakeChecks {
+impl ReadinessChecks for FakeChecks {
     fn checks(&self) -> Vec<Check> {
         self.0.lock().unwrap().clone()
     }
@@ -90,8 +90,8 @@ impl Server {
 async fn alive_while_not_ready() {
     let server = start(8).await;
     server.checks.set(&[
-        ("storage", Verdict::Ok, ""),
-        ("raft-leader", Verdict::Failed, "no leader for 3 s"),
+        ("storage", CheckStatus::Ok, ""),
+        ("raft-leader", CheckStatus::Failed, "no leader for 3 s"),
     ]);
     let (status, _, body) = server.get("/livez").await;
     assert_eq!((status, body.as_str()), (200, "ok"));
@@ -106,8 +106,8 @@ async fn alive_while_not_ready() {
 async fn ready_despite_warnings() {
     let server = start(8).await;
     server.checks.set(&[
-        ("storage", Verdict::Ok, ""),
-        ("workers", Verdict::Warning, "pool a has none"),
+        ("storage", CheckStatus::Ok, ""),
+        ("workers", CheckStatus::Warning, "pool a has none"),
     ]);
     let (status, head, body) = server.get("/readyz").await;
     assert_eq!((status, body.as_str()), (200, "ok"));

@@ -17,7 +17,7 @@ use crate::tasks;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a batch may wait for its reader before the stream is closed. Unread data uses up the flow-control window
 /// that all streams on a connection share.
-const STALL_MAX: Duration = Duration::from_millis(100);
+const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Peers {
     /// Streams an attempt's item batches from another node, reconnecting as needed. Ends if that node runs a release
@@ -56,7 +56,7 @@ impl Peers {
         let mut batches = client.read_items(request.clone()).await?.into_inner();
         while let Some(batch) = batches.message().await? {
             (request.run, request.from) = (batch.run, batch.first + batch.items.len() as u64);
-            let Ok(Ok(slot)) = timeout(STALL_MAX, sender.reserve()).await else {
+            let Ok(Ok(slot)) = timeout(STALL_TIMEOUT, sender.reserve()).await else {
                 drop(batches);
                 let sent = sender.send(batch).await;
                 return sent.map_err(|_| Status::cancelled("the reader has left"));

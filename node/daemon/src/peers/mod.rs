@@ -36,7 +36,7 @@ use tonic::{Code, Status};
 
 pub(crate) use self::requests::KEYS_PER_REQUEST_MAX;
 use self::requests::with_timeout;
-use crate::failure::{ErrorKind, marked_status, unavailable};
+use crate::failure::{ErrorKind, status_with_metadata, unavailable};
 use crate::locks::Locked as _;
 use crate::tasks;
 
@@ -66,7 +66,7 @@ struct PeerLoad {
     /// The peer's last report. `None` if it didn't answer the last poll.
     report: Option<CapacityResponse>,
     /// The number of unfinished calls sent to the peer since the last poll.
-    new_calls: u32,
+    calls_since_poll: u32,
     /// The number of unfinished calls sent to specific workers, by worker id.
     worker_calls: HashMap<String, u32>,
     /// The number of completed polls, including failed ones.
@@ -85,7 +85,7 @@ impl PeerLoad {
     }
 
     /// Returns the last report of a peer that stopped responding less than [`UNRESPONSIVE_GRACE`] ago.
-    fn late_report(&self) -> Option<&CapacityResponse> {
+    fn recent_report(&self) -> Option<&CapacityResponse> {
         let (since, report) = self.unresponsive.as_ref()?;
         (since.elapsed() < UNRESPONSIVE_GRACE).then_some(report)
     }
@@ -93,7 +93,7 @@ impl PeerLoad {
 
 /// A guard for a call in flight to a peer. Dropping it counts the slot as free, without waiting for the next poll.
 #[derive(Debug)]
-struct SentCall {
+struct InFlightCall {
     peer: Arc<Peer>,
     pool: String,
     /// The target worker, or empty for any.
@@ -102,10 +102,10 @@ struct SentCall {
     polls: u64,
 }
 
-impl SentCall {
+impl InFlightCall {
     fn new(peer: &Arc<Peer>, call: &RoutedCall) -> Self {
         let mut load = peer.load.locked();
-        load.new_calls += 1;
+        load.calls_since_poll += 1;
         if !call.worker.is_empty() {
             *load.worker_calls.entry(call.worker.clone()).or_default() += 1;
         }
@@ -118,7 +118,7 @@ impl SentCall {
     }
 }
 
-impl Drop for SentCall {
+impl Drop for InFlightCall {
     fn drop(&mut self) {
         let mut load = self.peer.load.locked();
         if let Some(count) = load.worker_calls.get_mut(&self.worker) {
@@ -126,7 +126,7 @@ impl Drop for SentCall {
             load.worker_calls.retain(|_, count| *count > 0);
         }
         if load.polls == self.polls {
-            load.new_calls -= 1;
+            load.calls_since_poll -= 1;
         } else if let Some(pool) = load.pool(&self.pool) {
             // The last report arrived during the call, so it counts this slot as busy.
             pool.free = (pool.free + 1).min(pool.slots);
@@ -232,10 +232,11 @@ impl Peers {
     /// that can't run `tool`.
     pub fn free_slots(&self, name: &str, tool: Option<&str>) -> usize {
         let free_slots = self.read_pools(|_, load, pool| {
-            let runs =
-                |tool| offers(pool, tool) && pool.circuits_open.iter().all(|open| open != tool);
+            let runs = |tool| {
+                provides_tool(pool, tool) && pool.circuits_open.iter().all(|open| open != tool)
+            };
             let is_usable = pool.name == name && pool.queued == 0 && tool.is_none_or(runs);
-            is_usable.then(|| pool.free.saturating_sub(load.new_calls) as usize)
+            is_usable.then(|| pool.free.saturating_sub(load.calls_since_poll) as usize)
         });
         free_slots.into_iter().sum()
     }
@@ -258,7 +259,7 @@ impl Peers {
     /// Maps `read` over the pools on other nodes that provide `tool`. A nonempty `name` selects only that pool.
     pub fn providers<T>(&self, tool: &str, name: &str, read: impl Fn(Provider<'_>) -> T) -> Vec<T> {
         self.read_pools(|_, _, pool| {
-            let is_selected = (name.is_empty() || pool.name == name) && offers(pool, tool);
+            let is_selected = (name.is_empty() || pool.name == name) && provides_tool(pool, tool);
             is_selected.then(|| {
                 read(Provider {
                     spec: pool.tools.iter().find(|spec| spec.name == tool),
@@ -279,7 +280,7 @@ impl Peers {
         self.read_pools(|_, _, pool| (!pool.tools.is_empty()).then(|| pool.name.clone()))
     }
 
-    /// Returns the other nodes' pools, excluding offers, and whether each has a worker there.
+    /// Returns the other nodes' pools, excluding those of external workers, and whether each has a worker there.
     pub fn served_pools(&self) -> Vec<(String, bool)> {
         self.read_pools(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
     }
@@ -289,7 +290,7 @@ impl Peers {
     pub async fn wait_until_none_draining(&self) {
         let is_draining = |peer: &Arc<Peer>| {
             let load = peer.load.locked();
-            let report = load.report.as_ref().or(load.late_report());
+            let report = load.report.as_ref().or(load.recent_report());
             report.is_some_and(|report| report.is_draining)
         };
         while !self.all().is_empty() {
@@ -301,7 +302,7 @@ impl Peers {
     }
 
     /// Whether every node has been polled at least once.
-    pub fn are_polled(&self) -> bool {
+    pub fn have_all_been_polled(&self) -> bool {
         self.all().values().all(|peer| peer.load.locked().polls > 0)
     }
 
@@ -316,14 +317,14 @@ impl Peers {
     /// since.
     pub fn loads(&self, tool: &str) -> Vec<Load> {
         self.read_pools(|node, load, pool| {
-            offers(pool, tool).then(|| Load {
+            provides_tool(pool, tool).then(|| Load {
                 node,
                 pool: pool.name.clone(),
                 offer: pool.offer,
                 exact: pool.tools.iter().any(|spec| spec.name == tool),
                 slots: pool.slots,
-                free: pool.free.saturating_sub(load.new_calls),
-                waiting: pool.queued + load.new_calls.saturating_sub(pool.free),
+                free: pool.free.saturating_sub(load.calls_since_poll),
+                waiting: pool.queued + load.calls_since_poll.saturating_sub(pool.free),
                 circuit_open: pool.circuits_open.iter().any(|name| name == tool),
             })
         })
@@ -379,11 +380,12 @@ impl Peers {
 
     /// Whether a node that only just became unresponsive provided `tool`. A nonempty `name` selects only that pool.
     pub fn recently_had_tool(&self, tool: &str, name: &str) -> bool {
-        let has_tool =
-            |pool: &PoolCapacity| (name.is_empty() || pool.name == name) && offers(pool, tool);
+        let has_tool = |pool: &PoolCapacity| {
+            (name.is_empty() || pool.name == name) && provides_tool(pool, tool)
+        };
         self.all().values().any(|peer| {
             let load = peer.load.locked();
-            load.late_report()
+            load.recent_report()
                 .is_some_and(|it| it.pools.iter().any(has_tool))
         })
     }
@@ -410,7 +412,7 @@ impl Peers {
         call: RoutedCall,
     ) -> Result<ExecuteToolResponse, Status> {
         let peer = self.peer(node)?;
-        let _sent_call = SentCall::new(&peer, &call);
+        let _in_flight = InFlightCall::new(&peer, &call);
         let response = peer.client.clone().execute(call).await;
         response
             .map(tonic::Response::into_inner)
@@ -425,12 +427,12 @@ impl Peers {
     ) -> Result<impl Stream<Item = Result<ToolChunk, Status>> + Send + 'static + use<>, Status>
     {
         let peer = self.peer(node)?;
-        let sent_call = SentCall::new(&peer, &call);
+        let in_flight = InFlightCall::new(&peer, &call);
         let chunks = peer.client.clone().execute_stream(call).await;
         let chunks = chunks.map_err(|status| call_error(node, status))?;
         Ok(chunks.into_inner().map(move |chunk| {
             // The call counts as unfinished until the stream is dropped.
-            let _sent_call = &sent_call;
+            let _in_flight = &in_flight;
             chunk.map_err(|status| call_error(node, status))
         }))
     }
@@ -447,7 +449,7 @@ async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
         {
             let mut load = peer.load.locked();
             load.polls += 1;
-            load.new_calls = 0;
+            load.calls_since_poll = 0;
 
             match (response, load.report.take()) {
                 (Some(mut report), previous) => {
@@ -467,7 +469,8 @@ async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
     }
 }
 
-fn offers(pool: &PoolCapacity, tool: &str) -> bool {
+/// Whether a pool declares the tool, or has a wildcard adapter that accepts any tool.
+fn provides_tool(pool: &PoolCapacity, tool: &str) -> bool {
     let matches = |spec: &ToolSpec| spec.name == tool || spec.name == ANY_TOOL;
     pool.tools.iter().any(matches)
 }
@@ -487,5 +490,5 @@ fn call_error(node: u64, status: Status) -> Status {
     let message = format!(
         "the connection to node {node} broke during the call: {reason}; the call may have run; hint: retry only if running it twice does no harm"
     );
-    marked_status(Code::Unknown, ErrorKind::Unknown, true, message)
+    status_with_metadata(Code::Unknown, ErrorKind::Unknown, true, message)
 }

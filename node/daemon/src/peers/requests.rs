@@ -127,7 +127,7 @@ impl Peers {
             with_progress,
             with_unstarted_jobs: false,
         };
-        self.ask_call_state(node, request).await
+        self.request_call_state(node, request).await
     }
 
     /// Returns the ids of the jobs that a node has claimed but not started. Empty if it doesn't respond.
@@ -136,11 +136,11 @@ impl Peers {
             with_unstarted_jobs: true,
             ..CallStateRequest::default()
         };
-        let state = self.ask_call_state(node, request).await;
+        let state = self.request_call_state(node, request).await;
         state.unwrap_or_default().unstarted_jobs
     }
 
-    async fn ask_call_state(
+    async fn request_call_state(
         &self,
         node: u64,
         request: CallStateRequest,
@@ -151,7 +151,7 @@ impl Peers {
     }
 
     /// Asks the leader for an advisory lease. `None` if it doesn't respond, or if its release predates leases.
-    pub async fn turn(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
+    pub async fn request_lease(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
         let mut client = self.peer(node).ok()?.client.clone();
         Some(client.turn(request).await.ok()?.into_inner())
     }

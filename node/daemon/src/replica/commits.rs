@@ -10,7 +10,7 @@ use snakepit_machine::{
 use snakepit_storage::StateStore;
 
 use super::events::event_at;
-use super::oversized::seems_to_fit;
+use super::oversized::is_within_size_limits;
 use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
@@ -25,7 +25,7 @@ impl Replica {
         context: &RequestContext,
         body: Commit,
     ) -> Result<(u64, Answer), Failure> {
-        self.commit_as(context, body, Body::Commit).await
+        self.propose_commit_with(context, body, Body::Commit).await
     }
 
     /// Like [`Self::commit`], but can also submit or finish jobs.
@@ -36,11 +36,11 @@ impl Replica {
     ) -> Result<(u64, Answer), Failure> {
         let commit = std::mem::take(&mut body.commit);
         let with_jobs = |commit| Body::CommitJobs(CommitJobs { commit, ..body });
-        self.commit_as(context, commit, with_jobs).await
+        self.propose_commit_with(context, commit, with_jobs).await
     }
 
     /// Wraps a commit with `command`, proposes it, and adds detail to any rejection.
-    async fn commit_as(
+    async fn propose_commit_with(
         &self,
         context: &RequestContext,
         body: Commit,
@@ -53,7 +53,7 @@ impl Replica {
         }
         let (session_id, seen) = (body.session_id.clone(), body.seen.clone());
         let body = command(body);
-        let sealed = (is_sealed(&session_id) && seems_to_fit(self, &body))
+        let sealed = (is_sealed(&session_id) && is_within_size_limits(self, &body))
             .then(|| (origin.clone(), body.clone()));
         let proposed = self.propose_with_origin(context, origin, body).await;
         let rejection = match proposed {
@@ -63,12 +63,13 @@ impl Replica {
         let explained = match (rejection.kind, sealed) {
             (RejectionKind::Conflict, _) => {
                 let view = context.view(0);
-                let read = move |state: &StateStore| last_author(state, &session_id, &seen, &view);
+                let read =
+                    move |state: &StateStore| conflicting_author(state, &session_id, &seen, &view);
                 let author = self.read_blocking(read).await.unwrap_or_default();
                 author.and_then(|author| with_author(&rejection, &author))
             }
             (_, Some((origin, body))) if rejection.is_unquoted_invalid_value() => {
-                self.find_invalid_value(origin, body).await
+                self.diagnose_invalid_value(origin, body).await
             }
             _ => None,
         };
@@ -77,7 +78,7 @@ impl Replica {
 
     /// Finds out why a sealed value was rejected. The log only has a generic reason, because the real one may quote the
     /// value.
-    async fn find_invalid_value(&self, origin: Origin, body: Body) -> Option<Rejection> {
+    async fn diagnose_invalid_value(&self, origin: Origin, body: Body) -> Option<Rejection> {
         let limits = self.settings.limits.machine_limits();
         let mut command = Command { origin, body };
         let check = self.read_blocking(move |state| {
@@ -102,7 +103,7 @@ impl Replica {
 }
 
 /// Returns the author of the change that a commit conflicts with, according to this node's rows.
-fn last_author(
+fn conflicting_author(
     state: &StateStore,
     session_id: &str,
     seen: &[SeenVariable],

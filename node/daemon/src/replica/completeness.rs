@@ -14,9 +14,9 @@ use crate::locks::Locked as _;
 
 /// The time between checks, normally and during a membership change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(200);
+const MEMBERSHIP_CHANGE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to keep retrying an unresponsive member before counting its data as lost.
-const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys and segments that this node is missing.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl SyncProgress {
         attempt.since = (attempt.lost > 0).then(|| self.since.unwrap_or_else(Instant::now));
         let is_early = attempt
             .since
-            .is_some_and(|since| since.elapsed() < RESPONSE_TIME_MAX);
+            .is_some_and(|since| since.elapsed() < UNRESPONSIVE_TIMEOUT);
         if is_early && !attempt.unresponsive.is_empty() {
             attempt.lost = 0;
         }
@@ -142,7 +142,7 @@ impl CompletenessTracker {
     pub(crate) async fn next_check(&self, stop: &CancellationToken) -> Option<u64> {
         let is_urgent = self.is_membership_changing() || self.missing().checked_index == 0;
         let pause = tokio::time::sleep(match is_urgent {
-            true => CHECK_INTERVAL_IN_CHANGE,
+            true => MEMBERSHIP_CHANGE_INTERVAL,
             false => CHECK_INTERVAL,
         });
         stop.run_until_cancelled(pause).await?;

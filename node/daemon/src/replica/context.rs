@@ -19,9 +19,9 @@ impl Replica {
     pub(crate) fn context(&self, options: RequestOptions) -> Result<RequestContext, Failure> {
         self.check_in_service()?;
         let wants_all_sessions = options.wants_all_sessions;
-        let mut context = self.context_in_any_state(options);
+        let mut context = self.context_without_admission(options);
         if wants_all_sessions {
-            context.user = self.user_of_job(&context.origin.call_id)?.map(Arc::new);
+            context.user = self.job_user(&context.origin.call_id)?.map(Arc::new);
         }
         if context.call.is_none() {
             let Some(permit) = self.request_permits.try_acquire(context.user_name()) else {
@@ -38,7 +38,7 @@ impl Replica {
 
     /// Returns the user whose restrictions apply to a job that asks for access to all sessions, or `None` if the job
     /// has no user.
-    fn user_of_job(&self, call_id: &str) -> Result<Option<VerifiedUser>, Failure> {
+    fn job_user(&self, call_id: &str) -> Result<Option<VerifiedUser>, Failure> {
         if attempt_of(call_id).is_none() {
             return Err(Failure::denied(
                 "only a job can use other sessions than that of its call; hint: connect to a node as a client".into(),
@@ -61,7 +61,7 @@ impl Replica {
             )));
         };
         Ok(Some(
-            VerifiedUser::from_row(name, row).with_store(&self.state),
+            VerifiedUser::from_row(name, row).with_jobs_restriction(&self.state),
         ))
     }
 
@@ -78,7 +78,7 @@ impl Replica {
 
     /// Builds a context without admission checks, for requests that are served even if the node is overloaded or out of
     /// service.
-    pub(crate) fn context_in_any_state(&self, mut options: RequestOptions) -> RequestContext {
+    pub(crate) fn context_without_admission(&self, mut options: RequestOptions) -> RequestContext {
         let principal = request_principal(&options, self.user.as_deref());
         let call = options.call.clone().unwrap_or_default();
         let has_all_sessions =
@@ -114,9 +114,9 @@ impl Replica {
             response_reads: options.call.as_ref().and_then(ResponseReads::for_call),
             call: options.call,
             call_token: options.call_token,
-            own_jobs: OnceLock::new(),
+            granted_jobs_session: OnceLock::new(),
             has_all_sessions,
-            touches_session: !options.skips_touch,
+            refreshes_ttl: !options.skips_ttl_refresh,
             reads_json: false,
             message_bytes_max: self.settings.limits.message_bytes_max,
             keys: self.keys.clone(),
@@ -132,7 +132,7 @@ impl Replica {
         principal: &Principal,
     ) -> Result<RequestContext, Failure> {
         self.check_in_service()?;
-        let mut context = self.context_in_any_state(RequestOptions::default());
+        let mut context = self.context_without_admission(RequestOptions::default());
         let origin = Arc::make_mut(&mut context.origin);
         origin.principal = call_principal(principal, self.user.as_deref());
         Ok(context)

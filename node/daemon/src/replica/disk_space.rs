@@ -18,14 +18,14 @@ const WARN_FACTOR: u64 = 4;
 /// The node stops when free space falls below the reserve divided by this.
 const STOP_DIVISOR: u64 = 4;
 /// Archiving and compaction keep at least the reserve divided by this free, so that they can't trigger a stop.
-const KEPT_DIVISOR: u64 = 2;
+const MIN_FREE_DIVISOR: u64 = 2;
 /// The minimum headroom above the stop threshold, for small reserves. RocksDB preallocates space for its files.
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
 
 /// Minimum time between attempts to reclaim space while the disk is nearly full.
-const FREE_INTERVAL: Duration = Duration::from_secs(10);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after an attempt is also at least this multiple of its duration.
-const FREE_PAUSE_FACTOR: u32 = 4;
+const RECLAIM_PAUSE_FACTOR: u32 = 4;
 
 /// How full the disk is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ pub enum DiskSpace {
     /// Free space is approaching the reserve.
     Low,
     /// Free space is below the reserve, so the node reports itself as full.
-    Reserve,
+    BelowReserve,
     /// The node must stop.
     Critical,
 }
@@ -45,7 +45,7 @@ impl DiskSpace {
         match free_bytes {
             _ if reserve_bytes == 0 => Self::Ample,
             free if free < reserve_bytes / STOP_DIVISOR => Self::Critical,
-            free if free < reserve_bytes => Self::Reserve,
+            free if free < reserve_bytes => Self::BelowReserve,
             free if free < reserve_bytes.saturating_mul(WARN_FACTOR) => Self::Low,
             _ => Self::Ample,
         }
@@ -58,8 +58,8 @@ impl DiskSpace {
     }
 
     /// Returns how many bytes archiving and compaction must leave free.
-    pub fn kept_free(reserve_bytes: u64) -> u64 {
-        (reserve_bytes / KEPT_DIVISOR).max(reserve_bytes / STOP_DIVISOR + MARGIN_BYTES_MIN)
+    pub fn min_free_bytes(reserve_bytes: u64) -> u64 {
+        (reserve_bytes / MIN_FREE_DIVISOR).max(reserve_bytes / STOP_DIVISOR + MARGIN_BYTES_MIN)
     }
 }
 
@@ -74,20 +74,20 @@ pub fn disk_full_error(dir: &Path, free_bytes: u64) -> anyhow::Error {
 
 /// The last attempt to reclaim space: the earliest time for the next one, and the applied log index at the time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SpaceFreed {
-    pause_end: Instant,
+pub(crate) struct LastReclaim {
+    next_attempt_at: Instant,
     applied: u64,
 }
 
 /// Whether another attempt is worthwhile. Without new log entries, nothing more can have been deleted.
-fn should_free(last: Option<SpaceFreed>, applied: u64, now: Instant) -> bool {
-    last.is_none_or(|last| applied > last.applied && now >= last.pause_end)
+fn should_reclaim(last: Option<LastReclaim>, applied: u64, now: Instant) -> bool {
+    last.is_none_or(|last| applied > last.applied && now >= last.next_attempt_at)
 }
 
 /// Reclaims the space of deleted rows if the disk is nearly full.
-pub(crate) async fn free_space_if_full(replica: &Replica, last: &mut Option<SpaceFreed>) {
+pub(crate) async fn reclaim_space_if_full(replica: &Replica, last: &mut Option<LastReclaim>) {
     let (applied, now) = (replica.group.status().applied.unwrap_or(0), Instant::now());
-    if replica.space().0 < DiskSpace::Reserve || !should_free(*last, applied, now) {
+    if replica.disk_space().0 < DiskSpace::BelowReserve || !should_reclaim(*last, applied, now) {
         return;
     }
     if let Err(failure) = replica
@@ -96,20 +96,24 @@ pub(crate) async fn free_space_if_full(replica: &Replica, last: &mut Option<Spac
     {
         tracing::warn!(?failure, "the files with deleted rows cannot be rewritten");
     }
-    free_space(replica).await;
-    let pause_end = Instant::now() + FREE_INTERVAL.max(now.elapsed() * FREE_PAUSE_FACTOR);
-    *last = Some(SpaceFreed { pause_end, applied });
+    reclaim_space(replica).await;
+    let next_attempt_at =
+        Instant::now() + RECLAIM_INTERVAL.max(now.elapsed() * RECLAIM_PAUSE_FACTOR);
+    *last = Some(LastReclaim {
+        next_attempt_at,
+        applied,
+    });
 }
 
 /// Lets Raft purge its log, and deletes the files that only old snapshots still reference.
-pub(crate) async fn free_space(replica: &Replica) {
+pub(crate) async fn reclaim_space(replica: &Replica) {
     // Raft only purges log entries that a snapshot covers.
     if let Err(error) = replica.group.take_snapshot().await {
         tracing::warn!(%error, "the log cannot be truncated");
     }
     match replica.read_blocking(|state| Ok(state.free_space()?)).await {
         Ok(_) => tracing::info!(
-            free_mib = replica.space().1 >> 20,
+            free_mib = replica.disk_space().1 >> 20,
             "the disk space of deleted data was freed"
         ),
         Err(failure) => {
@@ -120,7 +124,7 @@ pub(crate) async fn free_space(replica: &Replica) {
 
 impl Replica {
     /// How full the disk is, and its free bytes.
-    pub(crate) fn space(&self) -> (DiskSpace, u64) {
+    pub(crate) fn disk_space(&self) -> (DiskSpace, u64) {
         let settings = &self.settings;
         DiskSpace::measure(&settings.node.data_dir, settings.limits.disk_reserve_bytes)
     }
@@ -129,12 +133,13 @@ impl Replica {
     pub async fn until_disk_is_full(&self) -> anyhow::Error {
         let mut previous = DiskSpace::Ample;
         loop {
-            let (space, free_bytes) = self.space();
+            let (space, free_bytes) = self.disk_space();
             metrics::gauge!("snakepit_disk_free_bytes").set(free_bytes as f64);
             if space == DiskSpace::Critical {
                 return disk_full_error(&self.settings.node.data_dir, free_bytes);
             }
-            self.group.set_short_of_space(space == DiskSpace::Reserve);
+            self.group
+                .set_short_of_space(space == DiskSpace::BelowReserve);
             if space != previous {
                 let free_mib = free_bytes >> 20;
                 match space {
@@ -162,12 +167,15 @@ mod tests {
     #[test]
     fn space_is_freed_again_after_new_entries() {
         let at = Instant::now();
-        let (pause_end, applied) = (at + FREE_INTERVAL, 10);
-        let last = Some(SpaceFreed { pause_end, applied });
-        assert!(should_free(None, 0, at));
-        assert!(!should_free(last, 11, at + FREE_INTERVAL / 2));
-        assert!(!should_free(last, 10, at + FREE_INTERVAL));
-        assert!(should_free(last, 11, at + FREE_INTERVAL));
+        let (next_attempt_at, applied) = (at + RECLAIM_INTERVAL, 10);
+        let last = Some(LastReclaim {
+            next_attempt_at,
+            applied,
+        });
+        assert!(should_reclaim(None, 0, at));
+        assert!(!should_reclaim(last, 11, at + RECLAIM_INTERVAL / 2));
+        assert!(!should_reclaim(last, 10, at + RECLAIM_INTERVAL));
+        assert!(should_reclaim(last, 11, at + RECLAIM_INTERVAL));
     }
 
     #[test]
@@ -176,7 +184,7 @@ mod tests {
         let expected = [
             DiskSpace::Ample,
             DiskSpace::Low,
-            DiskSpace::Reserve,
+            DiskSpace::BelowReserve,
             DiskSpace::Critical,
         ];
         assert_eq!(spaces, expected);

@@ -27,9 +27,9 @@ impl Replica {
         status
     }
 
-    /// If a session is missing because it expired, adds when that happened and how to get it back. Reads one event.
+    /// If a session is missing because it expired, adds when that happened and how to restore it. Reads one event.
     pub(crate) async fn explain_expiry(&self, failure: Failure) -> Failure {
-        self.explain_with(failure, |position| {
+        self.add_expiry_details(failure, |position| {
             format!("`snakepit session fork ID --at {position} --as ID` brings it back")
         })
         .await
@@ -38,11 +38,15 @@ impl Replica {
     /// Like [`Self::explain_expiry`], but for requests about existing jobs, which a fork wouldn't restore.
     pub(crate) async fn explain_expiry_for_jobs(&self, failure: Failure) -> Failure {
         let hint = "its jobs have expired with it; `snakepit job show` still reads them from the event log";
-        self.explain_with(failure, |_| hint.to_owned()).await
+        self.add_expiry_details(failure, |_| hint.to_owned()).await
     }
 
     /// Adds the expiry time and a hint. `hint` receives the last position at which the session existed.
-    async fn explain_with(&self, failure: Failure, hint: impl FnOnce(u64) -> String) -> Failure {
+    async fn add_expiry_details(
+        &self,
+        failure: Failure,
+        hint: impl FnOnce(u64) -> String,
+    ) -> Failure {
         let Failure::Rejected(rejection) = &failure else {
             return failure;
         };

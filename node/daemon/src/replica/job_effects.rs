@@ -48,9 +48,9 @@ impl Action {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum NoOpIf {
     Never,
-    Equal,
-    EqualAndOpen,
-    EndedOrOther,
+    SameSubmit,
+    SameSubmitAndOpen,
+    FinishedOrReplaced,
 }
 
 /// A job as the original request found it.
@@ -64,27 +64,27 @@ struct ExistingJob {
 impl JobEffect {
     /// Returns a command's effects. In a sealed session, the command must already be encrypted, because encryption
     /// changes its digests.
-    pub(crate) fn all_of(body: &Body) -> Vec<Self> {
+    pub(crate) fn all_from_command(body: &Body) -> Vec<Self> {
         match body {
-            Body::CommitJobs(body) => body.submit.iter().map(Self::of_submit).collect(),
+            Body::CommitJobs(body) => body.submit.iter().map(Self::from_submit).collect(),
             Body::StopJobs(body) => Vec::from_iter(body.jobs.iter().map(|job| Self {
                 change: match body.outcome {
                     snakepit_machine::StopOutcome::Requested => (job.name.clone(), Action::Stop),
                     _ => (job.name.clone(), Action::Cancel),
                 },
-                no_op_if: NoOpIf::EndedOrOther,
+                no_op_if: NoOpIf::FinishedOrReplaced,
                 position: job.submitted,
             })),
             _ => Vec::new(),
         }
     }
 
-    fn of_submit(job: &SubmitJob) -> Self {
+    fn from_submit(job: &SubmitJob) -> Self {
         let no_op_if = match job.replace {
             Replace::EndedAt(_) => return Self::retry(&job.name, 0),
-            Replace::Never => NoOpIf::Equal,
+            Replace::Never => NoOpIf::SameSubmit,
             Replace::Always if job.cron.is_empty() => NoOpIf::Never,
-            Replace::Always => NoOpIf::EqualAndOpen,
+            Replace::Always => NoOpIf::SameSubmitAndOpen,
         };
         let action = Action::submit(&job.tool, &job.digest);
         Self {
@@ -107,15 +107,17 @@ impl JobEffect {
         let is_equal = self.change.1 == job.submit;
         match self.no_op_if {
             NoOpIf::Never => false,
-            NoOpIf::Equal => is_equal,
-            NoOpIf::EqualAndOpen => is_equal && job.is_open,
-            NoOpIf::EndedOrOther => !job.is_open || ![0, job.position].contains(&self.position),
+            NoOpIf::SameSubmit => is_equal,
+            NoOpIf::SameSubmitAndOpen => is_equal && job.is_open,
+            NoOpIf::FinishedOrReplaced => {
+                !job.is_open || ![0, job.position].contains(&self.position)
+            }
         }
     }
 }
 
 /// The error for a reused request id whose stored answer doesn't apply to this job.
-pub(crate) fn id_reused(name: &str) -> Failure {
+pub(crate) fn job_request_mismatch_error(name: &str) -> Failure {
     Failure::key_reused(format!(
         "the request id was already used for a request that differs in job {name}, so nothing was changed; hint: use a new id for each request, and the same job_name when you retry one"
     ))
@@ -132,30 +134,30 @@ impl Replica {
     ) -> Result<(), Failure> {
         let (id, origin, answer) = (session_id.to_owned(), origin.clone(), answer.clone());
         let read = self.read_blocking(move |state| {
-            let last = request_ids::answering_event(state, &id, &origin, &answer)?;
-            let made = changes_up_to(state, &last)?;
+            let last = request_ids::find_answer_event(state, &id, &origin, &answer)?;
+            let applied_changes = changes_made_by_request(state, &last)?;
             // If several submits share a name, the last one wins.
             let effects = BTreeMap::from_iter(effects.iter().map(|it| (&it.change.0, it)));
             let unchanged = effects
                 .values()
-                .filter(|it| it.no_op_if != NoOpIf::Never && !made.contains(&it.change));
+                .filter(|it| it.no_op_if != NoOpIf::Never && !applied_changes.contains(&it.change));
             let found = jobs_at(state, &last, unchanged.map(|it| &*it.change.0))?;
             for (name, effect) in effects {
-                let is_done = made.contains(&effect.change)
+                let is_done = applied_changes.contains(&effect.change)
                     || found.get(name).is_some_and(|job| effect.is_no_op_for(job));
                 if !is_done || effect.position >= last.position {
-                    return Ok(Err(id_reused(name)));
+                    return Ok(Err(job_request_mismatch_error(name)));
                 }
             }
             Ok(Ok(()))
         });
         read.await
-            .map_err(|failure| request_ids::first_attempt_unknown(&failure))?
+            .map_err(|failure| request_ids::first_attempt_not_found_error(&failure))?
     }
 }
 
 /// Returns the job changes made by the request whose final event is `last`.
-fn changes_up_to(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change>> {
+fn changes_made_by_request(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change>> {
     if let Some(Answer::JobsStopped { names }) = &last.answer {
         // A stop that cancelled its job is treated as a no-op, because the job has ended.
         let cancel = |name: &String| match last.payload {
@@ -187,7 +189,7 @@ fn jobs_at<'a>(
 ) -> Result<BTreeMap<String, ExistingJob>, Failure> {
     let (id, mut found) = (&last.session_id, BTreeMap::new());
     // The names to search the log for, and whether each job appears to be open so far.
-    let mut wanted = BTreeMap::new();
+    let mut unresolved = BTreeMap::new();
     for name in names {
         match state.with_view(|rows| rows.job(id, name))? {
             Some(row) if row.submitted <= last.position => {
@@ -201,24 +203,24 @@ fn jobs_at<'a>(
             // A new request would not find this job either.
             None if state.rows().session(id)?.is_some() => {}
             _ => {
-                wanted.insert(name, true);
+                unresolved.insert(name, true);
             }
         }
     }
-    if wanted.is_empty() {
+    if unresolved.is_empty() {
         return Ok(found);
     }
     let mut searched = 0;
     find_last_event(state, id, last.position, |event| {
         match &event.payload {
-            Payload::SessionCreated(_) => wanted.clear(),
+            Payload::SessionCreated(_) => unresolved.clear(),
             Payload::JobEnded(ended) => {
-                if let Some(is_open) = wanted.get_mut(&*ended.name) {
+                if let Some(is_open) = unresolved.get_mut(&*ended.name) {
                     *is_open = false;
                 }
             }
             Payload::JobSubmitted(submitted) => {
-                if let Some(is_open) = wanted.remove(&*submitted.name) {
+                if let Some(is_open) = unresolved.remove(&*submitted.name) {
                     let job = ExistingJob {
                         submit: Action::submit(&submitted.tool, &submitted.digest),
                         position: event.position,
@@ -230,9 +232,9 @@ fn jobs_at<'a>(
             _ => {}
         }
         searched += 1;
-        wanted.is_empty() || searched == SEARCHED_EVENTS_MAX
+        unresolved.is_empty() || searched == SEARCHED_EVENTS_MAX
     })?;
-    match wanted.keys().next() {
+    match unresolved.keys().next() {
         None => Ok(found),
         Some(name) => Err(io::Error::other(format!(
             "job {name} is not in the {searched} events before it"

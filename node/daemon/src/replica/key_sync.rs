@@ -21,7 +21,7 @@ use crate::tasks;
 /// How often to run a full check, even if no subject has changed.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often to retry fetching keys that no member had.
-const LOST_INTERVAL: Duration = Duration::from_secs(5);
+const LOST_KEY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A key without a subject is destroyed after this long, because creating its subject must have failed.
 const UNUSED_KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Number of subjects per read.
@@ -37,13 +37,13 @@ impl Subjects {
         // The position of the last subject change that was checked, and when that check expires.
         let mut checked: Option<(u64, Instant)> = None;
         // The members that were leaving when the key files were last verified, and when that was.
-        let mut reread = (Vec::new(), Instant::now());
+        let mut last_verification = (Vec::new(), Instant::now());
         // The log's last position at the previous check.
-        let mut seen = 0;
+        let mut previous_position = 0;
         while let Some(index) = tracker.next_check(&stop).await {
             let leaving = tracker.leaving_members();
-            if leaving.iter().any(|id| !reread.0.contains(id))
-                || reread.1.elapsed() > FULL_CHECK_INTERVAL
+            if leaving.iter().any(|id| !last_verification.0.contains(id))
+                || last_verification.1.elapsed() > FULL_CHECK_INTERVAL
             {
                 let keys = self.replica.keys.clone();
                 let repaired = tasks::spawn_blocking(move || keys.repair()).await;
@@ -51,22 +51,22 @@ impl Subjects {
                     tracing::error!(%error, "the key files cannot be repaired");
                     continue;
                 }
-                reread = (leaving, Instant::now());
+                last_verification = (leaving, Instant::now());
             }
             let head = self.replica.state.head();
             let position = head.subjects_position;
-            let after = std::mem::replace(&mut seen, head.position);
+            let after = std::mem::replace(&mut previous_position, head.position);
             if let Some((at, _)) = &mut checked
                 && *at != position
-                && self.has_new_keys(after, position).await
+                && self.already_has_new_keys(after, position).await
             {
                 *at = position;
             }
             let is_checked =
                 checked.is_some_and(|(at, until)| at == position && Instant::now() < until);
-            let may_have_returned =
+            let may_be_recoverable =
                 tracker.missing().lost_keys > 0 && tracker.is_membership_changing();
-            if is_checked && !may_have_returned {
+            if is_checked && !may_be_recoverable {
                 tracker.update(|it| it.keys.index = index);
                 continue;
             }
@@ -75,7 +75,7 @@ impl Subjects {
                 Ok(progress) => {
                     let time = match progress.lost {
                         0 => FULL_CHECK_INTERVAL,
-                        _ => LOST_INTERVAL,
+                        _ => LOST_KEY_RETRY_INTERVAL,
                     };
                     if tracker.update(|it| it.keys.record_attempt(progress, index)) {
                         checked = Some((position, Instant::now() + time));
@@ -88,11 +88,11 @@ impl Subjects {
 
     /// Whether the events in this range only added subjects whose keys are already here. This common case needs no full
     /// scan.
-    async fn has_new_keys(&self, after: u64, through: u64) -> bool {
+    async fn already_has_new_keys(&self, after: u64, through: u64) -> bool {
         let replica = &self.replica;
         let read = replica.read_blocking(move |state| added_keys(state, after, through));
-        let is_here = |id: &String| id.parse().is_ok_and(|id| replica.keys.get(&id).is_some());
-        matches!(read.await, Ok(Some(ids)) if ids.iter().all(is_here))
+        let is_local = |id: &String| id.parse().is_ok_and(|id| replica.keys.get(&id).is_some());
+        matches!(read.await, Ok(Some(ids)) if ids.iter().all(is_local))
     }
 
     /// Destroys the keys of erased subjects, and fetches missing keys from other nodes. Returns what is still missing.
@@ -107,7 +107,7 @@ impl Subjects {
             tracker.update(|it| it.keys.set_missing(progress.missing));
             let lost = self
                 .replica
-                .copy_keys(batch.to_vec(), &mut progress.unresponsive);
+                .fetch_keys(batch.to_vec(), &mut progress.unresponsive);
             progress.missing -= (batch.len() - lost.await?) as u64;
         }
         progress.lost = progress.missing;

@@ -26,7 +26,7 @@ pub(crate) struct PastVariable<'a> {
 
 impl<'a> PastVariable<'a> {
     /// Describes the variable in `row` as of the event at `position`.
-    pub fn of(row: &'a VariableRow, position: u64) -> Self {
+    pub fn from_row(row: &'a VariableRow, position: u64) -> Self {
         Self {
             id: &row.id,
             name: &row.name,
@@ -39,12 +39,12 @@ impl<'a> PastVariable<'a> {
 /// Looks up the latest rules of one session's variables. Lookups must be in position order, so that each event is read
 /// at most once.
 #[derive(Debug, Default)]
-pub(crate) struct LastRules {
+pub(crate) struct LatestAccessRules {
     session_id: String,
     /// The rows just before the session ended. Loaded on demand.
-    last_rows: Option<MemoryRows>,
+    final_rows: Option<MemoryRows>,
     /// The position of the last event read.
-    read_to: u64,
+    read_position: u64,
     /// The latest rules and the deletions in the events read so far, by variable id.
     rules: BTreeMap<String, String>,
     deleted: BTreeSet<String>,
@@ -52,7 +52,7 @@ pub(crate) struct LastRules {
     ended_at: u64,
 }
 
-impl LastRules {
+impl LatestAccessRules {
     pub fn new(session_id: &str) -> Self {
         Self {
             session_id: session_id.to_owned(),
@@ -61,16 +61,16 @@ impl LastRules {
     }
 
     /// Returns a variable's current rules, or the rules that it had when it was deleted.
-    pub fn of(
+    pub fn lookup(
         &mut self,
         state: &StateStore,
         variable: PastVariable<'_>,
     ) -> Result<String, Failure> {
-        if let Some(rules) = self.in_last_rows(state, variable)? {
+        if let Some(rules) = self.find_in_final_rows(state, variable)? {
             return Ok(rules);
         }
-        if self.read_to < variable.position {
-            self.read_to = variable.position;
+        if self.read_position < variable.position {
+            self.read_position = variable.position;
             self.rules.clear();
             self.deleted.clear();
         }
@@ -85,7 +85,7 @@ impl LastRules {
 
     /// The fast path: looks for the variable in the session's current or final rows. Most variables live as long as
     /// their session, so this usually avoids searching events.
-    fn in_last_rows(
+    fn find_in_final_rows(
         &mut self,
         state: &StateStore,
         variable: PastVariable<'_>,
@@ -93,7 +93,7 @@ impl LastRules {
         let (rows, session_id) = (state.rows(), &self.session_id);
         let mut row = rows.variable_named(session_id, variable.name)?;
         if row.is_none() && rows.session(session_id)?.is_none() {
-            if self.last_rows.is_none() {
+            if self.final_rows.is_none() {
                 // Watches ask about recent events, and must not wait for a replay of archived ones.
                 if (1..variable.position).contains(&state.last_moved()?) {
                     return Ok(None);
@@ -101,9 +101,9 @@ impl LastRules {
                 let end = state
                     .last_session_event(session_id)?
                     .map_or(0, |event| event.position);
-                self.last_rows = Some(state.session_at(session_id, end.saturating_sub(1))?.rows);
+                self.final_rows = Some(state.session_at(session_id, end.saturating_sub(1))?.rows);
             }
-            if let Some(rows) = &self.last_rows {
+            if let Some(rows) = &self.final_rows {
                 row = rows.variable_named(session_id, variable.name)?;
             }
         }
@@ -113,10 +113,14 @@ impl LastRules {
 
     /// Reads the next batch of events. Returns `false` if there are none.
     fn read_next_batch(&mut self, state: &StateStore) -> Result<bool, Failure> {
-        let stored =
-            state.session_events(&self.session_id, self.read_to + 1, READ_EVENTS, READ_BYTES)?;
+        let stored = state.session_events(
+            &self.session_id,
+            self.read_position + 1,
+            READ_EVENTS,
+            READ_BYTES,
+        )?;
         for event in &stored {
-            self.read_to = event.position;
+            self.read_position = event.position;
             match decode_event(event)?.payload {
                 Payload::VariableRegistered(body) => {
                     drop(self.rules.insert(body.id, body.access_json))

@@ -20,7 +20,7 @@ impl Replica {
     }
 
     /// Whether the cluster uses at least this state machine version. The version only advances with a write, so this
-    /// may touch the session.
+    /// may write a TTL refresh for the session.
     pub(crate) async fn supports(
         &self,
         context: &RequestContext,
@@ -65,17 +65,18 @@ impl Replica {
         }
     }
 
-    /// Tries to advance the version before proposing a command that names a worker. Returns whether the cluster now
-    /// records code identity. While older nodes remain, this tries at most once a second.
-    pub(super) async fn raise_version_for_code(
+    /// Tries to advance the version before proposing a command that carries a worker label, so that the log can record
+    /// which code the worker ran (its *code identity*). Returns whether the cluster now supports that. While older
+    /// nodes remain, this tries at most once a second.
+    pub(super) async fn try_enable_code_identity(
         &self,
         context: &RequestContext,
         command: &Command,
     ) -> bool {
-        let names_worker = !command.origin.worker.is_empty()
+        let has_worker_label = !command.origin.worker.is_empty()
             || matches!(command.body, Body::EndCall(_) | Body::RecordCalls(_));
-        let tried_at = *self.code_unsupported_at.locked();
-        if !names_worker || tried_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
+        let tried_at = *self.code_identity_unsupported_at.locked();
+        if !has_worker_label || tried_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
             return false;
         }
         let Ok(index) = self.propose_no_op(context.deadline).await else {
@@ -84,13 +85,13 @@ impl Replica {
         let _ = self.wait_until_applied(context, index).await;
         let is_supported = self.machine_version() >= snakepit_machine::CODE_SINCE;
         if !is_supported {
-            *self.code_unsupported_at.locked() = Some(Instant::now());
+            *self.code_identity_unsupported_at.locked() = Some(Instant::now());
         }
         is_supported
     }
 
-    /// Proposes a no-op and returns its log index. It is a touch of an empty session id, which every release can decode
-    /// and rejects.
+    /// Proposes a no-op and returns its log index. The no-op refreshes the TTL of an empty session id, a command that
+    /// every release can decode and will reject.
     pub(super) async fn propose_no_op(
         &self,
         deadline: tokio::time::Instant,
@@ -105,7 +106,7 @@ impl Replica {
 
 /// Whether new requests may be stored with a digest of their JSON values rather than their text. An older node would
 /// mistake an exact retry for a different request, so this waits until all nodes support it.
-pub(crate) async fn stores_value_digests(replica: &Replica, context: &RequestContext) -> bool {
+pub(crate) async fn supports_value_digests(replica: &Replica, context: &RequestContext) -> bool {
     match replica.machine_version() {
         // A new cluster has no version until its first write.
         0 => Box::pin(replica.supports(context, "", VALUE_DIGESTS_SINCE)).await,

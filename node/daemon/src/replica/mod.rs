@@ -60,8 +60,8 @@ use self::completeness::CompletenessTracker;
 pub use self::disk_space::{DiskSpace, disk_full_error};
 pub use self::integrity::{Integrity, IntegrityStatus};
 use self::job_effects::JobEffect;
-pub(crate) use self::machine_version::stores_value_digests;
-use self::oversized::Screened;
+pub(crate) use self::machine_version::supports_value_digests;
+use self::oversized::ScreeningResult;
 pub(crate) use self::sealing::is_sealed;
 pub(crate) use self::subjects::Subjects;
 use crate::failure::{Failure, request_id_reused};
@@ -92,7 +92,7 @@ pub struct Replica {
     /// Limits watches, and requests that are waiting for jobs.
     pub(crate) watch_permits: Arc<Quota>,
     /// Limits how many expensive command validations run concurrently.
-    check_permits: Arc<Semaphore>,
+    validation_permits: Arc<Semaphore>,
     /// The ids of sessions with a touch (TTL refresh) in flight.
     touches: Arc<Mutex<BTreeSet<String>>>,
     /// Tracks the keys and segments that this node is missing.
@@ -102,7 +102,7 @@ pub struct Replica {
     /// The highest log index of a write to a sealed session through this node.
     last_sealed_write: AtomicU64,
     /// When this node last found that the cluster cannot record code identity yet.
-    code_unsupported_at: Mutex<Option<Instant>>,
+    code_identity_unsupported_at: Mutex<Option<Instant>>,
 }
 
 impl std::fmt::Debug for Replica {
@@ -142,11 +142,11 @@ impl Replica {
             user,
             request_permits,
             watch_permits,
-            check_permits: Arc::new(Semaphore::new(processors)),
+            validation_permits: Arc::new(Semaphore::new(processors)),
             touches: Arc::default(),
             confirmed_read: Mutex::default(),
             last_sealed_write: AtomicU64::new(0),
-            code_unsupported_at: Mutex::new(None),
+            code_identity_unsupported_at: Mutex::new(None),
         })
     }
 
@@ -155,7 +155,7 @@ impl Replica {
         self.settings.node.id
     }
 
-    /// Proposes a command. Returns the log index at which its answer is valid, and the answer.
+    /// Proposes a command. Returns the log index at which the result is valid, and the state machine's [`Answer`].
     pub(crate) async fn propose(
         &self,
         context: &RequestContext,
@@ -165,8 +165,9 @@ impl Replica {
             .await
     }
 
-    /// Like [`Self::propose`], for commands whose answer only says whether their target already existed.
-    pub(crate) async fn propose_done(
+    /// Like [`Self::propose`], for commands that answer with `Answer::Done`. Returns the log index, and whether the
+    /// command's target already existed.
+    pub(crate) async fn propose_and_check_existed(
         &self,
         context: &RequestContext,
         body: Body,
@@ -210,7 +211,7 @@ impl Replica {
         self.check_writable()?;
         let session_id = body.session_id().to_owned();
         context.check_session(&session_id)?;
-        record_session(&session_id);
+        trace_session_id(&session_id);
         let is_about_jobs = matches!(
             body,
             Body::CommitJobs(_) | Body::StopJobs(_) | Body::PauseJobs(_)
@@ -218,48 +219,58 @@ impl Replica {
         if is_about_jobs && self.machine_version() < snakepit_machine::JOBS_SINCE {
             Box::pin(self.check_supports_jobs(context)).await?;
         }
-        let has_client_id = !origin.request_id.is_empty() && request_ids::has_client_id(&body);
+        let has_client_request_id =
+            !origin.request_id.is_empty() && request_ids::has_client_request_id(&body);
         let mut command = Command { origin, body };
         if self.machine_version() < snakepit_machine::CODE_SINCE
-            && !Box::pin(self.raise_version_for_code(context, &command)).await
+            && !Box::pin(self.try_enable_code_identity(context, &command)).await
         {
             command.remove_code();
         }
-        let mut copy = None;
-        if oversized::seems_to_fit(self, &command.body) {
-            copy = prepare::copy_for_retry(&command, has_client_id);
+        let mut retry_copy = None;
+        if oversized::is_within_size_limits(self, &command.body) {
+            retry_copy = prepare::copy_for_retry(&command, has_client_request_id);
         } else {
-            // Copying an oversized command would double its memory use. Catch up instead, which makes a retry unlikely.
+            // Copying an oversized command would double its memory use. Catch up with the leader instead, which makes a
+            // retry unlikely.
             Box::pin(oversized::catch_up(self, context)).await?;
         }
         // Only clone the origin if there is no copy to take it from.
-        let origin = (has_client_id && copy.is_none()).then(|| command.origin.clone());
-        let mut is_personal = false;
+        let origin =
+            (has_client_request_id && retry_copy.is_none()).then(|| command.origin.clone());
+        let mut uses_scoped_id = false;
         let proposed = loop {
             let prepared = self.prepare_command(context, command).await?;
-            let effects = JobEffect::all_of(&prepared.body);
-            let screened = match oversized::seems_to_fit(self, &prepared.body) {
-                true => Screened::Propose(prepared),
+            let effects = JobEffect::all_from_command(&prepared.body);
+            let screened = match oversized::is_within_size_limits(self, &prepared.body) {
+                true => ScreeningResult::Propose(prepared),
                 false => Box::pin(oversized::screen(self, context, prepared)).await?,
             };
-            // The proposal is queued on its first poll, so `join` sends this signal right after that.
+            // The proposal is queued when it is first polled, and `join` polls this future right afterwards.
             let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
             let proposed = match screened {
-                Screened::Propose(command) => {
+                ScreeningResult::Propose(command) => {
                     let proposed = self.group.propose(command, context.deadline);
                     join(proposed, queued).await.0?
                 }
-                Screened::Decided(decided) => decided,
+                ScreeningResult::Decided(decided) => decided,
             };
-            if let (true, Ok(answer)) = (proposed.is_stored && has_client_id, &proposed.outcome)
-                && let Some(origin) = copy.as_ref().map(|copy| &copy.origin).or(origin.as_ref())
+            if let (true, Ok(answer)) = (
+                proposed.is_stored && has_client_request_id,
+                &proposed.outcome,
+            ) && let Some(origin) = retry_copy
+                .as_ref()
+                .map(|retry_copy| &retry_copy.origin)
+                .or(origin.as_ref())
             {
                 let stored = (proposed.index, answer);
-                if !Box::pin(self.is_own_answer(context, &session_id, origin, stored)).await? {
-                    let copy = copy.as_mut().filter(|_| !is_personal);
-                    let copy = copy.ok_or_else(request_ids::request_id_taken)?;
-                    copy.origin.request_id = copy.origin.personal_request_id();
-                    (command, is_personal) = (copy.clone(), true);
+                if !Box::pin(self.is_answer_for_caller(context, &session_id, origin, stored))
+                    .await?
+                {
+                    let retry_copy = retry_copy.as_mut().filter(|_| !uses_scoped_id);
+                    let retry_copy = retry_copy.ok_or_else(request_ids::request_id_taken_error)?;
+                    retry_copy.origin.request_id = retry_copy.origin.personal_request_id();
+                    (command, uses_scoped_id) = (retry_copy.clone(), true);
                     continue;
                 }
                 if !effects.is_empty() {
@@ -267,11 +278,11 @@ impl Replica {
                         .await?;
                 }
             }
-            match (&proposed.outcome, &copy) {
+            match (&proposed.outcome, &retry_copy) {
                 // The command was validated against a variable's old rules. Wait for the new ones, and retry.
-                (Err(rejection), Some(copy)) if rejection.kind == RejectionKind::Outdated => {
+                (Err(rejection), Some(retry_copy)) if rejection.kind == RejectionKind::Outdated => {
                     self.wait_until_applied(context, proposed.index).await?;
-                    command = copy.clone();
+                    command = retry_copy.clone();
                 }
                 _ => break proposed,
             }
@@ -297,7 +308,7 @@ impl Replica {
 }
 
 /// Adds the session id to the request's trace span.
-fn record_session(session_id: &str) {
+fn trace_session_id(session_id: &str) {
     trace::set(trace::keys::SESSION_ID, || session_id.to_owned());
 }
 

@@ -24,7 +24,7 @@ const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 struct MemberMetrics {
     /// How many entries each member is behind. Metrics can't be removed, so this is reset to 0 when the member leaves
     /// or this node stops leading.
-    behind: BTreeMap<u64, u64>,
+    lag_by_member: BTreeMap<u64, u64>,
     /// When this process first saw the current membership change.
     changing_since: Option<Instant>,
 }
@@ -40,15 +40,18 @@ impl MemberMetrics {
             .changing_since
             .map_or(Duration::ZERO, |since| since.elapsed());
         metrics::gauge!("snakepit_change_seconds").set(change_time.as_secs_f64());
-        self.behind.values_mut().for_each(|entries| *entries = 0);
+        self.lag_by_member
+            .values_mut()
+            .for_each(|entries| *entries = 0);
         if status.role == Role::Leader {
             let last = status.last_log.unwrap_or(0);
-            self.behind.extend(status.members.iter().map(|member| {
-                let missing = last.saturating_sub(member.matched.unwrap_or(0));
-                (member.id, missing)
-            }));
+            self.lag_by_member
+                .extend(status.members.iter().map(|member| {
+                    let missing = last.saturating_sub(member.matched.unwrap_or(0));
+                    (member.id, missing)
+                }));
         }
-        for (node, entries) in &self.behind {
+        for (node, entries) in &self.lag_by_member {
             let gauge = metrics::gauge!("snakepit_member_behind", "node" => node.to_string());
             gauge.set(*entries as f64);
         }
@@ -71,7 +74,7 @@ impl Replica {
     }
 
     /// Whether the leader can reach this node. A firewall may only allow connections in the other direction.
-    pub(crate) fn is_reached_by_leader(&self) -> bool {
+    pub(crate) fn is_reachable_from_leader(&self) -> bool {
         let limit = CONFIRMATION_MAX_AGE
             + Duration::from_millis(self.settings.raft.election_timeout_max_ms);
         self.group

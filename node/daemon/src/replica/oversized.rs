@@ -10,7 +10,7 @@ use crate::request::RequestContext;
 
 /// The result of screening an oversized command.
 #[allow(clippy::large_enum_variant, reason = "nearly all are the large one")]
-pub(super) enum Screened {
+pub(super) enum ScreeningResult {
     /// The command must still be proposed.
     Propose(Command),
     /// The command would change nothing, and has this outcome.
@@ -18,7 +18,7 @@ pub(super) enum Screened {
 }
 
 /// Whether a command is within the size limits, as far as this node can tell without asking the leader.
-pub(super) fn seems_to_fit(replica: &Replica, body: &Body) -> bool {
+pub(super) fn is_within_size_limits(replica: &Replica, body: &Body) -> bool {
     let own = || replica.settings.limits.machine_limits();
     body.fits(&replica.group.leader_limits().unwrap_or_else(own))
 }
@@ -48,10 +48,10 @@ pub(super) async fn screen(
     replica: &Replica,
     context: &RequestContext,
     command: Command,
-) -> Result<Screened, Failure> {
+) -> Result<ScreeningResult, Failure> {
     let (time_ms, limits) = catch_up(replica, context).await?;
     let Some(limits) = limits.filter(|limits| !command.body.fits(limits)) else {
-        return Ok(Screened::Propose(command));
+        return Ok(ScreeningResult::Propose(command));
     };
     let version = replica.machine_version().max(command.body.since());
     let decide = replica.read_view(move |_, rows| {
@@ -66,11 +66,11 @@ pub(super) async fn screen(
     });
     let (stepped, command) = decide.await?;
     Ok(match stepped.events.is_empty() {
-        true => Screened::Decided(Proposed {
+        true => ScreeningResult::Decided(Proposed {
             index: replica.group.applied_index().get(),
             outcome: stepped.outcome,
             is_stored: stepped.is_stored,
         }),
-        false => Screened::Propose(command),
+        false => ScreeningResult::Propose(command),
     })
 }

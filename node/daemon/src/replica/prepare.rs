@@ -22,7 +22,7 @@ impl Replica {
     ) -> Result<Command, Failure> {
         let session_id = command.body.session_id();
         if matches!(command.body, Body::RollbackVariable(_)) && is_sealed(session_id) {
-            command.body = Box::pin(self.open_rollback(context, command.body)).await?;
+            command.body = Box::pin(self.decrypt_rollback(context, command.body)).await?;
         }
         let limits = self.settings.limits.machine_limits();
         let rows = self.state.cached_rows();
@@ -56,7 +56,7 @@ impl Replica {
                 self.barrier(context).await?;
                 passed_barrier = true;
             }
-            let permit = self.check_permits.clone().acquire_owned();
+            let permit = self.validation_permits.clone().acquire_owned();
             let permit = tokio::time::timeout_at(context.deadline, permit).await;
             let permit = permit.map_err(|_| Failure::Read(ReadError::Deadline))?;
             let check = self.read_blocking(move |state| {
@@ -86,7 +86,7 @@ impl From<DecideError> for Failure {
 
 /// Copies a command that may need to be proposed again, either because its variables' rules changed or because another
 /// principal used its request id. Returns `None` for other commands, and for large ones.
-pub(crate) fn copy_for_retry(command: &Command, has_client_id: bool) -> Option<Command> {
+pub(crate) fn copy_for_retry(command: &Command, has_client_request_id: bool) -> Option<Command> {
     let bytes = match &command.body {
         Body::SetVariables(body) => {
             let values = body.updates.iter().map(|update| update.value.as_ref());
@@ -96,7 +96,7 @@ pub(crate) fn copy_for_retry(command: &Command, has_client_id: bool) -> Option<C
         // Always copy commits, however large: two callers creating the same variable concurrently must not fail one.
         Body::Commit(_) => 0,
         Body::CommitJobs(body) if !body.commit.changes.is_empty() => 0,
-        body if has_client_id => body.size_bytes() as u64,
+        body if has_client_request_id => body.size_bytes() as u64,
         _ => return None,
     };
     (bytes <= COPY_BYTES_MAX).then(|| command.clone())

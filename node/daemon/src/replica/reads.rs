@@ -15,7 +15,7 @@ use snakepit_machine::{
 use snakepit_raft::{Barrier, Consistency, ReadError};
 use snakepit_storage::{StateStore, StateView};
 
-use super::{Replica, log_request, record_session};
+use super::{Replica, log_request, trace_session_id};
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 use crate::messages::convert::ViewContext;
@@ -30,8 +30,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The limit on touches in flight. Beyond it, a session isn't touched until its next read.
 const TOUCHES_MAX: usize = 1_024;
 
-/// When to give up on a touch if there is no leader. Reads start no other touch meanwhile, so a crash can lose that
-/// much activity.
+/// When to give up on a touch if there is no leader. No other touch starts for the session meanwhile, so a crash can
+/// lose up to this much recorded activity.
 const TOUCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replica {
@@ -80,7 +80,7 @@ impl Replica {
 
     /// Lets a request skip its barrier, if the session allows cached reads and this node's last confirmed read is
     /// recent enough. Returns whether the barrier is skipped.
-    pub(crate) fn use_cache(
+    pub(crate) fn try_skip_barrier(
         &self,
         context: &mut RequestContext,
         session_id: &str,
@@ -163,7 +163,7 @@ impl Replica {
                 read.await?
             }
         };
-        self.record_use(context, &session, now_ms);
+        self.record_session_use(context, &session, now_ms);
         Ok((index, result))
     }
 
@@ -183,7 +183,7 @@ impl Replica {
             read_live_session(&state.rows(), &id, &view, read)
         });
         let (session, result) = result.await?;
-        self.record_use(context, &session, now_ms);
+        self.record_session_use(context, &session, now_ms);
         Ok((index, result))
     }
 
@@ -195,15 +195,20 @@ impl Replica {
         session_id: &str,
     ) -> Result<(u64, ViewContext), Failure> {
         context.check_session(session_id)?;
-        record_session(session_id);
+        trace_session_id(session_id);
         let barrier = self.barrier(context).await?;
         self.session_key(context, session_id).await?;
         Ok((barrier.index, context.view(barrier.time_ms)))
     }
 
-    pub(crate) fn record_use(&self, context: &RequestContext, session: &SessionRow, now_ms: u64) {
+    pub(crate) fn record_session_use(
+        &self,
+        context: &RequestContext,
+        session: &SessionRow,
+        now_ms: u64,
+    ) {
         log_request(context, session, None);
-        if context.touches_session {
+        if context.refreshes_ttl {
             self.touch_in_background(session, now_ms);
         }
     }

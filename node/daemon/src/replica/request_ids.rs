@@ -1,8 +1,9 @@
 //! Scopes request ids to principals.
 //!
 //! The state machine stores answers by request id alone, because its rows must be derivable from the events of every
-//! release. So when a node gets a stored answer, it looks up in the log who it was for. If that is someone else, the
-//! request runs again under [`Origin::personal_request_id`].
+//! release. (An *answer* is the state machine's response to a command.) So when a node gets a stored answer, it looks
+//! up the original sender in the log. If that is someone else, the request runs again under
+//! [`Origin::personal_request_id`].
 
 use std::io;
 
@@ -18,7 +19,7 @@ use crate::request::{RequestContext, VerifiedUser};
 
 /// Whether the client chose this command's request id. Nodes generate the ids for calls, and may use them for any
 /// principal.
-pub(super) fn has_client_id(body: &Body) -> bool {
+pub(super) fn has_client_request_id(body: &Body) -> bool {
     match body {
         Body::StartCall(_) | Body::EndCall(_) | Body::PutChunks(_) | Body::HoldCallKey(_) => false,
         Body::Commit(commit) => commit.call.is_none(),
@@ -30,7 +31,7 @@ pub(super) fn has_client_id(body: &Body) -> bool {
 }
 
 /// The error for a request whose id another principal has used, and that can't be rerun under a different id.
-pub(super) fn request_id_taken() -> Failure {
+pub(super) fn request_id_taken_error() -> Failure {
     Failure::key_reused(
         "another principal has used this request id in the session; hint: use a random id",
     )
@@ -68,7 +69,7 @@ impl Replica {
         let (answers, has_ended) = read.await?;
         for answer in answers {
             let stored = (barrier.index, &answer);
-            let is_own = self.is_own_answer(context, session_id, origin, stored);
+            let is_own = self.is_answer_for_caller(context, session_id, origin, stored);
             if is_own.await? {
                 // The first attempt may have taken effect after the barrier.
                 return Ok(Some((self.group.applied_index().get(), answer)));
@@ -81,7 +82,7 @@ impl Replica {
     }
 
     /// Whether the answer stored at a log index was for this request's principal.
-    pub(super) async fn is_own_answer(
+    pub(super) async fn is_answer_for_caller(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -92,23 +93,23 @@ impl Replica {
             self.wait_until_applied(context, index).await?;
             let (session_id, answer) = (session_id.to_owned(), answer.clone());
             let origin = origin.clone();
-            self.read_blocking(move |state| answering_event(state, &session_id, &origin, &answer))
+            self.read_blocking(move |state| find_answer_event(state, &session_id, &origin, &answer))
                 .await
         };
         let event = search
             .await
-            .map_err(|failure| first_attempt_unknown(&failure))?;
+            .map_err(|failure| first_attempt_not_found_error(&failure))?;
         Ok(is_same_principal(&event.principal, &origin.principal))
     }
 }
 
 /// The error for a retry that can't be compared with its first attempt.
-pub(crate) fn first_attempt_unknown(failure: &Failure) -> Failure {
+pub(crate) fn first_attempt_not_found_error(failure: &Failure) -> Failure {
     ProposeError::Unknown(format!("its first attempt was not found: {failure}")).into()
 }
 
 /// Finds the latest event that stored `answer` under the request id of `origin`.
-pub(super) fn answering_event(
+pub(super) fn find_answer_event(
     state: &StateStore,
     session_id: &str,
     origin: &Origin,

@@ -152,7 +152,7 @@ impl Replica {
             Body::SetVariables(mut body) => {
                 let is_only_update = body.updates.len() == 1;
                 for update in &mut body.updates {
-                    self.convert_like_current(context, &session_id, update)
+                    self.coerce_to_current_type(context, &session_id, update)
                         .await?;
                     let row = self
                         .state
@@ -184,7 +184,7 @@ impl Replica {
                 Body::StartCall(body)
             }
             Body::EndCall(mut body) => {
-                seal_end(&key, &mut body);
+                seal_completion(&key, &mut body);
                 Body::EndCall(body)
             }
             Body::PutChunks(mut body) => {
@@ -209,7 +209,7 @@ impl Replica {
 
     /// Converts an untyped variable's new value to the type of its current one, if possible. For unsealed sessions, the
     /// state machine does this.
-    async fn convert_like_current(
+    async fn coerce_to_current_type(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -221,16 +221,16 @@ impl Replica {
         else {
             return Ok(());
         };
-        let free_row = || {
+        let untyped_row = || {
             let row = self.state.rows().variable(session_id, &update.identifier);
             row.map(|row| row.filter(|row| row.type_name == types::ANY))
         };
         // Long strings are never converted.
-        if matches!(value, Value::String(text) if text.len() > 64) || free_row()?.is_none() {
+        if matches!(value, Value::String(text) if text.len() > 64) || untyped_row()?.is_none() {
             return Ok(());
         }
         let converted = || {
-            let Some(row) = free_row()? else {
+            let Some(row) = untyped_row()? else {
                 return Ok(value.clone());
             };
             let current = self
@@ -242,7 +242,7 @@ impl Replica {
         let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
         self.wait_until_applied(context, own_writes).await?;
         if converted()? != *value {
-            // But a stale value must never cause a conversion.
+            // Never convert based on a stale value: catch up, and decide again.
             self.catch_up(context.deadline).await?;
             *value = converted()?;
         }
@@ -250,7 +250,7 @@ impl Replica {
     }
 
     /// Decrypts a rollback's value so that it can be validated. Other commands are returned unchanged.
-    pub(crate) async fn open_rollback(
+    pub(crate) async fn decrypt_rollback(
         &self,
         context: &RequestContext,
         body: Body,
@@ -269,7 +269,7 @@ impl Replica {
     }
 
     /// Decrypts call data that [`Self::seal_command`] encrypted. Unencrypted bytes are returned unchanged.
-    pub(crate) async fn open_bytes(
+    pub(crate) async fn decrypt_call_data(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -288,7 +288,7 @@ impl Replica {
     }
 
     /// Returns a digest in the form that the log stores, which is keyed if the session is sealed.
-    pub(crate) async fn logged_digest(
+    pub(crate) async fn digest_as_logged(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -315,7 +315,7 @@ impl Replica {
         }
         let id: KeyId = row.key_id.parse().map_err(invalid_data)?;
         if self.keys.get(&id).is_none() {
-            self.copy_keys(vec![id.clone()], &mut BTreeSet::new())
+            self.fetch_keys(vec![id.clone()], &mut BTreeSet::new())
                 .await?;
         }
         self.keys.get(&id).ok_or_else(|| {
@@ -327,7 +327,7 @@ impl Replica {
 
     /// Fetches keys from other nodes, and returns how many no node could supply. Skips the nodes in `unresponsive`, and
     /// adds any that fail to respond.
-    pub(crate) async fn copy_keys(
+    pub(crate) async fn fetch_keys(
         &self,
         mut ids: Vec<KeyId>,
         unresponsive: &mut BTreeSet<u64>,
@@ -365,7 +365,7 @@ fn seal_update(
             update.value = Ok(seal_value(key, &variable_aad(session_id, &row.name), value));
         }
         (Some(_), Err(rejection)) if is_only_update => return Err(rejection.clone().into()),
-        (Some(_), Err(rejection)) if quotes_no_value(rejection) => {}
+        (Some(_), Err(rejection)) if is_safe_to_log(rejection) => {}
         // If the variable does not exist, the state machine reports that instead.
         _ => update.value = Err(Rejection::unquoted_invalid_value()),
     }
@@ -373,11 +373,11 @@ fn seal_update(
 }
 
 /// Whether a rejection is safe to log, because it is only about permissions or a value's size.
-fn quotes_no_value(rejection: &Rejection) -> bool {
+fn is_safe_to_log(rejection: &Rejection) -> bool {
     rejection.kind == RejectionKind::Denied || rejection.is_value_too_large()
 }
 
-fn seal_end(key: &Key, end: &mut EndCall) {
+fn seal_completion(key: &Key, end: &mut EndCall) {
     end.result = seal_bytes(key, &end.call_id, &end.result);
     end.result_digest = key.digest(&end.result_digest);
 }
@@ -401,7 +401,7 @@ fn seal_bytes(key: &Key, aad: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Decrypts the output of [`seal_bytes`]. Unencrypted bytes are returned unchanged.
-pub(crate) fn open_with<'a>(
+pub(crate) fn decrypt_bytes<'a>(
     key: Option<&Key>,
     aad: &str,
     bytes: &'a [u8],

@@ -56,7 +56,7 @@ impl Subjects {
                 key_id: id.to_string(),
             });
             // Dry-run the command first, so that a rejected subject leaves no key behind on disk.
-            let trial = Context {
+            let dry_run = Context {
                 time_ms: 0,
                 position: 0,
                 term: 0,
@@ -64,7 +64,7 @@ impl Subjects {
                 limits: &replica.settings.limits.machine_limits(),
                 origin: &context.origin,
             };
-            body.decide(&replica.state.rows(), trial)?;
+            body.decide(&replica.state.rows(), dry_run)?;
             replica.check_writable()?;
             let keys = replica.keys.clone();
             let stored = tasks::spawn_blocking(move || keys.put(key)).await;
@@ -110,7 +110,7 @@ impl Subjects {
         let replica = &self.replica;
         let name = subject.clone();
         let body = Body::EraseSubject(EraseSubject { name });
-        let (index, erased) = replica.propose_done(context, body).await?;
+        let (index, erased) = replica.propose_and_check_existed(context, body).await?;
         replica.wait_until_applied(context, index).await?;
         self.destroy_erased_keys().await?;
         let row = replica.state.rows().subject(&subject)?;
@@ -131,7 +131,7 @@ impl Subjects {
     }
 
     /// Fetches any missing keys that are needed to read a past state of a session.
-    pub(crate) async fn copy_past_keys(
+    pub(crate) async fn fetch_keys_for_history(
         &self,
         context: &RequestContext,
         session_id: &str,

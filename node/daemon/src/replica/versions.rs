@@ -36,7 +36,7 @@ impl Version {
     pub fn read(state: &StateStore, position: u64) -> io::Result<Self> {
         let event = event_at(state, position)?;
         let kind = event.payload.name();
-        Self::of(event).ok_or_else(|| {
+        Self::from_event(event).ok_or_else(|| {
             invalid_data(format!(
                 "event {position} is {kind}, not a version of a variable"
             ))
@@ -44,7 +44,7 @@ impl Version {
     }
 
     /// Returns the version that an event created, if any.
-    pub fn of(mut event: Event) -> Option<Self> {
+    pub fn from_event(mut event: Event) -> Option<Self> {
         macro_rules! version {
             ($body:expr, $value:expr) => {
                 Self {
@@ -100,7 +100,7 @@ impl Version {
     }
 
     /// Encodes this version's full value for clients. Returns `None` for a list that is too large to send as one value.
-    pub fn encode_whole_value(
+    pub fn encode_full_value(
         &self,
         state: &StateStore,
         readable: Readable<'_>,

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::options::RequestOptions;
 pub(crate) use self::principal::{call_principal, request_principal};
-pub(crate) use self::roles::{INVITATION, Permission, is_allowed, role_names, roles_with};
+pub(crate) use self::roles::{INVITATION_ROLE, Permission, is_allowed, role_names, roles_with};
 pub(crate) use self::user::{
     JOBS_CONFIG, JOBS_PREFIX, VerifiedUser, has_jobs_config, jobs_session,
 };
@@ -58,7 +58,7 @@ pub struct RequestContext {
     pub timeout: Option<Duration>,
     /// Identifies a tool call, so that a retry gets the first attempt's response. May be empty.
     pub idempotency_key: String,
-    /// Whether a call may only wait for a job that an earlier try submitted, and must not submit one.
+    /// Whether a call may only wait for a job that an earlier attempt submitted, and must not submit one.
     pub(crate) resumes_job: bool,
     /// Correlates related requests. Empty if the caller sent none and isn't calling a tool.
     pub(crate) correlation_id: CorrelationId,
@@ -70,11 +70,11 @@ pub struct RequestContext {
     /// The token that identifies that call while it runs. May be empty.
     pub(crate) call_token: String,
     /// The caller's jobs session, set once this request has been granted access to it.
-    pub(crate) own_jobs: OnceLock<String>,
+    pub(crate) granted_jobs_session: OnceLock<String>,
     /// Whether a job may access sessions besides its own. If so, `user` is the job's user, whose restrictions apply.
     pub(crate) has_all_sessions: bool,
     /// Whether a read extends its session's TTL.
-    pub(crate) touches_session: bool,
+    pub(crate) refreshes_ttl: bool,
     /// Whether the request came over HTTP or MCP, whose callers read results as plain JSON.
     pub(crate) reads_json: bool,
     /// Tracks the variables in the response, if the sender is a tool call whose reads are journaled.
@@ -85,7 +85,7 @@ pub struct RequestContext {
     pub(crate) value_bytes_max: u64,
     /// Maximum size of a response, in bytes.
     pub(crate) message_bytes_max: usize,
-    /// Counts the request against the concurrency limit. `None` for requests that are served in any state, and for
+    /// Counts the request against the concurrency limit. `None` for requests that skip admission, and for
     /// those from this node or a running tool: work that already holds a permit needs them in order to finish.
     pub(crate) permit: Option<RequestPermit>,
     /// Signalled once the command is in the proposal queue, so that the next command of a pipeline can follow it.
@@ -110,14 +110,18 @@ impl RequestContext {
     /// Like [`Self::note_writes`], but also reports each variable as a possible lost update.
     pub(crate) fn report_writes(&self, version_of: impl Fn(&str) -> Option<u64>) {
         for name in self.note_writes(version_of) {
-            warnings::lost_update(&self.origin.tool, &name);
+            warnings::report_lost_update(&self.origin.tool, &name);
         }
     }
 
     /// Fails if the user may not access a session, or if a tool accesses a session other than its call's. An empty id,
     /// for data outside any session, is always allowed.
     pub(crate) fn check_session(&self, session_id: &str) -> Result<(), Failure> {
-        if self.own_jobs.get().is_some_and(|own| own == session_id) {
+        if self
+            .granted_jobs_session
+            .get()
+            .is_some_and(|own| own == session_id)
+        {
             return Ok(());
         }
         if let Some(user) = &self.user
@@ -182,7 +186,7 @@ impl ResponseReads {
     }
 
     /// Adds the variables to the call's reads. Only a complete response counts, because the tool sees no other.
-    pub(crate) fn count_as_read(&self) {
+    pub(crate) fn commit_to_call(&self) {
         self.read_by_call.add(self.in_response.snapshot());
     }
 }
@@ -201,7 +205,7 @@ mod tests {
         let response = ResponseReads::for_call(&call).unwrap();
         response.note("s", "x", 1);
         assert!(reads.snapshot().noted.is_empty());
-        response.clone().count_as_read();
+        response.clone().commit_to_call();
         assert_eq!(reads.snapshot().noted[0].name, "x");
         assert!(ResponseReads::for_call(&CallContext::default()).is_none());
     }

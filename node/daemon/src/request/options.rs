@@ -38,7 +38,7 @@ pub(crate) struct RequestOptions {
     /// The token that identifies that call. May be empty.
     pub call_token: String,
     /// Whether a read should leave its session's expiry time unchanged.
-    pub skips_touch: bool,
+    pub skips_ttl_refresh: bool,
     /// Whether a job asks for access to all of its user's sessions. The gate has already checked that its worker may.
     pub wants_all_sessions: bool,
     /// The caller's declared name. May be empty.
@@ -80,7 +80,7 @@ impl RequestOptions {
             call_token: headers::text(headers, headers::CALL_TOKEN)?
                 .unwrap_or_default()
                 .into_owned(),
-            skips_touch: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
+            skips_ttl_refresh: headers::text(headers, headers::USE)?.as_deref() == Some("no"),
             wants_all_sessions: Self::wants_all_sessions(headers),
             principal: id_header(headers, headers::PRINCIPAL)?,
             request_id: id_header(headers, headers::REQUEST_ID)?,
@@ -88,11 +88,11 @@ impl RequestOptions {
             resumes_job: retry.as_deref() == Some("job"),
             optimization_id: id_header(headers, headers::OPTIMIZATION_ID)?,
             timeout: grpc_timeout(headers)?.map(subtract_margin),
-            consistency: choice(headers, headers::CONSISTENCY, &CONSISTENCIES)?,
-            arrays: choice(headers, headers::ARRAYS, &ARRAYS)?.unwrap_or_default(),
+            consistency: enum_header(headers, headers::CONSISTENCY, &CONSISTENCIES)?,
+            arrays: enum_header(headers, headers::ARRAYS, &ARRAYS)?.unwrap_or_default(),
             idempotency_key: id_header(headers, headers::IDEMPOTENCY_KEY)?,
-            correlation_id: correlation::of_headers(headers)?,
-            trace: TraceContext::of(headers),
+            correlation_id: correlation::from_headers(headers)?,
+            trace: TraceContext::from_headers(headers),
         })
     }
 }
@@ -109,7 +109,7 @@ fn id_header(headers: &HeaderMap, name: &str) -> Result<String, Failure> {
 }
 
 /// Maps a header's text to one of `choices`. Returns `None` if the header is missing.
-fn choice<T: Copy>(
+fn enum_header<T: Copy>(
     headers: &HeaderMap,
     name: &str,
     choices: &[(&str, T)],

@@ -9,7 +9,7 @@ pub(crate) fn request_principal(options: &RequestOptions, node_user: Option<&str
     match (&options.call, &options.user) {
         (Some(call), _) => call_principal(&call.principal, node_user),
         (None, Some(user)) => user.principal(&options.principal),
-        (None, None) => declared(&options.principal, node_user),
+        (None, None) => declared_principal(&options.principal, node_user),
     }
 }
 
@@ -19,12 +19,12 @@ pub(crate) fn call_principal(principal: &Principal, node_user: Option<&str>) -> 
     if principal.verified {
         return principal.clone();
     }
-    declared(&principal.name, node_user)
+    declared_principal(&principal.name, node_user)
 }
 
 /// Returns the principal for a declared name. If the node only serves its own Unix user, the caller is verified as that
 /// user, unless it declares a different name.
-fn declared(name: &str, node_user: Option<&str>) -> Principal {
+fn declared_principal(name: &str, node_user: Option<&str>) -> Principal {
     match node_user {
         Some(user) if name.is_empty() || name == user => Principal {
             name: user.to_owned(),

@@ -88,9 +88,9 @@ impl VerifiedUser {
     }
 
     /// Restricts the user to their own jobs session, if their roles require that.
-    pub(crate) fn with_store(self, store: &Arc<StateStore>) -> Self {
+    pub(crate) fn with_jobs_restriction(self, store: &Arc<StateStore>) -> Self {
         // Auditors are exempt, because they can only read.
-        let is_restricted = self.can(Permission::Write) && !self.can(Permission::Grant);
+        let is_restricted = self.can(Permission::Write) && !self.can(Permission::ManageUsers);
         Self {
             store: is_restricted.then(|| store.clone()),
             ..self

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Failure, request_id_reused};
 use crate::replica::completeness::SyncProgress;
-use crate::replica::disk_space::{free_space, free_space_if_full};
+use crate::replica::disk_space::{reclaim_space, reclaim_space_if_full};
 use crate::replica::{DiskSpace, Replica, segments};
 use crate::request::RequestContext;
 
@@ -26,13 +26,13 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Archive {
     replica: Arc<Replica>,
     /// Held while events are moved from the store to segment files.
-    moving: tokio::sync::Mutex<()>,
+    move_lock: tokio::sync::Mutex<()>,
 }
 
 impl Archive {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        let moving = tokio::sync::Mutex::default();
-        Self { replica, moving }
+        let move_lock = tokio::sync::Mutex::default();
+        Self { replica, move_lock }
     }
 
     /// Archives events up to a position or a time. Returns the new segments.
@@ -74,7 +74,9 @@ impl Archive {
                 Ok(state.seal_next(first, through, SEGMENT_BYTES_MAX)?)
             });
             let segment = match seal.await {
-                Err(failure) if is_full(&failure) => return Err(self.disk_full(archived, first)),
+                Err(failure) if is_disk_full(&failure) => {
+                    return Err(self.disk_full_error(archived, first));
+                }
                 segment => segment?,
             };
             let last = segment.last;
@@ -99,12 +101,13 @@ impl Archive {
 
     /// Whether the disk is low on space, or a few more segments could fill it.
     async fn is_short_of_space(&self) -> Result<bool, Failure> {
-        let room = self.replica.read_blocking(|state| Ok(state.archive_room()));
-        Ok(room.await? < 4 * SEGMENT_BYTES_MAX || self.replica.space().0 >= DiskSpace::Low)
+        let available_bytes = self.replica.read_blocking(|state| Ok(state.archive_room()));
+        Ok(available_bytes.await? < 4 * SEGMENT_BYTES_MAX
+            || self.replica.disk_space().0 >= DiskSpace::Low)
     }
 
     /// Builds the error for a request that started after position `archived` and ran out of space at `first`.
-    fn disk_full(&self, archived: u64, first: u64) -> Failure {
+    fn disk_full_error(&self, archived: u64, first: u64) -> Failure {
         let failure = Failure::Refused(format!(
             "node {} has too little disk space to archive the events from {first} on; hint: add space, or set \
              audit.archive_dir to a folder on another disk and restart the node",
@@ -112,9 +115,8 @@ impl Archive {
         ));
         match first - 1 {
             last if last == archived => failure,
-            last => {
-                failure.partly_done(|rest| format!("events up to {last} are archived, but {rest}"))
-            }
+            last => failure
+                .mark_partly_done(|rest| format!("events up to {last} are archived, but {rest}")),
         }
     }
 
@@ -142,15 +144,15 @@ impl Archive {
         let tracker = &self.replica.completeness;
         // The archived position at the last successful check, and when that check expires.
         let mut checked: Option<(u64, Instant)> = None;
-        let (mut freed, mut reread_for) = (None, Vec::new());
+        let (mut last_reclaim, mut verified_for_leaving) = (None, Vec::new());
         while let Some(index) = tracker.next_check(&stop).await {
             let leaving = tracker.leaving_members();
-            if leaving.iter().any(|id| !reread_for.contains(id)) {
+            if leaving.iter().any(|id| !verified_for_leaving.contains(id)) {
                 if let Err(failure) = segments::find_damaged(&self.replica).await {
                     tracing::error!(?failure, "the archive cannot be read");
                     continue;
                 }
-                reread_for = leaving;
+                verified_for_leaving = leaving;
             }
             let archived = self.replica.state.head().archived;
             let is_checked =
@@ -165,7 +167,7 @@ impl Archive {
                     .unwrap_or(false)
                     .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
             }
-            free_space_if_full(&self.replica, &mut freed).await;
+            reclaim_space_if_full(&self.replica, &mut last_reclaim).await;
         }
     }
 
@@ -220,7 +222,7 @@ impl Archive {
     /// soon.
     async fn move_events(&self) -> Result<bool, Failure> {
         let replica = &self.replica;
-        let _moving = self.moving.lock().await;
+        let _moving = self.move_lock.lock().await;
         let held = replica.read_blocking(|state| {
             let mut rows = state.segments()?;
             rows.retain(|row| row.last > state.dropped() && state.holds(row.first, row.last));
@@ -229,7 +231,7 @@ impl Archive {
         let (mut is_done, mut has_moved) = (true, false);
         for row in held.await? {
             if has_moved && self.is_short_of_space().await? {
-                free_space(replica).await;
+                reclaim_space(replica).await;
                 has_moved = false;
             }
             let (first, last) = (row.first, row.last);
@@ -239,7 +241,7 @@ impl Archive {
                     tracing::info!(first, last, "events were moved to the archive");
                     has_moved = true;
                 }
-                Err(failure) if is_full(&failure) => {
+                Err(failure) if is_disk_full(&failure) => {
                     tracing::warn!(
                         first,
                         last,
@@ -254,17 +256,18 @@ impl Archive {
             }
         }
         if has_moved {
-            free_space(replica).await;
+            reclaim_space(replica).await;
         }
         Ok(is_done)
     }
 }
 
-fn is_full(failure: &Failure) -> bool {
+fn is_disk_full(failure: &Failure) -> bool {
     let kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
     matches!(failure, Failure::Storage(error) if kinds.contains(&error.kind()))
 }
 
+/// Converts a segment to its message. Its *standing* says where this node keeps its events.
 fn to_message(state: &StateStore, row: &SegmentRow) -> Result<cluster::Segment, Failure> {
     let standing = match state.standing(row)? {
         SegmentStanding::Held => "held",

@@ -94,7 +94,9 @@ impl BackupReports {
             let (reported, began) = (self.reported(), std::time::Instant::now());
             let inputs = Some((state.head().subjects_position, reported.keys_copied_ms));
             if scanned != inputs {
-                let scan = move |state: &StateStore| oldest_key(state, reported.keys_copied_ms);
+                let scan = move |state: &StateStore| {
+                    oldest_key_without_backup(state, reported.keys_copied_ms)
+                };
                 if let Ok(oldest) = self.replica.read_blocking(scan).await {
                     (scanned, oldest_ms) = (inputs, oldest);
                 }
@@ -111,7 +113,7 @@ impl BackupReports {
 }
 
 /// Returns the creation time of the oldest subject whose key isn't backed up.
-fn oldest_key(state: &StateStore, copied_ms: u64) -> Result<Option<u64>, Failure> {
+fn oldest_key_without_backup(state: &StateStore, copied_ms: u64) -> Result<Option<u64>, Failure> {
     let (mut after, mut oldest) = (None, None);
     loop {
         let mut rows =

@@ -15,13 +15,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::replica::Replica;
 
 /// The thread's nice value, which gives requests priority on the CPU.
-const PRIORITY: i32 = 10;
+const NICE_VALUE: i32 = 10;
 /// The minimum delay after a failed attempt. It grows to ten times the attempt's duration if that is longer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Builds bases during one leader term. Dropping it cancels the one in progress.
 #[derive(Default)]
-pub(crate) struct Bases {
+pub(crate) struct BaseBuilder {
     maker: BaseMaker,
     running: Option<(JoinHandle<AttemptResult>, DropGuard)>,
     not_before: Option<Instant>,
@@ -33,10 +33,10 @@ pub(crate) struct Bases {
 /// The earliest time for the next attempt, and this attempt's result.
 type AttemptResult = (Instant, io::Result<()>);
 
-impl Bases {
+impl BaseBuilder {
     /// Collects a finished attempt, and returns whether there was one. If so, the next upload round may have more
     /// events to upload.
-    pub(crate) fn has_ended(&mut self) -> bool {
+    pub(crate) fn collect_finished(&mut self) -> bool {
         let ended = self.running.take_if(|(thread, _)| thread.is_finished());
         let Some((thread, _)) = ended else {
             return false;
@@ -47,12 +47,12 @@ impl Bases {
         };
         let (not_before, result) = thread.join().unwrap_or_else(panicked);
         self.not_before = Some(not_before);
-        self.note(result);
+        self.record_result(result);
         true
     }
 
     /// Records an attempt's result. A single archive failure isn't reported yet, because it may be transient.
-    pub(crate) fn note(&mut self, result: io::Result<()>) {
+    pub(crate) fn record_result(&mut self, result: io::Result<()>) {
         let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
         self.problem = result.err().and_then(|error| {
             tracing::warn!(%error, "{NO_BASE}");
@@ -65,7 +65,7 @@ impl Bases {
     }
 
     /// Starts building a base if one is due. Only call this right after a successful upload to `folder`.
-    pub(crate) fn begin_if_due(
+    pub(crate) fn start_if_due(
         &mut self,
         replica: &Arc<Replica>,
         folder: &Folder,
@@ -75,14 +75,14 @@ impl Bases {
         }
         let segment_bytes = Uploader::segment_bytes(replica.settings.archive.local_bytes_max);
         let Some(plan) = folder.plan_base(&mut self.maker, &replica.state, segment_bytes)? else {
-            self.note(Ok(()));
+            self.record_result(Ok(()));
             return Ok(());
         };
         let (replica, stop) = (replica.clone(), CancellationToken::new());
         let guard = stop.clone().drop_guard();
         let thread = thread::Builder::new().name("base".into()).spawn(move || {
             // On Linux, this only affects the calling thread.
-            let _ = setpriority_process(None, PRIORITY);
+            let _ = setpriority_process(None, NICE_VALUE);
             let began = Instant::now();
             let made = plan.make(&replica.state, &|| match stop.is_cancelled() {
                 true => Err(io::Error::other("the node no longer leads")),
@@ -109,10 +109,10 @@ mod tests {
 
     #[test]
     fn persistent_failures_are_reported_until_a_base_succeeds() {
-        let mut bases = Bases::default();
+        let mut bases = BaseBuilder::default();
         let (outage, damage) = (Some(ErrorKind::TimedOut), Some(ErrorKind::InvalidData));
         let reported = [outage, outage, None, damage, None].map(|kind| {
-            bases.note(kind.map_or(Ok(()), |kind| Err(kind.into())));
+            bases.record_result(kind.map_or(Ok(()), |kind| Err(kind.into())));
             bases.problem.is_some()
         });
         assert_eq!(reported, [false, true, false, true, false]);

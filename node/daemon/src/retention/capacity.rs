@@ -82,13 +82,13 @@ impl Capacity {
             used,
             max,
             // A limit of 0 turns a feature off.
-            is_near: max > 0 && used >= self.warning_at(max),
+            is_near: max > 0 && used >= self.warning_threshold(max),
         };
         all.map(usage).into()
     }
 
     /// The usage at which to warn about a limit.
-    fn warning_at(&self, max: u64) -> u64 {
+    fn warning_threshold(&self, max: u64) -> u64 {
         (max * self.replica.settings.session.warn_percent).div_ceil(100)
     }
 
@@ -99,12 +99,12 @@ impl Capacity {
         metrics::gauge!("snakepit_limit_warn_ratio").set(warn_ratio);
         metrics::gauge!("snakepit_disk_reserve_bytes")
             .set(settings.limits.disk_reserve_bytes as f64);
-        let exact_from = self.warning_at(settings.limits.jobs_per_session_max);
+        let exact_from = self.warning_threshold(settings.limits.jobs_per_session_max);
         loop {
             let read = self.replica.read_blocking(move |state| {
                 Ok(Sample {
                     disk: Some(state.disk_usage()?),
-                    session_jobs: session_jobs(state, exact_from)?,
+                    session_jobs: max_open_jobs_per_session(state, exact_from)?,
                 })
             });
             match read.await {
@@ -128,7 +128,7 @@ impl Capacity {
 
 /// Returns the highest number of open jobs in any session. That needs a scan, so while the cluster-wide total is below
 /// `exact_from`, this returns the total as an upper bound.
-fn session_jobs(state: &StateStore, exact_from: u64) -> io::Result<u64> {
+fn max_open_jobs_per_session(state: &StateStore, exact_from: u64) -> io::Result<u64> {
     state.with_view(|view| {
         let mut total = 0;
         for tool in view.tools_with_jobs()? {

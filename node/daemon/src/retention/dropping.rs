@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::locks::Locked as _;
 use crate::replica::Replica;
-use crate::replica::disk_space::free_space;
+use crate::replica::disk_space::reclaim_space;
 use crate::tasks;
 
 /// How often to measure the local history. This sends no requests to the archive.
@@ -27,15 +27,15 @@ const CHECK_INTERVALS: u32 = 60;
 /// Maximum number of lost event ranges in a status response.
 const LOSSES_MAX: usize = 100;
 
-/// Drops old events, and reports any problem that prevents it.
+/// Drops old local events once the archive has them, and reports any problem that prevents it.
 #[derive(Debug)]
-pub(crate) struct Dropper {
+pub(crate) struct HistoryPruner {
     replica: Arc<Replica>,
     /// The last round's error. Empty if it succeeded, and `None` before the first round.
     problem: Mutex<Option<String>>,
 }
 
-impl Dropper {
+impl HistoryPruner {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
         let problem = Mutex::default();
         Self { replica, problem }
@@ -94,12 +94,14 @@ impl Dropper {
             if dropped > 0 && reread_at.elapsed() >= interval * CHECK_INTERVALS {
                 // Start at a random segment, so that different nodes and restarts cover different ones.
                 let after = reread.unwrap_or_else(|| rand::random_range(0..dropped));
-                let doubt = move |state: &StateStore| Ok(state.doubt_segment_after(after)?);
-                reread = self.replica.read_blocking(doubt).await.ok();
+                let schedule_reread =
+                    move |state: &StateStore| Ok(state.doubt_segment_after(after)?);
+                reread = self.replica.read_blocking(schedule_reread).await.ok();
                 reread_at = Instant::now();
             }
+            // `doubts_archive` means that a read found an archive file missing or damaged.
             let is_due = !is_checked || state.doubts_archive();
-            let Some(result) = self.round(is_due, stop.clone()).await else {
+            let Some(result) = self.run_round(is_due, stop.clone()).await else {
                 continue;
             };
             if stop.is_cancelled() {
@@ -115,7 +117,7 @@ impl Dropper {
             if state.dropped() > dropped {
                 let through = state.dropped();
                 tracing::info!(through, "events that the archive has were dropped");
-                free_space(&self.replica).await;
+                reclaim_space(&self.replica).await;
             } else {
                 pause = backoff;
             }
@@ -123,7 +125,7 @@ impl Dropper {
     }
 
     /// Runs one round: verifies the archive and drops events. Returns `None` if neither is due.
-    async fn round(&self, is_due: bool, stop: CancellationToken) -> Option<io::Result<()>> {
+    async fn run_round(&self, is_due: bool, stop: CancellationToken) -> Option<io::Result<()>> {
         let bytes_max = self.replica.settings.archive.local_bytes_max;
         if bytes_max == 0 && !is_due {
             return None;

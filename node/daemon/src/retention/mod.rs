@@ -20,5 +20,5 @@ mod uploads;
 pub(crate) use self::archive::Archive;
 pub(crate) use self::backup::BackupReports;
 pub(crate) use self::capacity::Capacity;
-pub(crate) use self::dropping::Dropper;
+pub(crate) use self::dropping::HistoryPruner;
 pub(crate) use self::uploads::Uploads;

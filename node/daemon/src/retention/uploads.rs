@@ -25,7 +25,7 @@ use crate::locks::Locked as _;
 use crate::replica::Replica;
 use crate::replica::events::event_at;
 use crate::retention::backup::BackupReports;
-use crate::retention::bases::Bases;
+use crate::retention::bases::BaseBuilder;
 use crate::tasks;
 
 /// How often to check this node's role and update the metrics.
@@ -135,11 +135,11 @@ impl Uploads {
                 session = UploadSession::new(bytes_max);
                 *self.progress.locked() = ArchiveStatus::default();
                 match leading_term(&self.replica) {
-                    Some(term) => self.lead(term, &mut session).await,
+                    Some(term) => self.upload_during_term(term, &mut session).await,
                     None => self.wait_until(Instant::now() + POLL_INTERVAL).await,
                 }
             }
-            self.upload_rest(&mut session).await;
+            self.final_upload(&mut session).await;
         };
         if !self.replica.settings.archive.url.is_empty() {
             tokio::select! {
@@ -158,7 +158,7 @@ impl Uploads {
 
     /// Runs the final upload at shutdown, unless another node is the leader. This needs no quorum, because all nodes
     /// may be stopping.
-    async fn upload_rest(&self, session: &mut UploadSession) {
+    async fn final_upload(&self, session: &mut UploadSession) {
         let leader = self.replica.group.status().leader;
         if leader.is_some_and(|leader| leader != self.replica.id()) {
             return;
@@ -168,7 +168,7 @@ impl Uploads {
         }
         session.uploader.wind_down();
         loop {
-            match self.round(None, session).await {
+            match self.run_round(None, session).await {
                 (round, Ok(())) if round.is_behind => {}
                 (_, Ok(())) => return,
                 (_, Err(error)) => return tracing::warn!(%error, "the last upload has failed"),
@@ -176,12 +176,12 @@ impl Uploads {
         }
     }
 
-    async fn round(
+    async fn run_round(
         &self,
         term: Option<u64>,
         session: &mut UploadSession,
     ) -> (Round, io::Result<()>) {
-        let source = LeadingNode {
+        let source = UploadSource {
             replica: self.replica.clone(),
             term,
             runtime: Handle::current(),
@@ -206,18 +206,18 @@ impl Uploads {
     }
 
     /// Uploads until the term ends or the node stops.
-    async fn lead(&self, term: u64, session: &mut UploadSession) {
+    async fn upload_during_term(&self, term: u64, session: &mut UploadSession) {
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
         // The log position before the last round that caught up, and when that round started.
         let mut checked: Option<(u64, Instant)> = None;
         let mut next = Instant::now();
         let mut backoff = Backoff::default();
-        let leads =
+        let is_leading =
             || leading_term(&self.replica) == Some(term) && !self.is_stopping.is_cancelled();
-        while leads() {
+        while is_leading() {
             // Keep running rounds while events are lost, because only a round detects that their files are back.
             let lost = self.replica.state.lost_events();
-            if session.bases.has_ended() || lost.iter().any(|loss| !loss.is_accepted) {
+            if session.bases.collect_finished() || lost.iter().any(|loss| !loss.is_accepted) {
                 checked = None;
             }
             let (position, now) = (self.replica.state.head().position, Instant::now());
@@ -230,7 +230,7 @@ impl Uploads {
                     .await;
                 continue;
             }
-            let (round, result) = self.round(Some(term), session).await;
+            let (round, result) = self.run_round(Some(term), session).await;
             let is_done = result.is_ok() && !round.is_behind && round.gap.is_none();
             checked = is_done.then_some((position, now));
             next = match &result {
@@ -241,7 +241,7 @@ impl Uploads {
             if result.is_ok() {
                 backoff = Backoff::default();
             }
-            if leads() {
+            if is_leading() {
                 self.record(round, result, session.bases.problem.clone())
                     .await;
             }
@@ -278,9 +278,9 @@ impl Uploads {
         };
         let _ = self.reports.record(keys).await;
         if let Some(position) = round.position.filter(|_| round.has_final_segment) {
-            let (nobody, body) = (Principal::default(), LogBackup { position });
+            let (no_principal, body) = (Principal::default(), LogBackup { position });
             let body = Body::LogBackup(body);
-            if let Err(failure) = self.replica.propose_for(&nobody, "", body).await {
+            if let Err(failure) = self.replica.propose_for(&no_principal, "", body).await {
                 tracing::debug!(?failure, "cannot record the upload in the log");
             }
         }
@@ -327,7 +327,7 @@ fn oldest_pending_ms(state: &StateStore, after: u64) -> io::Result<Option<u64>> 
 #[derive(Default)]
 struct UploadSession {
     uploader: Uploader,
-    bases: Bases,
+    bases: BaseBuilder,
     /// Reopened after each failure, so that renewed credentials take effect.
     store: Option<Store>,
     /// Whether the archive was unreachable in the last round.
@@ -342,7 +342,7 @@ impl UploadSession {
         }
     }
 
-    fn upload(&mut self, source: &LeadingNode, round: &mut Round) -> io::Result<()> {
+    fn upload(&mut self, source: &UploadSource, round: &mut Round) -> io::Result<()> {
         let (replica, settings) = (&source.replica, &source.replica.settings);
         let url = Path::new(&settings.archive.url);
         // Don't create it: if a share isn't mounted, the backup would end up on this node's own disk.
@@ -376,16 +376,16 @@ impl UploadSession {
         self.store = result.is_ok().then_some(store);
         let allows_base = round.allows_base && source.term.is_some();
         if let Some(folder) = self.uploader.folder().filter(|_| allows_base)
-            && let Err(error) = self.bases.begin_if_due(replica, folder)
+            && let Err(error) = self.bases.start_if_due(replica, folder)
         {
-            self.bases.note(Err(error));
+            self.bases.record_result(Err(error));
         }
         result
     }
 }
 
 /// The uploader's view of this node during one leader term. Its methods block.
-struct LeadingNode {
+struct UploadSource {
     replica: Arc<Replica>,
     /// `None` for the final upload at shutdown.
     term: Option<u64>,
@@ -394,7 +394,7 @@ struct LeadingNode {
     has_stopped: CancellationToken,
 }
 
-impl LeadingNode {
+impl UploadSource {
     /// Returns the store, unless the node has stopped or found its own data corrupt.
     fn state(&self) -> io::Result<&StateStore> {
         match self.has_stopped.is_cancelled() || self.replica.check_in_service().is_err() {
@@ -403,7 +403,7 @@ impl LeadingNode {
         }
     }
 
-    fn confirm(&self) -> io::Result<()> {
+    fn confirm_leadership(&self) -> io::Result<()> {
         if self.term.is_none() {
             return Ok(());
         }
@@ -422,13 +422,13 @@ impl LeadingNode {
     }
 }
 
-impl Leader for LeadingNode {
+impl Leader for UploadSource {
     fn confirmed_end(&self) -> io::Result<u64> {
         // The first barrier waits for all acknowledged writes. The second proves that none of them came from a later
         // leader.
-        self.confirm()?;
+        self.confirm_leadership()?;
         let position = self.state()?.head().position;
-        self.confirm()?;
+        self.confirm_leadership()?;
         Ok(position)
     }
 
@@ -446,7 +446,7 @@ impl Leader for LeadingNode {
     }
 }
 
-impl Original for LeadingNode {
+impl Original for UploadSource {
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
         Ok(self.state()?.chain_hash(position)?.to_vec())
     }

@@ -16,7 +16,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Bootstraps the cluster once all listed nodes respond, if this node has the lowest id among them. Does nothing if any
 /// of them already belongs to a cluster: nodes that have lost their disks must not outvote those that have the data.
-pub(crate) async fn create_listed_cluster(node: Arc<Node>) {
+pub(crate) async fn bootstrap_configured_cluster(node: Arc<Node>) {
     let settings = &node.replica.settings;
     let lowest = settings.members.iter().map(|member| member.id).min();
     if lowest != Some(settings.node.id) {
@@ -59,7 +59,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Keeps asking the nodes in `node.join` to add this one, until it has a cluster's data. Never creates a cluster.
-pub(crate) async fn join_listed_cluster(node: Arc<Node>) {
+pub(crate) async fn join_configured_cluster(node: Arc<Node>) {
     if node.replica.settings.node.join.trim().is_empty() {
         return;
     }

@@ -31,7 +31,7 @@ fn retired_error(settings: &Settings, retired: Result<(), IdentityError>) -> any
 
 /// Waits until a restored cluster has superseded this node's, or the node was removed while offline, and then retires
 /// the data directory. Restored clusters up to `ignored_rank` don't count, because an operator has overruled them.
-pub(crate) async fn until_dismissed(
+pub(crate) async fn wait_for_dismissal(
     node: &Node,
     ignored_rank: u64,
     mut found: Option<Dismissal>,
@@ -59,7 +59,7 @@ pub(crate) async fn until_dismissed(
 
 /// Waits until this node has been removed from its cluster and has handed over all its data, and then retires the data
 /// directory. This isn't an error, so that a supervisor doesn't restart the node.
-pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
+pub(crate) async fn wait_for_removal(node: &Node) -> anyhow::Result<StopReason> {
     node.replica.group.removed().await;
     tracing::info!(
         "this node was removed from its cluster; it will stop once the other nodes have all keys and segments"
@@ -72,7 +72,11 @@ pub(crate) async fn leave(node: &Node) -> anyhow::Result<StopReason> {
 }
 
 /// Records the id that a cluster has assigned to this empty node.
-pub(crate) fn take_id(node: &Node, id: u64, configured_id: u64) -> anyhow::Result<StopReason> {
+pub(crate) fn adopt_assigned_id(
+    node: &Node,
+    id: u64,
+    configured_id: u64,
+) -> anyhow::Result<StopReason> {
     Identity::take_id(&node.replica.settings.node.data_dir, id, configured_id)?;
     tracing::info!(
         id,

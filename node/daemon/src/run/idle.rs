@@ -18,7 +18,10 @@ pub(super) async fn release_memory(replica: Arc<Replica>, log: Arc<LogStore>) {
         let before = applied();
         tokio::time::sleep(IDLE_TIME).await;
         // Flushing the buffers creates new files, which needs disk space.
-        if applied() != before || released == before || replica.space().0 >= DiskSpace::Reserve {
+        if applied() != before
+            || released == before
+            || replica.disk_space().0 >= DiskSpace::BelowReserve
+        {
             continue;
         }
         released = before;

@@ -36,7 +36,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::departure::{leave, retire, take_id, until_dismissed};
+use self::departure::{adopt_assigned_id, retire, wait_for_dismissal, wait_for_removal};
 use self::heal::HealOutcome;
 use self::servers::{WorkerSockets, serve_clients, serve_peers, serve_workers};
 use crate::gate::{MetricsGate, Users};
@@ -49,7 +49,7 @@ use crate::system::{hardware, open_files, signals};
 use crate::{ops, runner, tasks, telemetry, web};
 
 /// How long each part of the node gets to stop, once the workers have stopped.
-const STOP_STEP_MAX: Duration = Duration::from_secs(2);
+const STOP_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// An upper bound on the size of a peer message without its log entries.
 const PEER_MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
@@ -139,7 +139,7 @@ pub async fn run(
     settings.has_no_id = configured_id == 0 && settings.node.id == 1;
     let traces = telemetry::init_traces(&settings)?;
     let signing_key = signing_key(&settings)?;
-    let opened = tasks::spawn_blocking(move || open(&settings_copy));
+    let opened = tasks::spawn_blocking(move || open_data_dir(&settings_copy));
     settings.node.labels = hardware::labels(&settings.node).await;
     let (lock, identity, stores) = opened.await??;
     let security = certificates
@@ -207,7 +207,7 @@ pub async fn run(
     // A node that was replaced or removed while it was down must not answer any client.
     let dismissal = replica.group.dismissal(ignored_rank).await;
     let users = Users::start(replica.clone(), stop.clone());
-    metrics_gate.accept_tokens(users.clone());
+    metrics_gate.enable_tokens(users.clone());
     if let Some(listener) = listeners.web.filter(|_| dismissal.is_none()) {
         let address = listeners.client.address()?;
         let server = web::serve(node.clone(), address, users.clone(), listener, stop.clone());
@@ -230,11 +230,11 @@ pub async fn run(
     let mut failure = Box::pin(async {
         tokio::select! {
             biased;
-            result = until_dismissed(&node, ignored_rank, dismissal) => result,
-            id = guard.given_id() => take_id(&node, id, configured_id),
+            result = wait_for_dismissal(&node, ignored_rank, dismissal) => result,
+            id = guard.given_id() => adopt_assigned_id(&node, id, configured_id),
             reason = node.replica.until_disk_is_full() => Err(reason),
             reason = guard.outdated() => Err(retire(&node.replica.settings, &reason)),
-            result = leave(&node) => result,
+            result = wait_for_removal(&node) => result,
             () = node.replica.integrity.heal_requested() => Ok(StopReason::NeedsHealing),
             reason = node.replica.group.failed() => Err(anyhow::anyhow!("raft has stopped: {reason}; hint: see the earlier log records")),
             Some(result) = servers.join_next() => Err(match result {
@@ -259,14 +259,14 @@ pub async fn run(
     node.end_watches();
     journal_stop.cancel();
     // Without a quorum, the last call records can't be written.
-    finish("call journal writer", journal_writer).await;
+    wait_for_stop("call journal writer", journal_writer).await;
     snakepit_pool::events::close();
     node.uploads.finish(uploads).await;
-    finish("Raft group", node.replica.group.stop()).await;
+    wait_for_stop("Raft group", node.replica.group.stop()).await;
     late_stop.cancel();
-    finish("servers", servers.join_all()).await;
+    wait_for_stop("servers", servers.join_all()).await;
     if let Some(traces) = traces {
-        finish("trace exporter", traces.stop()).await;
+        wait_for_stop("trace exporter", traces.stop()).await;
     }
     tracing::info!("the node has stopped");
     // Keep the data directory locked until now.
@@ -277,8 +277,8 @@ pub async fn run(
 /// Starts the tasks that run until `stop`, and that shutdown doesn't wait for.
 fn start_background_tasks(node: &Arc<Node>, log: Arc<LogStore>, stop: &CancellationToken) {
     let replica = &node.replica;
-    tasks::spawn_until(stop, bootstrap::create_listed_cluster(node.clone()));
-    tasks::spawn_until(stop, bootstrap::join_listed_cluster(node.clone()));
+    tasks::spawn_until(stop, bootstrap::bootstrap_configured_cluster(node.clone()));
+    tasks::spawn_until(stop, bootstrap::join_configured_cluster(node.clone()));
     tasks::spawn(monitor::run(replica.clone(), stop.clone()));
     tasks::spawn_until(stop, idle::release_memory(replica.clone(), log));
     tasks::spawn_until(stop, node.capacity.clone().run());
@@ -287,23 +287,23 @@ fn start_background_tasks(node: &Arc<Node>, log: Arc<LogStore>, stop: &Cancellat
     tasks::spawn(integrity::run(replica.clone(), stop.clone()));
     tasks::spawn(node.archive.clone().run_archiver(stop.clone()));
     tasks::spawn_until(stop, node.backups.clone().run());
-    tasks::spawn(node.dropper.clone().run(stop.clone()));
+    tasks::spawn(node.history_pruner.clone().run(stop.clone()));
     tasks::spawn(node.subjects.clone().run_key_sync(stop.clone()));
     tasks::spawn_until(stop, node.clone().sample_activity());
 }
 
 /// Waits for a part of the node to stop, but moves on after a timeout, since the process is about to exit.
-async fn finish<T>(part: &str, work: impl Future<Output = T>) {
-    if tokio::time::timeout(STOP_STEP_MAX, work).await.is_err() {
+async fn wait_for_stop<T>(part: &str, work: impl Future<Output = T>) {
+    if tokio::time::timeout(STOP_STEP_TIMEOUT, work).await.is_err() {
         tracing::warn!(
             part,
-            "did not stop within {STOP_STEP_MAX:?}; continuing without it"
+            "did not stop within {STOP_STEP_TIMEOUT:?}; continuing without it"
         );
     }
 }
 
 /// Locks the data directory and opens both stores.
-fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
+fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
     let reserve_bytes = settings.limits.disk_reserve_bytes;
@@ -324,7 +324,9 @@ fn open(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Stores)> {
         log: Arc::new(LogStore::open(dir)?),
         state: Arc::new(StateStore::open(dir)?),
     };
-    stores.state.keep_free(DiskSpace::kept_free(reserve_bytes));
+    stores
+        .state
+        .keep_free(DiskSpace::min_free_bytes(reserve_bytes));
     let opener = snakepit_bucket::opener();
     stores.state.connect_archive(&settings.archive.url, opener);
     Ok((lock, identity, stores))

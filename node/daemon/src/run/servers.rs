@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
-use snakepit_pool::{OwnProcesses, listen_unix};
+use snakepit_pool::{OwnProcesses as ChildProcessListener, listen_unix};
 use snakepit_proto::bridge::bridge_service_server::BridgeServiceServer;
 use snakepit_proto::cluster::audit_server::AuditServer;
 use snakepit_proto::cluster::cluster_server::{self, ClusterServer};
@@ -23,25 +23,25 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tower::{Layer as _, Service as _};
 
-use crate::gate::{Gate, HistoryGate, Relay, Users};
+use crate::gate::{Gate, LineageCheckLayer, Relay, Users};
 use crate::listen::{Listener, REQUESTS_GRACE, tool_frames};
 use crate::ops::health::{Readiness, report_health};
 use crate::services::{Grpc, Node};
 use crate::tasks;
 
 /// The keep-alive interval for idle clients, and how long they get to respond.
-const CLIENT_PING: Duration = Duration::from_secs(20);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The limit on concurrent requests per connection.
 const STREAMS_MAX: u32 = 1_024;
 /// How many malformed requests close a connection. They are counted over its whole lifetime, and clients that cancel
 /// many streams cause a few.
-const ERRORS_MAX: usize = 16_384;
+const STREAM_RESETS_MAX: usize = 16_384;
 
 /// A gRPC server with the per-connection limits.
 fn server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
-        .http2_max_local_error_reset_streams(Some(ERRORS_MAX))
+        .http2_max_local_error_reset_streams(Some(STREAM_RESETS_MAX))
         // By default, a client that cancels 20 requests at once loses its connection, along with all its other
         // requests.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
@@ -50,7 +50,7 @@ fn server() -> Server {
 }
 
 /// Builds a service with the configured message size limit.
-macro_rules! sized_service {
+macro_rules! size_limited_service {
     ($server:ident, $node:expr) => {{
         let limit = $node.replica.settings.limits.message_bytes_max;
         $server::new(Grpc($node.clone()))
@@ -70,10 +70,10 @@ async fn serve(
     let address = listener.address()?;
     tracing::info!(%address, "serving {name}");
     let server = server()
-        .http2_keepalive_interval(Some(CLIENT_PING))
-        .http2_keepalive_timeout(Some(CLIENT_PING))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_INTERVAL))
         .layer(gate)
-        .layer(HistoryGate(node.replica.state.clone()))
+        .layer(LineageCheckLayer(node.replica.state.clone()))
         .add_routes(routes)
         .serve_with_incoming_shutdown(listener.into_stream(), stop.clone().cancelled_owned());
     with_grace_period(server, stop)
@@ -96,14 +96,15 @@ pub(crate) async fn serve_clients(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let (replica, grpc) = (&node.replica, Grpc(node.clone()));
+    // The service through which external workers offer their tools.
     let offers = node.pools.offers(replica.settings.limits.message_bytes_max);
     let mut routes = Routes::builder();
     routes
-        .add_service(sized_service!(BridgeServiceServer, node))
+        .add_service(size_limited_service!(BridgeServiceServer, node))
         .add_service(Relay::new(replica, ClusterServer::new(grpc.clone())))
         .add_service(Relay::new(replica, AuditServer::new(grpc)))
-        .add_service(sized_service!(SessionsServer, node))
-        .add_service(sized_service!(JobsServer, node))
+        .add_service(size_limited_service!(SessionsServer, node))
+        .add_service(size_limited_service!(JobsServer, node))
         .add_service(offers)
         .add_service(health_service)
         .add_service(reflection);
@@ -130,14 +131,14 @@ pub(crate) async fn serve_peers(
         .add_service(InterceptedService::new(calls, guard.clone()))
         .add_service(InterceptedService::new(releases, guard.clone()))
         .add_service(InterceptedService::new(keys, guard));
-    let gate = Gate::for_nodes(&node.replica.settings);
+    let gate = Gate::for_peers(&node.replica.settings);
     serve("other nodes", routes, (gate, &node), listener, stop).await
 }
 
 /// The Unix sockets that this node's workers connect to.
 pub(crate) struct WorkerSockets {
-    grpc: OwnProcesses,
-    frames: OwnProcesses,
+    grpc: ChildProcessListener,
+    frames: ChildProcessListener,
 }
 
 impl WorkerSockets {
@@ -160,9 +161,9 @@ pub(crate) async fn serve_workers(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let gate = Gate::for_workers(&node.replica.settings);
-    let mut bridge = sized_service!(BridgeServiceServer, node);
-    let mut sessions = sized_service!(SessionsServer, node);
-    let mut jobs = sized_service!(JobsServer, node);
+    let mut bridge = size_limited_service!(BridgeServiceServer, node);
+    let mut sessions = size_limited_service!(SessionsServer, node);
+    let mut jobs = size_limited_service!(JobsServer, node);
     // Framework integrations list their sessions from within jobs.
     let mut cluster = ClusterServer::new(Grpc(node.clone()));
     let grpc = server()

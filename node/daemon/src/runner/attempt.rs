@@ -1,7 +1,8 @@
 //! Runs one attempt of a job on this node's workers.
 //!
 //! There is no placement and no retry here. The job was claimed for this node, and only a committed outcome or loss can
-//! make it run again (see `retry`). If the tool never started, the job is returned to the log without using a retry.
+//! make it run again (see `retry`). If the tool never started, the job is *requeued* without using a retry, which the
+//! log calls "returned".
 
 use std::io;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use snakepit_raft::{Attempt, Stop};
 use snakepit_storage::StateStore;
 
 use super::JobExecutor;
-use super::items::{COUNT, RUN};
+use super::items::{ITEM_COUNT_KEY, RUN_KEY};
 use super::metrics::record_wait;
 use super::outcome::AttemptOutcome;
-use super::retry::{QUICK_RETURNS_MAX, lost_attempt};
+use super::retry::{QUICK_REQUEUES_MAX, lost_attempt};
 use crate::failure::{Failure, invalid_data};
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
@@ -28,8 +29,8 @@ use crate::telemetry::warnings;
 use crate::tools::supports_prefetch;
 use crate::transactions::PREFETCH_CONFLICTS_MAX;
 
-/// After this many consecutive returns, a very short timeout fails the attempt even though the tool never started.
-const TINY_RETURNS_MAX: u32 = 2;
+/// After this many consecutive requeues, a very short timeout fails the attempt even though the tool never started.
+const TINY_TIMEOUT_REQUEUES_MAX: u32 = 2;
 
 impl JobExecutor {
     /// Runs an attempt's tool once. Dropping the future cancels it.
@@ -40,12 +41,12 @@ impl JobExecutor {
     ) -> Result<AttemptOutcome, Stop> {
         match self.run_tool(attempt, reservation).await {
             Err(Stop::Postponed(reason))
-                if self.recent_returns(attempt).await >= QUICK_RETURNS_MAX =>
+                if self.consecutive_requeues(attempt).await >= QUICK_REQUEUES_MAX =>
             {
                 Err(Stop::Blocked(reason))
             }
             Err(Stop::Returned(reason))
-                if self.recent_returns(attempt).await >= QUICK_RETURNS_MAX =>
+                if self.consecutive_requeues(attempt).await >= QUICK_REQUEUES_MAX =>
             {
                 Err(Stop::Postponed(reason))
             }
@@ -58,9 +59,9 @@ impl JobExecutor {
         attempt: &Attempt,
         reservation: &Reservation,
     ) -> Result<AttemptOutcome, Stop> {
-        let call = self.call_of(attempt, reservation).await;
+        let call = self.build_call(attempt, reservation).await;
         let (mut call, uses_prefetch, yields) =
-            call.map_err(|failure| stop_without_arguments(self.replica.id(), failure))?;
+            call.map_err(|failure| stop_for_unreadable_arguments(self.replica.id(), failure))?;
         let _items = self.items.begin(&call, attempt.runs, yields);
         let mut permit = None;
         if uses_prefetch {
@@ -89,32 +90,35 @@ impl JobExecutor {
         let limit = Duration::from_millis(attempt.rules.timeout_ms);
         match self.dispatcher.run_locally(with_arguments).await {
             Ok(mut response) => {
-                if response.metadata.contains_key(COUNT) {
+                if response.metadata.contains_key(ITEM_COUNT_KEY) {
                     let run = attempt.runs.to_string();
-                    response.metadata.insert(RUN.into(), run);
+                    response.metadata.insert(RUN_KEY.into(), run);
                 }
-                Ok(AttemptOutcome::of_response(call, response).with_permit(permit, uses_prefetch))
+                Ok(
+                    AttemptOutcome::from_response(call, response)
+                        .with_permit(permit, uses_prefetch),
+                )
             }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { maybe: false })) => {
                 let cause =
                     format!("the time limit of {limit:?} has passed before the tool could begin");
                 if limit >= JobAttempt::TINY_TIMEOUT
-                    || self.recent_returns(attempt).await < TINY_RETURNS_MAX
+                    || self.consecutive_requeues(attempt).await < TINY_TIMEOUT_REQUEUES_MAX
                 {
                     return Err(Stop::Postponed(cause));
                 }
                 let reason = format!("{cause}; hint: raise timeout_s");
-                Ok(AttemptOutcome::of_error(call, error, reason))
+                Ok(AttemptOutcome::from_error(call, error, reason))
             }
             Err(Failure::Call(error @ CallError::DeadlineExceeded { .. })) => {
                 let reason = format!(
                     "the attempt has reached its time limit of {limit:?}, and may have done a part of its work; hint: raise timeout_s"
                 );
-                Ok(AttemptOutcome::of_error(call, error, reason))
+                Ok(AttemptOutcome::from_error(call, error, reason))
             }
             Err(Failure::Call(error @ CallError::TooLarge { .. })) => {
                 let reason = error.to_string();
-                Ok(AttemptOutcome::of_error(call, error, reason))
+                Ok(AttemptOutcome::from_error(call, error, reason))
             }
             Err(failure) if failure.maybe_done() => {
                 match (call.job.as_ref(), lost_attempt(&failure, attempt)) {
@@ -123,7 +127,7 @@ impl JobExecutor {
                     }
                     // The tool's last output can only be stored by committing an outcome.
                     (Some(job), Stop::Lost(reason)) if job.last_output().is_some() => {
-                        Ok(AttemptOutcome::of_error(call, failure, reason))
+                        Ok(AttemptOutcome::from_error(call, failure, reason))
                     }
                     (_, stop) => Err(stop),
                 }
@@ -138,7 +142,7 @@ impl JobExecutor {
 
     /// Builds the call for an attempt. Also returns whether its variables can be prefetched, and whether its tool is a
     /// generator.
-    async fn call_of(
+    async fn build_call(
         &self,
         attempt: &Attempt,
         reservation: &Reservation,
@@ -149,7 +153,7 @@ impl JobExecutor {
         {
             record_wait(started.waited_ms);
         }
-        let mut request = self.request_of(row).await?;
+        let mut request = self.load_request(row).await?;
         let mut optional = std::mem::take(&mut request.parameters_if_declared);
         let read = |provider: Provider<'_>| {
             let parameters = provider.spec.iter().flat_map(|spec| &spec.parameters);
@@ -167,11 +171,11 @@ impl JobExecutor {
         let (declared, uses_prefetch, yields) = tool.unwrap_or_default();
         let take = |name| optional.remove_entry(name);
         for (name, value) in declared.iter().filter_map(take) {
-            warnings::shared_option(&row.tool, &name);
+            warnings::warn_shared_option(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }
         // Ignore an invalid correlation id, which would otherwise block the job forever.
-        let correlation_id = correlation::of_call(&mut request, &CorrelationId::default());
+        let correlation_id = correlation::resolve_for_call(&mut request, &CorrelationId::default());
         let description = worker::JobAttempt {
             id: row.id(),
             attempt: row.attempts,
@@ -209,7 +213,7 @@ impl JobExecutor {
     }
 
     /// Loads a job's arguments from its submit event.
-    pub(super) async fn request_of(&self, row: &JobRow) -> Result<ExecuteToolRequest, Failure> {
+    pub(super) async fn load_request(&self, row: &JobRow) -> Result<ExecuteToolRequest, Failure> {
         let position = row.submitted;
         let Payload::JobSubmitted(submitted) = self.job_event(position).await?.payload else {
             return Err(invalid_data(format!("event {position} has submitted no job")).into());
@@ -222,7 +226,7 @@ impl JobExecutor {
 }
 
 /// Decides what happens to an attempt whose arguments this node can't load.
-fn stop_without_arguments(node: u64, failure: Failure) -> Stop {
+fn stop_for_unreadable_arguments(node: u64, failure: Failure) -> Stop {
     match failure {
         // The session's key has been erased.
         Failure::Rejected(rejection) => Stop::Failed(rejection.to_string()),
@@ -252,7 +256,7 @@ mod tests {
     #[test]
     fn a_job_whose_arguments_are_in_a_missing_segment_is_blocked() {
         let error = io::Error::new(io::ErrorKind::NotFound, "it is not here; hint: wait");
-        let Stop::Blocked(reason) = stop_without_arguments(1, error.into()) else {
+        let Stop::Blocked(reason) = stop_for_unreadable_arguments(1, error.into()) else {
             panic!("the job is not blocked");
         };
         assert!(reason.contains("it is not here; hint: copy"), "{reason}");

@@ -25,36 +25,39 @@ use crate::tools::placement::candidates;
 use crate::tools::rate_limit;
 
 /// The default timeout of an attempt.
-const TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
+const DEFAULT_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1_000;
 /// A tool may declare any timeout, but a longer one would overflow the clock.
-const TIMEOUT_MS_MAX: u64 = 3_650 * TIMEOUT_MS;
+const TIMEOUT_MS_MAX: u64 = 3_650 * DEFAULT_TIMEOUT_MS;
 
 impl JobExecutor {
     pub(super) fn pool_offers(&self) -> Vec<PoolOffer> {
         if self.check_can_commit().is_err() {
             return Vec::new();
         }
-        let rooms = self.pools.job_rooms().into_iter();
-        rooms.map(|room| self.offer_of(room)).collect()
+        let capacities = self.pools.job_rooms().into_iter();
+        capacities
+            .map(|capacity| self.build_offer(capacity))
+            .collect()
     }
 
-    fn offer_of(&self, room: JobRoom) -> PoolOffer {
-        let pool = room.pool;
+    /// Describes which jobs a pool can take. A `JobRoom` is the pool's capacity for jobs.
+    fn build_offer(&self, capacity: JobRoom) -> PoolOffer {
+        let pool = capacity.pool;
         // Jobs go to the same pools as calls. Otherwise, an external process could take a real pool's jobs.
         let is_candidate = |tool: &str, named: &str| {
             let loads = candidates(&*self.catalog, tool, named);
             let mut own = loads.iter().filter(|load| load.node == self.replica.id());
             own.any(|load| load.pool == pool)
         };
-        let is_default = |tool: &str| is_candidate(tool, "") && !self.may_have_owner(tool);
+        let is_default = |tool: &str| is_candidate(tool, "") && !self.may_belong_to_idle_pool(tool);
         let rate_of = |tool: &str| self.pools.providers(tool, &pool, rate_limit).pop();
         let offer = |(name, running_max): (String, u32)| ToolOffer {
-            is_default: !room.offer || is_default(&name),
+            is_default: !capacity.offer || is_default(&name),
             rate: rate_of(&name).flatten(),
             name,
             running_max,
         };
-        let mut tools: Vec<_> = room.tools.into_iter().map(offer).collect();
+        let mut tools: Vec<_> = capacity.tools.into_iter().map(offer).collect();
         if tools.iter().any(|tool| tool.name == ANY_TOOL) {
             let mut others = self.wanted_tools.locked().clone();
             for tool in &tools {
@@ -70,30 +73,30 @@ impl JobExecutor {
         }
         PoolOffer {
             name: pool,
-            slots: u32::try_from(room.slots).unwrap_or(u32::MAX),
+            slots: u32::try_from(capacity.slots).unwrap_or(u32::MAX),
             tools,
         }
     }
 
     /// Whether a pool that currently has no workers might provide a tool. It would take precedence over external
     /// processes and wildcard adapters, so they must not run the job instead: their result would be final.
-    fn may_have_owner(&self, tool: &str) -> bool {
+    fn may_belong_to_idle_pool(&self, tool: &str) -> bool {
         let peers = &self.catalog.peers;
-        !peers.are_polled()
+        !peers.have_all_been_polled()
             || peers.recently_had_tool(tool, "")
-            || self.known_tools.any_had(tool)
+            || self.known_tools.any_pool_had(tool)
             // A pool that is starting could have any tool.
             || !self.catalog.starting_pools("").is_empty()
     }
 
     /// `None` if the pool no longer has the tool.
-    fn rules_of(&self, job: &ReadyJob) -> Option<JobRules> {
-        let read = |provider: Provider<'_>| rules(&provider, &job.row.options);
+    fn job_rules(&self, job: &ReadyJob) -> Option<JobRules> {
+        let read = |provider: Provider<'_>| merge_rules(&provider, &job.row.options);
         self.pools.providers(&job.row.tool, &job.pool, read).pop()
     }
 
-    pub(super) fn terms_of(&self, job: &ReadyJob) -> Option<JobTerms> {
-        let rules = self.rules_of(job)?;
+    pub(super) fn reservation_terms(&self, job: &ReadyJob) -> Option<JobTerms> {
+        let rules = self.job_rules(job)?;
         Some(JobTerms {
             timeout: Duration::from_millis(rules.timeout_ms),
             is_repeatable: rules.repeatable,
@@ -111,13 +114,14 @@ impl JobExecutor {
             return false;
         };
         let differs = |spec: &&ToolSpec| spec.input_schema_json != own.input_schema_json;
-        let read = |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::of);
+        let read =
+            |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::from_spec);
         let others = self.catalog.read_providers(&row.tool, &row.pool, read);
         let others: Vec<_> = others.flatten().collect();
         if others.is_empty() {
             return false;
         }
-        let Ok(request) = self.request_of(row).await else {
+        let Ok(request) = self.load_request(row).await else {
             return false;
         };
         let submit = Submit {
@@ -129,7 +133,7 @@ impl JobExecutor {
         let accepts = |version: &Option<Parameters>| {
             arguments::check(&submit, !row.without_session, version.as_slice()).is_ok()
         };
-        !accepts(&Parameters::of(&own)) && others.iter().any(accepts)
+        !accepts(&Parameters::from_spec(&own)) && others.iter().any(accepts)
     }
 
     /// Decides whether to claim, skip, fail or cancel a ready job. An error means that this node can't decide right
@@ -137,7 +141,7 @@ impl JobExecutor {
     pub(super) async fn decide_start(&self, job: &ReadyJob) -> Result<Start, Failure> {
         let (replica, row) = (&self.replica, &job.row);
         let context = replica.internal_context(&row.principal)?;
-        // Only an erased key fails the job. If the key is merely unavailable, the job is claimed and then returned,
+        // Only an erased key fails the job. If the key is merely unavailable, the job is claimed and then requeued,
         // because it would block its queue if it stayed ready.
         let key = replica.session_key(&context, &row.session_id).await;
         if let Err(Failure::Rejected(rejection)) = key {
@@ -151,7 +155,7 @@ impl JobExecutor {
                 return Ok(Start::Cancel(reason));
             }
         }
-        let Some(rules) = self.rules_of(job) else {
+        let Some(rules) = self.job_rules(job) else {
             return Ok(Start::Skip);
         };
         if self.needs_other_version(job).await {
@@ -161,14 +165,14 @@ impl JobExecutor {
             "" => 0,
             // If this node doesn't know the time zone, leave the job to another node. Claiming it with 0 would end its
             // schedule for good.
-            text => cron::next_ms(text, replica.group.now_ms().max(row.due_ms))?,
+            text => cron::next_run_ms(text, replica.group.now_ms().max(row.due_ms))?,
         };
         Ok(Start::Claim { rules, next_ms })
     }
 }
 
 /// Combines a job's options with the defaults of its tool.
-fn rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
+fn merge_rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
     let durable = tool.durable().unwrap_or_default();
     let retries = JOB_RETRIES_MAX.min(options.retries.unwrap_or(durable.retries));
     let is_marked = tool.mark("idempotent") == Some("true");
@@ -177,7 +181,7 @@ fn rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
         repeatable: is_atomic || retries > 0 || options.idempotent.unwrap_or(is_marked),
         retries,
         timeout_ms: match options.timeout_ms.unwrap_or(durable.timeout_ms) {
-            0 => TIMEOUT_MS,
+            0 => DEFAULT_TIMEOUT_MS,
             timeout_ms => timeout_ms.min(TIMEOUT_MS_MAX),
         },
         running_max: durable.running_max.into(),
@@ -186,11 +190,11 @@ fn rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
 }
 
 /// The names of the tools, by pool.
-type Names = BTreeMap<String, BTreeSet<String>>;
+type ToolNamesByPool = BTreeMap<String, BTreeSet<String>>;
 
 /// The tools of this node's pools, persisted in `tools.json` across restarts. While a pool can't start, this keeps its jobs
 /// away from wildcard adapters and from external processes that offer the same tool.
-pub(super) struct KnownTools(Arc<Mutex<Names>>);
+pub(super) struct KnownTools(Arc<Mutex<ToolNamesByPool>>);
 
 impl KnownTools {
     /// Loads the file, and keeps it up to date until `stop`. It is only a cache, so a missing or damaged file counts as
@@ -204,12 +208,13 @@ impl KnownTools {
         tasks::spawn_until(stop, async move {
             let mut changes = pools.changes();
             loop {
-                let before: Names = names.locked().clone();
+                let before: ToolNamesByPool = names.locked().clone();
                 let current = |(pool, tools): (String, Option<_>)| {
                     let tools = tools.or_else(|| before.get(&pool).cloned())?;
                     Some((pool, tools))
                 };
-                let now: Names = pools.tool_names().into_iter().filter_map(current).collect();
+                let now: ToolNamesByPool =
+                    pools.tool_names().into_iter().filter_map(current).collect();
                 if now != before {
                     names.locked().clone_from(&now);
                     let path = path.clone();
@@ -227,7 +232,7 @@ impl KnownTools {
     }
 
     /// Whether any pool had a tool when it last ran.
-    fn any_had(&self, tool: &str) -> bool {
+    fn any_pool_had(&self, tool: &str) -> bool {
         self.0.locked().values().any(|tools| tools.contains(tool))
     }
 }
@@ -239,20 +244,23 @@ mod tests {
 
     use super::*;
 
-    fn rules_of(spec: &ToolSpec, options: JobOptions) -> JobRules {
+    fn job_rules(spec: &ToolSpec, options: JobOptions) -> JobRules {
         let tool = Provider {
             spec: Some(spec),
             offer: false,
             journal: Journal::Off,
         };
-        rules(&tool, &options)
+        merge_rules(&tool, &options)
     }
 
     #[test]
     fn a_submit_overrides_its_tool() {
         let mut spec = ToolSpec::default();
-        let plain = rules_of(&spec, JobOptions::default());
-        assert_eq!((plain.repeatable, plain.timeout_ms), (false, TIMEOUT_MS));
+        let plain = job_rules(&spec, JobOptions::default());
+        assert_eq!(
+            (plain.repeatable, plain.timeout_ms),
+            (false, DEFAULT_TIMEOUT_MS)
+        );
         spec.metadata.insert("idempotent".into(), "true".into());
         spec.durable = Some(Durable {
             retries: 3,
@@ -260,7 +268,7 @@ mod tests {
             running_max: 2,
             ..Durable::default()
         });
-        let own = rules_of(&spec, JobOptions::default());
+        let own = job_rules(&spec, JobOptions::default());
         assert_eq!((own.retries, own.timeout_ms, own.running_max), (3, 5, 2));
         let once = JobOptions {
             idempotent: Some(false),
@@ -268,9 +276,9 @@ mod tests {
             timeout_ms: Some(9),
             ..JobOptions::default()
         };
-        let given = rules_of(&spec, once);
+        let given = job_rules(&spec, once);
         assert_eq!((given.repeatable, given.timeout_ms), (false, 9));
         spec.atomic = true;
-        assert!(rules_of(&spec, once).repeatable);
+        assert!(job_rules(&spec, once).repeatable);
     }
 }

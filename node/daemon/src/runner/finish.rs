@@ -13,7 +13,7 @@ use snakepit_raft::{Attempt, Ending, Stop};
 use super::JobExecutor;
 use super::outcome::AttemptOutcome;
 use super::retry::{lost_attempt, resolve_conflict};
-use crate::dispatch::journal::{end_command, end_id, end_with_result};
+use crate::dispatch::journal::{build_end_command, completion_with_result, end_request_id};
 use crate::failure::Failure;
 use crate::messages::outcome::LoggedOutcome;
 use crate::transactions::{Changes, permanent_rejection};
@@ -55,7 +55,7 @@ impl JobExecutor {
             let Err(failure) = self.propose_outcome(attempt, outcome).await else {
                 return Ending::Done;
             };
-            let Some(rejection) = final_rejection(&failure) else {
+            let Some(rejection) = non_retryable_rejection(&failure) else {
                 tracing::debug!(
                     ?failure,
                     call_id = attempt.call_id,
@@ -108,13 +108,16 @@ impl JobExecutor {
         if let Ok(response) = &mut outcome.result {
             response.attempts = row.attempts;
         }
-        let changes = changes_of(row, outcome)?;
-        let (response, request_id) = (outcome.result.as_ref().ok(), end_id(&attempt.call_id));
+        let changes = decode_changes(row, outcome)?;
+        let (response, request_id) = (
+            outcome.result.as_ref().ok(),
+            end_request_id(&attempt.call_id),
+        );
         let built =
             self.transactions
                 .build_commit(&outcome.call, response, changes, request_id, None);
         let (context, mut body) = built.await?;
-        let ended = self.end_of_call(row, outcome).await;
+        let ended = self.build_completion(row, outcome).await;
         body.end = Some(self.decide_retry(attempt, outcome, &ended.error_type));
         body.commit.call = Some(CommittedCall::End(ended.into()));
         if let Some(permit) = &mut outcome.permit {
@@ -128,11 +131,11 @@ impl JobExecutor {
     }
 
     /// The command that logs the attempt's call, with its result or with a report of what went wrong.
-    async fn end_of_call(&self, row: &JobRow, outcome: &AttemptOutcome) -> EndCall {
-        let mut ending = end_with_result(&outcome.result);
+    async fn build_completion(&self, row: &JobRow, outcome: &AttemptOutcome) -> EndCall {
+        let mut ending = completion_with_result(&outcome.result);
         if let Some(report) = self.timeout_report(outcome).await {
             ending.result = report;
-        } else if LoggedOutcome::of_result(&outcome.result) == LoggedOutcome::Lost
+        } else if LoggedOutcome::from_result(&outcome.result) == LoggedOutcome::Lost
             && let Some(report) = self.crash_report(outcome)
         {
             (ending.result, ending.error_type) = (report, String::new());
@@ -141,7 +144,7 @@ impl JobExecutor {
             session_id: row.session_id.clone(),
             of_session: row.session_id.clone(),
             node: self.replica.id(),
-            ..end_command(&outcome.call, ending)
+            ..build_end_command(&outcome.call, ending)
         };
         if outcome.rejections > 1 {
             ended.result = Vec::new();
@@ -159,7 +162,7 @@ impl JobExecutor {
             return None;
         }
         let report = outcome.call.job.as_ref()?.timeout_report().await?;
-        self.report(outcome, report.error?, [report.stdout, report.stderr])
+        self.encode_error_report(outcome, report.error?, [report.stdout, report.stderr])
     }
 
     /// The last output of a tool whose worker died, as an encoded response.
@@ -170,10 +173,10 @@ impl JobExecutor {
             message: "the worker died, so the tool may have done a part of its work".into(),
             ..ToolError::default()
         };
-        self.report(outcome, error, output)
+        self.encode_error_report(outcome, error, output)
     }
 
-    fn report(
+    fn encode_error_report(
         &self,
         outcome: &AttemptOutcome,
         error: ToolError,
@@ -192,7 +195,7 @@ impl JobExecutor {
 }
 
 /// Decodes the changes that an attempt's tool wants to commit.
-fn changes_of(row: &JobRow, outcome: &AttemptOutcome) -> Result<Changes, Failure> {
+fn decode_changes(row: &JobRow, outcome: &AttemptOutcome) -> Result<Changes, Failure> {
     if outcome.changes.is_empty() {
         return Ok(Changes::none(&row.session_id));
     }
@@ -207,7 +210,7 @@ fn changes_of(row: &JobRow, outcome: &AttemptOutcome) -> Result<Changes, Failure
 
 /// Returns the rejection if an outcome can never be committed. Full disks are temporary, although they show up as a
 /// rejection when other commands in the same batch are accepted.
-fn final_rejection(failure: &Failure) -> Option<Rejection> {
+fn non_retryable_rejection(failure: &Failure) -> Option<Rejection> {
     permanent_rejection(failure).filter(|rejection| !rejection.is_without_space())
 }
 
@@ -219,7 +222,8 @@ mod tests {
 
     #[test]
     fn full_disks_do_not_replace_a_result() {
-        let refusal = |reason| final_rejection(&Rejection::exhausted("").because(reason).into());
+        let refusal =
+            |reason| non_retryable_rejection(&Rejection::exhausted("").because(reason).into());
         assert!(refusal(Reason::DiskFull).is_none() && refusal(Reason::Full).is_some());
     }
 }

@@ -12,28 +12,28 @@ use tokio::time::MissedTickBehavior;
 use super::JobExecutor;
 use crate::locks::Locked as _;
 
-const OPEN: &str = "snakepit_jobs";
-const ENDED: &str = "snakepit_jobs_ended_total";
-const WAIT: &str = "snakepit_job_wait_seconds";
+const OPEN_JOBS_METRIC: &str = "snakepit_jobs";
+const FINISHED_JOBS_METRIC: &str = "snakepit_jobs_ended_total";
+const WAIT_TIME_METRIC: &str = "snakepit_job_wait_seconds";
 /// Callers can submit jobs for tools that don't exist, so the number of labels must be capped.
 const TOOLS_MAX: usize = 256;
-const OTHER: &str = "other";
+const OTHER_LABEL: &str = "other";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tools that have their own label. A series can't be removed, so a tool keeps its label forever.
 #[derive(Default)]
-struct Labels(BTreeSet<String>);
+struct ToolLabels(BTreeSet<String>);
 
-impl Labels {
-    fn of(&mut self, tool: &str) -> String {
+impl ToolLabels {
+    fn label_for(&mut self, tool: &str) -> String {
         if !self.0.contains(tool) {
             if self.0.len() >= TOOLS_MAX {
-                return OTHER.to_owned();
+                return OTHER_LABEL.to_owned();
             }
             self.0.insert(tool.to_owned());
             // Start the counters at zero, or Prometheus would miss their first increase.
             for outcome in JobOutcome::ALL {
-                count_ends(tool.to_owned(), *outcome, 0);
+                count_finished_jobs(tool.to_owned(), *outcome, 0);
             }
         }
         tool.to_owned()
@@ -44,7 +44,7 @@ impl Labels {
         let without_jobs = |label: &String| (label.clone(), ToolJobsRow::default());
         let mut totals: BTreeMap<_, _> = self.0.iter().map(without_jobs).collect();
         for (tool, jobs) in tools {
-            let total = totals.entry(self.of(tool)).or_default();
+            let total = totals.entry(self.label_for(tool)).or_default();
             total.waiting += jobs.waiting;
             total.ready += jobs.ready;
             total.running += jobs.running;
@@ -57,19 +57,19 @@ impl JobExecutor {
     /// Periodically updates the metrics and `wanted_tools`.
     pub(super) async fn run_metrics(self: Arc<Self>) {
         let replica = &self.replica;
-        let mut labels = Labels::default();
-        labels.of(OTHER);
-        drop(metrics::histogram!(WAIT));
-        let mut counted_at = None;
+        let mut labels = ToolLabels::default();
+        labels.label_for(OTHER_LABEL);
+        drop(metrics::histogram!(WAIT_TIME_METRIC));
+        let mut counted_position = None;
         let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let position = Some(replica.state.head().position);
             for ((tool, outcome), count) in replica.state.take_job_ends() {
-                count_ends(labels.of(&tool), outcome, count);
+                count_finished_jobs(labels.label_for(&tool), outcome, count);
             }
-            if position == counted_at {
+            if position == counted_position {
                 continue;
             }
             match replica
@@ -77,9 +77,9 @@ impl JobExecutor {
                 .await
             {
                 Ok(tools) => {
-                    counted_at = position;
+                    counted_position = position;
                     for (tool, jobs) in labels.totals(&tools) {
-                        set_open(&tool, jobs);
+                        set_open_job_gauges(&tool, jobs);
                     }
                     let ready = tools.into_iter().filter(|(_, jobs)| jobs.ready > 0);
                     let wanted = ready.map(|(tool, _)| tool).chain(labels.0.iter().cloned());
@@ -93,25 +93,27 @@ impl JobExecutor {
 
 /// Records how long a job was ready before its attempt started.
 pub(super) fn record_wait(waited_ms: u64) {
-    metrics::histogram!(WAIT).record(Duration::from_millis(waited_ms));
+    metrics::histogram!(WAIT_TIME_METRIC).record(Duration::from_millis(waited_ms));
 }
 
 fn tools_with_jobs(state: &StateStore) -> io::Result<Vec<(String, ToolJobsRow)>> {
     state.with_view(|view| view.tools_with_jobs()?.collect())
 }
 
-fn set_open(tool: &str, jobs: ToolJobsRow) {
+fn set_open_job_gauges(tool: &str, jobs: ToolJobsRow) {
     for (state, count) in [
         ("waiting", jobs.waiting),
         ("ready", jobs.ready),
         ("running", jobs.running),
     ] {
-        metrics::gauge!(OPEN, "tool" => tool.to_owned(), "state" => state).set(count as f64);
+        metrics::gauge!(OPEN_JOBS_METRIC, "tool" => tool.to_owned(), "state" => state)
+            .set(count as f64);
     }
 }
 
-fn count_ends(tool: String, outcome: JobOutcome, count: u64) {
-    metrics::counter!(ENDED, "tool" => tool, "outcome" => outcome.name()).increment(count);
+fn count_finished_jobs(tool: String, outcome: JobOutcome, count: u64) {
+    metrics::counter!(FINISHED_JOBS_METRIC, "tool" => tool, "outcome" => outcome.name())
+        .increment(count);
 }
 
 #[cfg(test)]
@@ -120,8 +122,8 @@ mod tests {
 
     #[test]
     fn tools_beyond_the_limit_count_together_and_labels_return_to_zero() {
-        let mut labels = Labels::default();
-        labels.of(OTHER);
+        let mut labels = ToolLabels::default();
+        labels.label_for(OTHER_LABEL);
         let one = ToolJobsRow {
             ready: 1,
             ..ToolJobsRow::default()
@@ -129,7 +131,7 @@ mod tests {
         let tools: Vec<_> = (0..300).map(|tool| (tool.to_string(), one)).collect();
         let totals = labels.totals(&tools);
         assert_eq!((totals.len(), totals["0"].ready), (TOOLS_MAX, 1));
-        assert_eq!(totals[OTHER].ready, 45);
+        assert_eq!(totals[OTHER_LABEL].ready, 45);
         let totals = labels.totals(&[]);
         assert_eq!((totals.len(), totals["0"].ready), (TOOLS_MAX, 0));
     }

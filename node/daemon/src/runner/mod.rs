@@ -12,7 +12,7 @@
 //! | `outcome` | Holds what a run produced |
 //! | `retry` | Decides whether and when a job runs again |
 //! | `finish` | Commits the outcome |
-//! | `provisional_serial` | Releases jobs that were serial only because their tool was unknown |
+//! | `provisional_serial` | Unblocks jobs that were serial only because their tool was unknown |
 //! | `metrics` | Reports job metrics |
 
 mod attempt;
@@ -33,7 +33,7 @@ use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Star
 use tokio_util::sync::CancellationToken;
 
 use self::claim::KnownTools;
-pub(crate) use self::items::{ItemBuffers, yielded};
+pub(crate) use self::items::{ItemBuffers, yielded_items};
 use self::outcome::AttemptOutcome;
 use crate::dispatch::Dispatcher;
 use crate::replica::Replica;
@@ -110,7 +110,7 @@ impl Workers for JobExecutor {
     }
 
     fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {
-        let (row, terms) = (&job.row, self.terms_of(job)?);
+        let (row, terms) = (&job.row, self.reservation_terms(job)?);
         self.pools
             .reserve_for_job(&job.pool, &row.tool, row.id(), terms)
             .map(Reservation)

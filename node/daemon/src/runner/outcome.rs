@@ -7,7 +7,7 @@ use snakepit_pool::ToolCall;
 use snakepit_proto::bridge::ExecuteToolResponse;
 
 use crate::failure::Failure;
-use crate::transactions::{QueuePermit, is_quick_enough, rejected_response};
+use crate::transactions::{QueuePermit, is_fast_enough_to_queue, rejected_response};
 
 /// The result of one run, and the state of committing it.
 pub(super) struct AttemptOutcome {
@@ -31,7 +31,7 @@ pub(super) struct AttemptOutcome {
 }
 
 impl AttemptOutcome {
-    pub(super) fn of_response(call: ToolCall, mut response: ExecuteToolResponse) -> Self {
+    pub(super) fn from_response(call: ToolCall, mut response: ExecuteToolResponse) -> Self {
         let mut changes = std::mem::take(&mut response.commit);
         if !response.success {
             changes = Bytes::new();
@@ -50,16 +50,16 @@ impl AttemptOutcome {
     }
 
     pub(super) fn with_permit(mut self, permit: Option<QueuePermit>, uses_prefetch: bool) -> Self {
-        let is_quick = self.result.as_ref().is_ok_and(is_quick_enough);
+        let is_quick = self.result.as_ref().is_ok_and(is_fast_enough_to_queue);
         (self.permit, self.may_queue) = (permit, uses_prefetch && is_quick);
         self
     }
 
-    pub(super) fn of_error(call: ToolCall, error: impl Into<Failure>, reason: String) -> Self {
+    pub(super) fn from_error(call: ToolCall, error: impl Into<Failure>, reason: String) -> Self {
         Self {
             result: Err(error.into()),
             reason,
-            ..Self::of_response(call, ExecuteToolResponse::default())
+            ..Self::from_response(call, ExecuteToolResponse::default())
         }
     }
 

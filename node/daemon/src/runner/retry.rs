@@ -22,7 +22,7 @@ use snakepit_raft::{Attempt, Ending, Stop};
 use snakepit_storage::StateStore;
 
 use super::JobExecutor;
-use super::items::COUNT;
+use super::items::ITEM_COUNT_KEY;
 use super::outcome::AttemptOutcome;
 use crate::failure::Failure;
 use crate::jobs::job_events;
@@ -35,15 +35,15 @@ const RETRY_DELAY_MS: u64 = 1_000;
 /// The delay doubles with each failure, up to this cap.
 const RETRY_DELAY_MS_MAX: u64 = 10 * 60 * 1_000;
 /// The fraction of a delay that is random, so that jobs that failed together don't all retry together.
-const JITTER: f64 = 0.1;
+const JITTER_FRACTION: f64 = 0.1;
 /// How many times a job can be postponed without using a retry.
 const POSTPONEMENTS_MAX: u32 = 1_000;
 /// The longest delay of a postponed job.
 const POSTPONED_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// After this many consecutive conflicts, a generator uses a retry, because each run probably pays for a model call.
 const GENERATOR_RUNS_MAX: u32 = 3;
-/// After this many consecutive returns, a job is delayed for longer, because each return adds events to the log.
-pub(super) const QUICK_RETURNS_MAX: u32 = 5;
+/// After this many consecutive requeues, a job is delayed for longer, because each requeue adds events to the log.
+pub(super) const QUICK_REQUEUES_MAX: u32 = 5;
 
 impl JobExecutor {
     /// Builds the command that ends an attempt, including whether and when the job should run again. `error_type` is
@@ -54,12 +54,15 @@ impl JobExecutor {
         outcome: &AttemptOutcome,
         error_type: &str,
     ) -> EndAttempt {
-        let (row, logged) = (&attempt.job.row, LoggedOutcome::of_result(&outcome.result));
-        let first_ms = self.retry_delay_ms(attempt);
+        let (row, logged) = (
+            &attempt.job.row,
+            LoggedOutcome::from_result(&outcome.result),
+        );
+        let initial_delay_ms = self.retry_delay_ms(attempt);
         let mut decision = EndAttempt {
             call_id: attempt.call_id.clone(),
             outcome: logged.as_str().to_owned(),
-            retry_after_ms: outcome.retry_after_ms(first_ms, row.failures),
+            retry_after_ms: outcome.retry_after_ms(initial_delay_ms, row.failures),
             reason: match outcome.reason.as_str() {
                 "" if logged == LoggedOutcome::Raised => {
                     format!("the tool has raised {error_type}")
@@ -74,7 +77,7 @@ impl JobExecutor {
             && postponed < POSTPONEMENTS_MAX
             && self.replica.machine_version() >= PACING_SINCE
         {
-            let delay_ms = outcome.retry_after_ms(first_ms, postponed);
+            let delay_ms = outcome.retry_after_ms(initial_delay_ms, postponed);
             decision.retry_after_ms = delay_ms.map(|ms| ms.min(POSTPONED_MS_MAX));
             EndAttempt::LATER.clone_into(&mut decision.outcome);
         }
@@ -84,20 +87,20 @@ impl JobExecutor {
     /// The delay before the first retry: from the submit, else from the tool, else the default.
     fn retry_delay_ms(&self, attempt: &Attempt) -> u64 {
         let job = &attempt.job;
-        let of_tool = || {
+        let tool_default = || {
             let read = |provider: Provider<'_>| provider.durable()?.retry_delay_ms;
             self.pools.providers(&job.row.tool, &job.pool, read).pop()?
         };
-        let delay_ms = job.row.options.retry_delay_ms.or_else(of_tool);
+        let delay_ms = job.row.options.retry_delay_ms.or_else(tool_default);
         delay_ms.unwrap_or(RETRY_DELAY_MS)
     }
 
-    /// How many times in a row the job was returned without starting, up to [`QUICK_RETURNS_MAX`].
-    pub(super) async fn recent_returns(&self, attempt: &Attempt) -> u32 {
+    /// How many times in a row the job was requeued without starting, up to [`QUICK_REQUEUES_MAX`].
+    pub(super) async fn consecutive_requeues(&self, attempt: &Attempt) -> u32 {
         let position = attempt.job.row.last_event;
         let count = move |state: &StateStore| {
-            let returned = postponements(state, position).take_while(is_return);
-            Ok(returned.take(QUICK_RETURNS_MAX as usize).count() as u32)
+            let returned = postponements(state, position).take_while(is_requeue);
+            Ok(returned.take(QUICK_REQUEUES_MAX as usize).count() as u32)
         };
         self.replica.read_blocking(count).await.unwrap_or(0)
     }
@@ -105,7 +108,7 @@ impl JobExecutor {
 
 impl AttemptOutcome {
     /// The delay before a retry. `None` if the run succeeded, or if a retry wouldn't help.
-    fn retry_after_ms(&self, first_ms: u64, failures: u32) -> Option<u64> {
+    fn retry_after_ms(&self, initial_delay_ms: u64, failures: u32) -> Option<u64> {
         let wanted = match &self.result {
             Ok(response) if response.success => return None,
             Ok(response) => match &response.error {
@@ -115,7 +118,7 @@ impl AttemptOutcome {
             Err(Failure::Call(CallError::DeadlineExceeded { .. })) => None,
             Err(_) => return None,
         };
-        wanted.or_else(|| Some(backoff_ms(first_ms, failures)))
+        wanted.or_else(|| Some(backoff_ms(initial_delay_ms, failures)))
     }
 
     fn wants_postponement(&self) -> bool {
@@ -125,7 +128,7 @@ impl AttemptOutcome {
 
     fn is_from_generator(&self) -> bool {
         let response = self.result.as_ref();
-        response.is_ok_and(|it| it.metadata.contains_key(COUNT))
+        response.is_ok_and(|it| it.metadata.contains_key(ITEM_COUNT_KEY))
     }
 
     /// Replaces the result with an error that requests another attempt immediately.
@@ -200,7 +203,7 @@ pub(super) async fn resolve_conflict(
 async fn earlier_conflicts(replica: &Replica, row: &JobRow) -> u32 {
     let position = row.last_event;
     let count = move |state: &StateStore| {
-        let runs = postponements(state, position).filter(|it| !is_return(it));
+        let runs = postponements(state, position).filter(|it| !is_requeue(it));
         let conflicts = runs.take_while(|it| is_postponed_by_conflict(&it.reason));
         Ok(conflicts.count() as u32)
     };
@@ -217,8 +220,8 @@ fn postponements(state: &StateStore, position: u64) -> impl Iterator<Item = JobP
     events.flatten()
 }
 
-/// Whether the job was handed back before its tool started.
-fn is_return(postponed: &JobPostponed) -> bool {
+/// Whether the job was requeued before its tool started.
+fn is_requeue(postponed: &JobPostponed) -> bool {
     Postponement::from_name(&postponed.why) == Some(Postponement::Returned)
 }
 
@@ -239,11 +242,13 @@ pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt) -> Stop {
     })
 }
 
-/// Exponential backoff with jitter. The result is never shorter than `first_ms`.
-fn backoff_ms(first_ms: u64, failures: u32) -> u64 {
-    let doubled = first_ms.saturating_mul(1 << failures.min(40));
-    let spread = doubled as f64 * (1.0 + JITTER * rand::random::<f64>());
-    (spread as u64).min(RETRY_DELAY_MS_MAX).max(first_ms)
+/// Exponential backoff with jitter. The result is never shorter than `initial_delay_ms`.
+fn backoff_ms(initial_delay_ms: u64, failures: u32) -> u64 {
+    let doubled = initial_delay_ms.saturating_mul(1 << failures.min(40));
+    let spread = doubled as f64 * (1.0 + JITTER_FRACTION * rand::random::<f64>());
+    (spread as u64)
+        .min(RETRY_DELAY_MS_MAX)
+        .max(initial_delay_ms)
 }
 
 #[cfg(test)]
@@ -274,7 +279,7 @@ mod tests {
                 }),
                 ..ExecuteToolResponse::default()
             };
-            AttemptOutcome::of_response(ToolCall::default(), response).retry_after_ms(0, 0)
+            AttemptOutcome::from_response(ToolCall::default(), response).retry_after_ms(0, 0)
         };
         assert_eq!(after(false, None), Some(0));
         assert_eq!(after(false, Some(7)), Some(7));
@@ -289,10 +294,11 @@ mod tests {
             ..ExecuteToolResponse::default()
         };
         assert!(
-            !AttemptOutcome::of_response(ToolCall::default(), response.clone()).is_from_generator()
+            !AttemptOutcome::from_response(ToolCall::default(), response.clone())
+                .is_from_generator()
         );
-        response.metadata.insert(COUNT.into(), "1".into());
-        let mut outcome = AttemptOutcome::of_response(ToolCall::default(), response);
+        response.metadata.insert(ITEM_COUNT_KEY.into(), "1".into());
+        let mut outcome = AttemptOutcome::from_response(ToolCall::default(), response);
         assert!(outcome.is_from_generator());
         outcome.fail_after_conflicts();
         assert!(outcome.changes.is_empty() && !outcome.wants_postponement());
@@ -308,7 +314,7 @@ mod tests {
             commit: vec![1].into(),
             ..ExecuteToolResponse::default()
         };
-        let mut outcome = AttemptOutcome::of_response(ToolCall::default(), response);
+        let mut outcome = AttemptOutcome::from_response(ToolCall::default(), response);
         outcome.check_size(11);
         assert!(outcome.result.as_ref().unwrap().success && !outcome.changes.is_empty());
         outcome.check_size(10);

@@ -81,7 +81,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     let reported = node.backups.reported();
     let archive = node.uploads.status().await;
     let limits = node.capacity.limits().await;
-    let (space, disk_free_bytes) = replica.space();
+    let (space, disk_free_bytes) = replica.disk_space();
     let (status, head) = (replica.group.status(), replica.state.head());
     let leader = status.leader.and_then(|leader| status.address_of(leader));
     let leader_address = leader.map(|address| address.client.clone());
@@ -97,7 +97,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         silent_ms: member
             .silence
             .map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)),
-        ..members::message(member.id, member.address.clone())
+        ..members::to_message(member.id, member.address.clone())
     });
     let workers = node.pools.readiness();
     let response = StatusResponse {
@@ -118,8 +118,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         sessions: head.sessions,
         uptime_ms: convert::elapsed_ms(node.started),
         members: members.collect(),
-        workers: count(workers.iter().map(|pool| pool.size)),
-        workers_ready: count(workers.iter().map(|pool| pool.ready)),
+        workers: saturating_sum(workers.iter().map(|pool| pool.size)),
+        workers_ready: saturating_sum(workers.iter().map(|pool| pool.ready)),
         labels: replica.settings.node.labels.clone(),
         own: Some(local_member(node)),
         clock_offset_ms: status.clock_offset_ms,
@@ -132,8 +132,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         backup_position: backup.position,
         archive,
         dropped_position: replica.state.dropped(),
-        dropping_problem: node.dropper.problem(),
-        lost_events: node.dropper.lost_events(),
+        dropping_problem: node.history_pruner.problem(),
+        lost_events: node.history_pruner.lost_events(),
         keys_copied_ms: reported.keys_copied_ms,
         second_backup_ms: reported.second_backup_ms,
         history,
@@ -158,7 +158,7 @@ pub(crate) fn local_member(node: &Node) -> Member {
         machine_version: u32::try_from(settings.raft.machine_version_max).unwrap_or(u32::MAX),
         takes_any_id: is_empty,
         has_no_id: is_empty && settings.has_no_id,
-        ..members::message(node.replica.id(), address)
+        ..members::to_message(node.replica.id(), address)
     }
 }
 
@@ -166,7 +166,7 @@ async fn transfer_leader(
     scope: Scope,
     request: TransferLeaderRequest,
 ) -> Reply<TransferLeaderResponse> {
-    if let Some(leader) = relay::leader(&scope, request.forwarded)? {
+    if let Some(leader) = relay::leader_client(&scope, request.forwarded)? {
         return Ok((0, leader.forward_transfer(request).await?));
     }
     let target = (request.to != 0).then_some(request.to);
@@ -201,7 +201,10 @@ pub(crate) async fn list_sessions(
     let read = replica.read_view(move |store, state| {
         let mut page = ListSessionsResponse::default();
         let mut budget = ResponseBudget::new(RESPONSE_BYTES_MAX);
-        for row in state.find_sessions(pages::pattern(&request.pattern), &request.page_token)? {
+        for row in state.find_sessions(
+            pages::pattern_or_wildcard(&request.pattern),
+            &request.page_token,
+        )? {
             let row = row?;
             let is_alive = state.is_alive(&row, barrier.time_ms)?;
             let is_allowed = user.as_ref().is_none_or(|user| user.may_use(&row.id));
@@ -209,7 +212,7 @@ pub(crate) async fn list_sessions(
                 continue;
             }
             let session = convert::session(row, state, barrier.time_ms)?;
-            if !budget.take(&session) {
+            if !budget.try_add(&session) {
                 return Ok(page);
             }
             page.next_page_token.clone_from(&session.session_id);
@@ -272,7 +275,7 @@ pub(crate) async fn list_tools(
 async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersResponse> {
     let mut workers = scope.node.pools.workers();
     // Externally started workers have no settings generation.
-    let left_out = listings::shorten(&mut workers, RESPONSE_BYTES_MAX, |worker| {
+    let left_out = listings::drop_until_fits(&mut workers, RESPONSE_BYTES_MAX, |worker| {
         worker.generation == 0
     });
     Ok((0, ListWorkersResponse { workers, left_out }))
@@ -290,7 +293,7 @@ pub(crate) async fn list_calls(
             session_id => user.may_use(session_id),
         });
     }
-    let left_out = ResponseBudget::new(RESPONSE_BYTES_MAX).shorten(&mut calls);
+    let left_out = ResponseBudget::new(RESPONSE_BYTES_MAX).truncate_to_fit(&mut calls);
     Ok((0, ListCallsResponse { calls, left_out }))
 }
 
@@ -337,12 +340,12 @@ async fn list_pools(scope: Scope, _: ListPoolsRequest) -> Reply<ListPoolsRespons
     scope.node.replica.wait_for_latest(&scope.context).await;
     let mut pools = scope.node.cluster_pools.list_pools().await?;
     let user = scope.context.user.as_deref();
-    if user.is_some_and(|user| !user.can(Permission::Run)) {
+    if user.is_some_and(|user| !user.can(Permission::Deploy)) {
         for pool in &mut pools {
             pool.definition_json = without_env(&pool.definition_json);
         }
     }
-    let left_out = listings::shorten(&mut pools, RESPONSE_BYTES_MAX, |pool| {
+    let left_out = listings::drop_until_fits(&mut pools, RESPONSE_BYTES_MAX, |pool| {
         pool.origin == "offer"
     });
     Ok((0, ListPoolsResponse { pools, left_out }))
@@ -367,7 +370,7 @@ async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolRespons
 /// Nodes whose own settings define a pool with this name go back to running that one.
 async fn remove_pool(scope: Scope, request: RemovePoolRequest) -> Reply<RemovePoolResponse> {
     let body = Body::RemovePool(RemovePool { name: request.name });
-    let (index, existed) = scope.propose_done(body).await?;
+    let (index, existed) = scope.propose_and_check_existed(body).await?;
     Ok((index, RemovePoolResponse { existed }))
 }
 
@@ -408,6 +411,6 @@ impl Node {
     }
 }
 
-fn count(numbers: impl Iterator<Item = usize>) -> u32 {
+fn saturating_sum(numbers: impl Iterator<Item = usize>) -> u32 {
     u32::try_from(numbers.sum::<usize>()).unwrap_or(u32::MAX)
 }

@@ -14,10 +14,10 @@ use snakepit_proto::values::Arrays;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::serve::service;
-use super::sessions::variables::respond;
+use super::sessions::variables::commit_response;
 use super::{Reply, Scope, watch};
 use crate::failure::Failure;
-use crate::jobs::{JobExt as _, MarkedSubmit, Serial, check_arguments_size, name_job_in_error};
+use crate::jobs::{JobExt as _, ResolvedSubmit, Serial, add_job_id_to_error, check_arguments_size};
 use crate::messages::convert::ResponseStream;
 use crate::messages::requests;
 
@@ -59,19 +59,22 @@ pub(crate) async fn commit_jobs(
         let bytes = submit.parameters.values().map(|any| any.value.len()).sum();
         check_arguments_size(&submit.name, bytes, replica.settings.limits.value_bytes_max)?;
     }
-    jobs.check_own_name(context, &session_id, &submits, false)?;
-    let submits = match catalog.mark_submits(submits.clone(), has_session).await {
-        Ok(marked) => marked,
-        Err(refusal) => {
+    jobs.reject_self_submit(context, &session_id, &submits, false)?;
+    let submits = match catalog
+        .resolve_serial_flags(submits.clone(), has_session)
+        .await
+    {
+        Ok(resolved) => resolved,
+        Err(failure) => {
             // The tool may have changed since an earlier attempt of this request. In that case, propose anyway to get
             // the stored answer.
             let stored = replica.stored_answer(context, &session_id).await?;
-            stored.ok_or(refusal)?;
+            stored.ok_or(failure)?;
             let serial = match has_session {
                 true => Serial::Provisional,
                 false => Serial::No,
             };
-            let mark = |submit| MarkedSubmit { submit, serial };
+            let mark = |submit| ResolvedSubmit { submit, serial };
             submits.into_iter().map(mark).collect()
         }
     };
@@ -91,8 +94,8 @@ pub(crate) async fn commit_jobs(
     let id_of = |job: &SubmitJob| JobId::new(&job.name, &response.session_id);
     let first = body.submit.first().map(id_of);
     let committed = replica.commit_jobs(context, body).await;
-    let (index, answer) = committed.map_err(|failure| name_job_in_error(failure, first))?;
-    response.changed = respond(&scope, &response.session_id, answer)?.changed;
+    let (index, answer) = committed.map_err(|failure| add_job_id_to_error(failure, first))?;
+    response.changed = commit_response(&scope, &response.session_id, answer)?.changed;
     Ok((index, response))
 }
 
@@ -144,7 +147,9 @@ async fn pause_jobs(scope: Scope, request: PauseJobsRequest) -> Reply<PauseJobsR
         paused,
         reason: String::new(),
     };
-    let (index, _) = scope.propose_done(Body::PauseJobs(body)).await?;
+    let (index, _) = scope
+        .propose_and_check_existed(Body::PauseJobs(body))
+        .await?;
     let read = async {
         replica.wait_until_applied(&scope.context, index).await?;
         let read = replica.read_blocking(|state| Ok(state.rows().pauses()?));
@@ -152,7 +157,7 @@ async fn pause_jobs(scope: Scope, request: PauseJobsRequest) -> Reply<PauseJobsR
     };
     let pauses = read
         .await
-        .map_err(|failure| failure.partly_done(str::to_owned))?;
+        .map_err(|failure| failure.mark_partly_done(str::to_owned))?;
     let response = PauseJobsResponse {
         all_paused: pauses.all,
         paused_nodes: pauses.nodes.into_iter().collect(),

@@ -11,7 +11,7 @@ use crate::tools::ListedTool;
 /// The largest response that clients accept. `limits.message_bytes_max` doesn't apply to operator requests.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The metadata key that marks a tool whose description didn't fit into the response.
-const SHORTENED: &str = "shortened";
+const SHORTENED_KEY: &str = "shortened";
 /// Space reserved for a response's fields other than its list and page token.
 const OVERHEAD_BYTES: usize = 32;
 
@@ -20,8 +20,9 @@ fn item_bytes(item: &impl Message) -> usize {
     prost::encoding::message::encoded_len(1, item)
 }
 
-/// Removes items until the rest fit, starting with the largest offers. Returns how many were removed.
-pub(crate) fn shorten<T: Message>(
+/// Removes items until the rest fit, starting with the largest ones that external workers have offered. Returns how
+/// many were removed.
+pub(crate) fn drop_until_fits<T: Message>(
     items: &mut Vec<T>,
     bytes_max: usize,
     is_offer: impl Fn(&T) -> bool,
@@ -79,7 +80,7 @@ fn without_description(spec: ToolSpec) -> ToolSpec {
     ToolSpec {
         name: spec.name,
         description: "(This tool's description is too large to include in the response.)".into(),
-        metadata: [(SHORTENED.to_owned(), "true".to_owned())].into(),
+        metadata: [(SHORTENED_KEY.to_owned(), "true".to_owned())].into(),
         supports_streaming: spec.supports_streaming,
         session: spec.session,
         ..ToolSpec::default()
@@ -108,7 +109,7 @@ mod tests {
             let page = page_of_tools(tools.iter().map(tool).collect(), &token, bytes_max);
             assert!(page.encoded_len() <= bytes_max);
             let specs = page.tools.into_iter().filter_map(|tool| tool.spec);
-            let name = |spec: ToolSpec| match spec.metadata.contains_key(SHORTENED) {
+            let name = |spec: ToolSpec| match spec.metadata.contains_key(SHORTENED_KEY) {
                 true => format!("({})", spec.name),
                 false => spec.name,
             };
@@ -138,7 +139,7 @@ mod tests {
         for (bytes_max, kept, left_out) in [(2_000, "o1 o2 p", 0), (1_000, "o2 p", 1), (9, "", 3)] {
             let mut pools = Vec::from([("o1", 300), ("o2", 100), ("p", 600)].map(pool));
             let is_offer = |pool: &Pool| pool.name.starts_with('o');
-            assert_eq!(shorten(&mut pools, bytes_max, is_offer), left_out);
+            assert_eq!(drop_until_fits(&mut pools, bytes_max, is_offer), left_out);
             let names: Vec<_> = pools.into_iter().map(|pool| pool.name).collect();
             assert_eq!(names.join(" "), kept);
         }

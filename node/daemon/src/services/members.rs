@@ -21,7 +21,7 @@ pub(crate) async fn initialize(
     scope: Scope,
     request: InitializeRequest,
 ) -> Reply<InitializeResponse> {
-    let members = request.members.into_iter().map(parse);
+    let members = request.members.into_iter().map(parse_member);
     let members = members.collect::<Result<_, _>>()?;
     create_cluster(&scope.node, members).await?;
     Ok((0, InitializeResponse {}))
@@ -53,10 +53,13 @@ pub(crate) async fn change_nodes(
     scope: Scope,
     request: ChangeNodesRequest,
 ) -> Reply<ChangeNodesResponse> {
-    if let Some(leader) = relay::leader(&scope, request.forwarded)? {
+    if let Some(leader) = relay::leader_client(&scope, request.forwarded)? {
         return Ok((0, leader.forward_change(request).await?));
     }
-    let put = request.put.into_iter().map(|node| newcomer(&scope, node));
+    let put = request
+        .put
+        .into_iter()
+        .map(|node| validate_newcomer(&scope, node));
     let put = put.collect::<Result<Vec<_>, Failure>>()?;
     let remove = request.remove.into_iter().collect();
     let (group, context) = (&scope.node.replica.group, &scope.context);
@@ -66,7 +69,7 @@ pub(crate) async fn change_nodes(
 }
 
 /// Validates a node that is to be added or updated.
-fn newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
+fn validate_newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
     let version = scope.node.replica.state.head().machine_version;
     if member.machine_version < version {
         return Err(Failure::Refused(format!(
@@ -76,7 +79,7 @@ fn newcomer(scope: &Scope, member: Member) -> Result<Newcomer, Failure> {
         )));
     }
     let (voter, takes_any_id) = (member.voter, member.takes_any_id);
-    let (id, address) = parse(member)?;
+    let (id, address) = parse_member(member)?;
     Ok(Newcomer {
         id,
         address,
@@ -116,7 +119,7 @@ pub(crate) async fn replace_node(
     scope: Scope,
     request: ReplaceNodeRequest,
 ) -> Reply<ReplaceNodeResponse> {
-    if let Some(leader) = relay::leader(&scope, request.forwarded)? {
+    if let Some(leader) = relay::leader_client(&scope, request.forwarded)? {
         return Ok((0, leader.forward_replacement(request).await?));
     }
     let missing = || Failure::Invalid("the field `by` is missing; hint: name the new node".into());
@@ -125,7 +128,7 @@ pub(crate) async fn replace_node(
     if by.machine_version == 0 {
         by.machine_version = u32::MAX;
     }
-    let by = newcomer(&scope, by)?;
+    let by = validate_newcomer(&scope, by)?;
     let (group, context) = (&scope.node.replica.group, &scope.context);
     let origin = (*context.origin).clone();
     let replaced = group.replace_member(origin, request.lost, &by, context.deadline);
@@ -134,7 +137,7 @@ pub(crate) async fn replace_node(
 }
 
 /// Converts a member to its message.
-pub(super) fn message(id: u64, address: NodeAddress) -> Member {
+pub(super) fn to_message(id: u64, address: NodeAddress) -> Member {
     Member {
         node_id: id,
         client_address: address.client,
@@ -146,7 +149,7 @@ pub(super) fn message(id: u64, address: NodeAddress) -> Member {
 }
 
 /// Validates a member from a request, and returns its id and addresses.
-fn parse(member: Member) -> Result<(u64, NodeAddress), Failure> {
+fn parse_member(member: Member) -> Result<(u64, NodeAddress), Failure> {
     let id = member.node_id;
     let address = NodeAddress {
         incarnation: member.incarnation,

@@ -42,7 +42,7 @@ use crate::quota::Quota;
 use crate::replica::events::Subscriber as _;
 use crate::replica::{Replica, Subjects};
 use crate::request::{RequestContext, RequestOptions, VerifiedUser};
-use crate::retention::{Archive, BackupReports, Capacity, Dropper, Uploads};
+use crate::retention::{Archive, BackupReports, Capacity, HistoryPruner, Uploads};
 use crate::runner::ItemBuffers;
 use crate::tools::{Catalog, ClusterPools};
 use crate::transactions::Transactions;
@@ -61,7 +61,7 @@ pub struct Node {
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) backups: Arc<BackupReports>,
     pub(crate) uploads: Arc<Uploads>,
-    pub(crate) dropper: Arc<Dropper>,
+    pub(crate) history_pruner: Arc<HistoryPruner>,
     pub(crate) pools: Pools,
     pub(crate) peers: Peers,
     pub(crate) catalog: Arc<Catalog>,
@@ -115,7 +115,7 @@ impl Node {
             capacity: Arc::new(Capacity::new(replica.clone())),
             uploads: Arc::new(Uploads::new(replica.clone(), backups.clone())),
             backups,
-            dropper: Arc::new(Dropper::new(replica.clone())),
+            history_pruner: Arc::new(HistoryPruner::new(replica.clone())),
             replica,
             started: Instant::now(),
             is_draining: AtomicBool::new(false),
@@ -129,7 +129,7 @@ impl Node {
     /// Ends all watches on this node, and all waits for jobs.
     pub(crate) fn end_watches(&self) {
         self.watches.stop();
-        self.jobs.end_job_waits();
+        self.jobs.abort_job_waits();
     }
 
     /// Builds a request's context from its headers. `user` is the authenticated sender, if any.
@@ -153,14 +153,14 @@ impl Node {
         let call = token.map(|token| {
             let token = token.to_str().unwrap_or_default();
             let call = self.pools.context_of_token(token);
-            call.ok_or_else(|| self.refuse_ended_call(token))
+            call.ok_or_else(|| self.ended_call_error(token))
         });
         call.transpose()
     }
 
     /// The error for a request from a call that has ended. Nobody sees the result of a cancelled call, so that case is
     /// also logged.
-    fn refuse_ended_call(&self, token: &str) -> Failure {
+    fn ended_call_error(&self, token: &str) -> Failure {
         let Some(call) = self.pools.cancelled_call_of_token(token) else {
             return Failure::Refused("the call that made this request has ended; hint: use the session while the tool runs".into());
         };
@@ -177,15 +177,15 @@ impl Node {
         Failure::Refused("the call that made this request has ended, because it was cancelled or its deadline has passed; hint: such a call cannot use its session, so let its caller clean up".into())
     }
 
-    /// Like [`Self::context`], for requests that are served in any state. Invalid headers are ignored.
-    fn context_in_any_state(
+    /// Like [`Self::context`], but skips the admission checks. Invalid headers are ignored.
+    fn context_without_admission(
         &self,
         headers: &HeaderMap,
         user: Option<Arc<VerifiedUser>>,
     ) -> RequestContext {
         let options = RequestOptions::from_headers(headers).unwrap_or_default();
         self.replica
-            .context_in_any_state(RequestOptions { user, ..options })
+            .context_without_admission(RequestOptions { user, ..options })
     }
 }
 

@@ -26,7 +26,7 @@ fn client(scope: &Scope, address: &str, timeout: Duration) -> Result<Client, Fai
 }
 
 /// A client for the leader, unless this node leads or the request has already been forwarded once.
-pub(super) fn leader(scope: &Scope, is_forwarded: bool) -> Result<Option<Client>, Failure> {
+pub(super) fn leader_client(scope: &Scope, is_forwarded: bool) -> Result<Option<Client>, Failure> {
     let status = scope.node.replica.group.status();
     let other = status
         .leader

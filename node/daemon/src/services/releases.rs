@@ -95,7 +95,10 @@ pub(super) async fn stage(
         git_commit: release.git_commit,
         git_dirty: release.git_dirty,
     });
-    Ok((scope.propose_done(body).await?.0, StageReleaseResponse {}))
+    Ok((
+        scope.propose_and_check_existed(body).await?.0,
+        StageReleaseResponse {},
+    ))
 }
 
 pub(super) async fn put_part(
@@ -108,7 +111,7 @@ pub(super) async fn put_part(
         offset: request.offset,
         data: request.data.into(),
     });
-    let (index, in_progress) = scope.propose_done(body).await?;
+    let (index, in_progress) = scope.propose_and_check_existed(body).await?;
     Ok((index, PutReleasePartResponse { in_progress }))
 }
 
@@ -122,7 +125,7 @@ pub(super) async fn cancel(
         outcome: RolloutOutcome::Cancelled,
         reason: String::new(),
     });
-    let (index, cancelled) = scope.propose_done(body).await?;
+    let (index, cancelled) = scope.propose_and_check_existed(body).await?;
     Ok((index, CancelRolloutResponse { cancelled }))
 }
 
@@ -133,9 +136,9 @@ pub(super) async fn get(scope: Scope, request: GetReleasesRequest) -> Reply<GetR
     let selected = row.pools.iter().filter(|(pool, _)| is_selected(pool));
     let pools = selected.map(|(pool, releases)| PoolReleases {
         pool: pool.clone(),
-        current: releases.current.as_ref().map(message),
-        previous: releases.previous.as_ref().map(message),
-        candidate: releases.candidate.as_ref().map(message),
+        current: releases.current.as_ref().map(to_message),
+        previous: releases.previous.as_ref().map(to_message),
+        candidate: releases.candidate.as_ref().map(to_message),
     });
     let mut response = GetReleasesResponse {
         pools: pools.collect(),
@@ -151,7 +154,7 @@ pub(super) async fn get(scope: Scope, request: GetReleasesRequest) -> Reply<GetR
     Ok((index, response))
 }
 
-fn message(release: &machine::Release) -> Release {
+fn to_message(release: &machine::Release) -> Release {
     Release {
         rollout: release.rollout.clone(),
         digest: release.digest.clone().into(),

@@ -61,7 +61,7 @@ pub(crate) struct Method {
     pub(crate) service: &'static str,
     /// Its name in metrics and spans.
     pub(crate) name: &'static str,
-    /// Whether it is served in any state of the node.
+    /// Whether it is served even while the node is overloaded, out of service or not in a cluster.
     pub(crate) always: bool,
 }
 
@@ -108,9 +108,14 @@ impl Scope {
         })
     }
 
-    /// See [`Replica::propose_done`](crate::replica::Replica::propose_done).
-    pub(crate) fn propose_done(&self, body: Body) -> impl Future<Output = Reply<bool>> {
-        self.node.replica.propose_done(&self.context, body)
+    /// See [`Replica::propose_and_check_existed`](crate::replica::Replica::propose_and_check_existed).
+    pub(crate) fn propose_and_check_existed(
+        &self,
+        body: Body,
+    ) -> impl Future<Output = Reply<bool>> {
+        self.node
+            .replica
+            .propose_and_check_existed(&self.context, body)
     }
 
     /// See [`Replica::read_rows`](crate::replica::Replica::read_rows).
@@ -234,12 +239,12 @@ impl Node {
                 let future = pin!(handle(Scope { node, context }, message));
                 let reply = span.run(future).await;
                 if let (Ok(_), Some(reads)) = (&reply, reads) {
-                    reads.count_as_read();
+                    reads.commit_to_call();
                 }
                 (correlation_id, reply)
             }
             Err(failure) => {
-                let id = correlation::of_headers(headers).unwrap_or_default();
+                let id = correlation::from_headers(headers).unwrap_or_default();
                 (CorrelationId::new(id), Err(failure))
             }
         };
@@ -271,7 +276,7 @@ impl Node {
             self.tool_call(headers)?;
         }
         let mut context = match method.always {
-            true => self.context_in_any_state(headers, user),
+            true => self.context_without_admission(headers, user),
             false => self.context(headers, user)?,
         };
         context.name = method.name;

@@ -5,12 +5,12 @@ use snakepit_proto::cluster::*;
 use snakepit_proto::transport::NodeKeys;
 
 use crate::failure::{Failure, request_id_reused};
-use crate::request::{INVITATION, VerifiedUser, role_names};
+use crate::request::{INVITATION_ROLE, VerifiedUser, role_names};
 use crate::services::{Node, Reply, Scope};
 use crate::tasks;
 
 pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutUserResponse> {
-    check(&request)?;
+    validate_user(&request)?;
     request.roles.sort();
     request.roles.dedup();
     let body = PutUser {
@@ -27,13 +27,13 @@ pub(crate) async fn put(scope: Scope, mut request: PutUserRequest) -> Reply<PutU
 }
 
 /// Validates user and role names, which mean nothing to the state machine.
-fn check(request: &PutUserRequest) -> Result<(), Failure> {
+fn validate_user(request: &PutUserRequest) -> Result<(), Failure> {
     let name = &request.name;
-    if name == INVITATION && (request.roles.is_empty() || request.roles == [INVITATION]) {
+    if name == INVITATION_ROLE && (request.roles.is_empty() || request.roles == [INVITATION_ROLE]) {
         return Ok(());
     }
     // These names are reserved: in the event log, such a user would be mistaken for someone else.
-    if [INVITATION, VerifiedUser::NODE_KEY].contains(&name.as_str()) {
+    if [INVITATION_ROLE, VerifiedUser::NODE_KEY].contains(&name.as_str()) {
         return Err(Failure::Invalid(format!(
             "{name} is not allowed as a user name; hint: use a different one"
         )));
@@ -56,7 +56,9 @@ fn check(request: &PutUserRequest) -> Result<(), Failure> {
 
 pub(crate) async fn remove(scope: Scope, request: RemoveUserRequest) -> Reply<RemoveUserResponse> {
     let body = RemoveUser { name: request.name };
-    let (index, existed) = scope.propose_done(Body::RemoveUser(body)).await?;
+    let (index, existed) = scope
+        .propose_and_check_existed(Body::RemoveUser(body))
+        .await?;
     Ok((index, RemoveUserResponse { existed }))
 }
 
@@ -103,7 +105,7 @@ mod tests {
                 sessions: texts(sessions),
                 ..Default::default()
             };
-            check(&request).map_err(|failure| failure.to_string())
+            validate_user(&request).map_err(|failure| failure.to_string())
         };
         for (name, roles, sessions) in [
             ("ann", "client", "team-a/*"),

@@ -37,14 +37,14 @@ pub(crate) async fn labels(settings: &NodeSettings) -> Labels {
 }
 
 async fn detect() -> Labels {
-    let mut labels = processor();
+    let mut labels = cpu_labels();
     if let Some(bytes) = memory_bytes() {
         labels.insert("memory.gib".into(), nearest_gib(bytes).to_string());
     }
     labels.insert("os".into(), std::env::consts::OS.into());
-    let devices = output(NVIDIA_SMI, NVIDIA_SMI_ARGUMENTS).await;
-    let cuda = cuda(&devices.unwrap_or_default());
-    let rocm = rocm_devices(amd_properties().iter().map(String::as_str));
+    let devices = command_output(NVIDIA_SMI, NVIDIA_SMI_ARGUMENTS).await;
+    let cuda = cuda_labels(&devices.unwrap_or_default());
+    let rocm = count_rocm_devices(amd_properties().iter().map(String::as_str));
     let accelerator = match (cuda.is_empty(), rocm) {
         (false, _) => "cuda",
         (true, 1..) => "rocm",
@@ -58,20 +58,20 @@ async fn detect() -> Labels {
     labels
 }
 
-fn processor() -> Labels {
+fn cpu_labels() -> Labels {
     let mut labels = Labels::new();
     labels.insert("cpu.arch".into(), std::env::consts::ARCH.into());
     if let Ok(cores) = std::thread::available_parallelism() {
         labels.insert("cpu.cores".into(), cores.to_string());
     }
-    for feature in features() {
+    for feature in cpu_features() {
         labels.insert(format!("cpu.{feature}"), "true".into());
     }
     labels
 }
 
 #[cfg(target_arch = "x86_64")]
-fn features() -> Vec<&'static str> {
+fn cpu_features() -> Vec<&'static str> {
     let features = [
         ("avx2", std::is_x86_feature_detected!("avx2")),
         ("avx512", std::is_x86_feature_detected!("avx512f")),
@@ -81,7 +81,7 @@ fn features() -> Vec<&'static str> {
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-fn features() -> Vec<&'static str> {
+fn cpu_features() -> Vec<&'static str> {
     // Every 64-bit ARM CPU has NEON.
     let is_arm = cfg!(target_arch = "aarch64");
     is_arm.then_some("neon").into_iter().collect()
@@ -130,7 +130,7 @@ fn nearest_gib(bytes: u64) -> u64 {
 }
 
 /// Labels from the output of `nvidia-smi`: the device count, the first device's name, and the smallest device's memory.
-fn cuda(output: &str) -> Labels {
+fn cuda_labels(output: &str) -> Labels {
     let rows = output.lines().filter_map(|line| line.rsplit_once(','));
     let devices: Vec<(&str, Option<u64>)> = rows
         .map(|(name, mib)| (name.trim(), mib.trim().parse().ok()))
@@ -150,7 +150,7 @@ fn cuda(output: &str) -> Labels {
 }
 
 /// Counts AMD GPUs. The driver lists CPUs too, but those have no SIMD units.
-fn rocm_devices<'a>(properties: impl Iterator<Item = &'a str>) -> usize {
+fn count_rocm_devices<'a>(properties: impl Iterator<Item = &'a str>) -> usize {
     let simd_units = |text: &str| -> Option<u64> {
         let mut lines = text.lines();
         let value = lines.find_map(|line| line.strip_prefix("simd_count "))?;
@@ -169,7 +169,7 @@ fn amd_properties() -> Vec<String> {
 }
 
 /// Runs a program and returns its output, or `None` if it is missing, fails or times out.
-async fn output(program: &str, arguments: &[&str]) -> Option<String> {
+async fn command_output(program: &str, arguments: &[&str]) -> Option<String> {
     let run = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -211,11 +211,11 @@ mod tests {
             ("cuda.memory_mib", "40960"),
             ("cuda.name", "NVIDIA A100-SXM4-40GB"),
         ]);
-        assert_eq!(cuda(two), labels);
+        assert_eq!(cuda_labels(two), labels);
         let shared_memory = map(&[("cuda.devices", "1"), ("cuda.name", "NVIDIA GB10")]);
-        assert_eq!(cuda("NVIDIA GB10, [N/A]\n"), shared_memory);
+        assert_eq!(cuda_labels("NVIDIA GB10, [N/A]\n"), shared_memory);
         for none in ["", "No devices were found\n", "\n\n", ", 1\n"] {
-            assert_eq!(cuda(none), Labels::new(), "{none:?}");
+            assert_eq!(cuda_labels(none), Labels::new(), "{none:?}");
         }
     }
 
@@ -224,7 +224,7 @@ mod tests {
         let processor = "cpu_cores_count 64\nsimd_count 0\nmem_banks_count 1\n";
         let device = "cpu_cores_count 0\nsimd_count 416\nsimd_arrays_count 32\n";
         let properties = [processor, device, device, ""];
-        assert_eq!(rocm_devices(properties.into_iter()), 2);
+        assert_eq!(count_rocm_devices(properties.into_iter()), 2);
     }
 
     #[test]
@@ -275,9 +275,12 @@ mod tests {
 
     #[tokio::test]
     async fn programs_that_fail_have_no_output() {
-        assert_eq!(output("sleep", &["60"]).await, None);
-        assert_eq!(output("no-such-program-of-snakepit", &[]).await, None);
-        assert_eq!(output("false", &[]).await, None);
-        assert_eq!(output("echo", &["a"]).await.as_deref(), Some("a\n"));
+        assert_eq!(command_output("sleep", &["60"]).await, None);
+        assert_eq!(
+            command_output("no-such-program-of-snakepit", &[]).await,
+            None
+        );
+        assert_eq!(command_output("false", &[]).await, None);
+        assert_eq!(command_output("echo", &["a"]).await.as_deref(), Some("a\n"));
     }
 }

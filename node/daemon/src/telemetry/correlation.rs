@@ -34,7 +34,7 @@ impl CorrelationId {
 }
 
 /// The correlation id in a request's headers, or an empty string.
-pub(crate) fn of_headers(headers: &HeaderMap) -> Result<String, Failure> {
+pub(crate) fn from_headers(headers: &HeaderMap) -> Result<String, Failure> {
     let id = headers::text(headers, headers::CORRELATION_ID)?.unwrap_or_default();
     check_length(headers::CORRELATION_ID, &id, CORRELATION_ID_BYTES_MAX)?;
     Ok(id.into_owned())
@@ -42,20 +42,20 @@ pub(crate) fn of_headers(headers: &HeaderMap) -> Result<String, Failure> {
 
 /// Resolves a tool call's correlation id: from its metadata, else from its request, else a new one. Stores the result
 /// in both the request and the metadata.
-pub(crate) fn of_call(
+pub(crate) fn resolve_for_call(
     call: &mut ExecuteToolRequest,
-    shared: &CorrelationId,
+    request_correlation_id: &CorrelationId,
 ) -> Result<String, Failure> {
     let metadata = &mut call.metadata;
     if let Some(id) = metadata.get(METADATA_KEY).filter(|id| !id.is_empty()) {
         check_length("metadata correlation_id", id, CORRELATION_ID_BYTES_MAX)?;
-        shared.set(id);
+        request_correlation_id.set(id);
         return Ok(id.clone());
     }
-    let mut id = shared.get();
+    let mut id = request_correlation_id.get();
     if id.is_empty() {
         id = uuid::Uuid::now_v7().to_string();
-        shared.set(&id);
+        request_correlation_id.set(&id);
     }
     metadata.insert(METADATA_KEY.to_owned(), id.clone());
     Ok(id)
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     fn call_with_ids(
-        metadata_id: Option<&str>,
+        id_from_metadata: Option<&str>,
         header_id: Option<&str>,
     ) -> Result<(String, ExecuteToolRequest), Failure> {
         let mut metadata = MetadataMap::new();
@@ -76,19 +76,20 @@ mod tests {
             headers::insert_text(&mut metadata, headers::CORRELATION_ID, id);
         }
         let mut request = ExecuteToolRequest::default();
-        if let Some(id) = metadata_id {
+        if let Some(id) = id_from_metadata {
             let key = METADATA_KEY.to_owned();
             request.metadata.insert(key, id.to_owned());
         }
-        let shared = CorrelationId::new(of_headers(metadata.as_ref())?);
-        let id = of_call(&mut request, &shared)?;
-        assert_eq!(shared.get(), id);
+        let request_correlation_id = CorrelationId::new(from_headers(metadata.as_ref())?);
+        let id = resolve_for_call(&mut request, &request_correlation_id)?;
+        assert_eq!(request_correlation_id.get(), id);
         Ok((id, request))
     }
 
     #[test]
     fn metadata_takes_precedence_over_header() {
-        let id = |metadata_id, header_id| call_with_ids(metadata_id, header_id).unwrap().0;
+        let id =
+            |id_from_metadata, header_id| call_with_ids(id_from_metadata, header_id).unwrap().0;
         assert_eq!(id(Some("metadata"), Some("header")), "metadata");
         assert_eq!(id(None, Some("header")), "header");
         assert_eq!(id(Some(""), Some("header")), "header");

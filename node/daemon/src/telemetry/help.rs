@@ -11,7 +11,7 @@ pub(super) fn describe() {
         let [_, name, kind, _, meaning, ..] = cells[..] else {
             continue;
         };
-        let (name, help) = (name.trim_matches('`'), plain(meaning));
+        let (name, help) = (name.trim_matches('`'), strip_markdown(meaning));
         match kind {
             "counter" => describe_counter!(name, help),
             "histogram" => describe_histogram!(name, help),
@@ -21,7 +21,7 @@ pub(super) fn describe() {
 }
 
 /// Strips code marks and link targets from Markdown.
-fn plain(markdown: &str) -> String {
+fn strip_markdown(markdown: &str) -> String {
     let mut parts = markdown.split("](");
     let first = parts.next().unwrap_or_default();
     let others = parts.map(|part| part.split_once(')').map_or(part, |(_, rest)| rest));

@@ -47,13 +47,18 @@ where
         .with_ansi(colours);
     Ok(match settings.format {
         LogFormat::Text => {
-            let format = Format::default().with_timer(NodeClock { node_id });
-            Box::new(builder.fmt_fields(OneLine).event_format(format).finish())
+            let format = Format::default().with_timer(TimeAndNodeId { node_id });
+            Box::new(
+                builder
+                    .fmt_fields(EscapedFields)
+                    .event_format(format)
+                    .finish(),
+            )
         }
         LogFormat::Json => Box::new(
             builder
                 .fmt_fields(JsonFields::new())
-                .event_format(NodeJson {
+                .event_format(JsonWithNodeId {
                     node_id,
                     inner: Format::default().json().flatten_event(true),
                 })
@@ -90,9 +95,9 @@ impl io::Write for StandardError {
 }
 
 /// Escapes the message and fields of text records, so that their contents can't forge another record.
-struct OneLine;
+struct EscapedFields;
 
-impl<'writer> FormatFields<'writer> for OneLine {
+impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(
         &self,
         mut writer: Writer<'writer>,
@@ -105,11 +110,11 @@ impl<'writer> FormatFields<'writer> for OneLine {
 }
 
 /// Starts each text record with the time and the node's id.
-struct NodeClock {
+struct TimeAndNodeId {
     node_id: u64,
 }
 
-impl FormatTime for NodeClock {
+impl FormatTime for TimeAndNodeId {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         SystemTime.format_time(w)?;
         write!(w, " node={}", self.node_id)
@@ -117,12 +122,12 @@ impl FormatTime for NodeClock {
 }
 
 /// Writes JSON records with the node's id as their first field.
-struct NodeJson {
+struct JsonWithNodeId {
     node_id: u64,
     inner: Format<Json, SystemTime>,
 }
 
-impl<S, N> FormatEvent<S, N> for NodeJson
+impl<S, N> FormatEvent<S, N> for JsonWithNodeId
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,

@@ -51,7 +51,7 @@ pub struct TraceContext {
 impl TraceContext {
     /// Extracts the context from a request's headers. It is empty if `traceparent` is missing or invalid. An invalid
     /// `tracestate` is ignored.
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         let header = |name| {
             let values = headers.get_all(name).iter();
             let values: Vec<_> = values.filter_map(|value| value.to_str().ok()).collect();
@@ -226,7 +226,10 @@ impl Traces {
             KeyValue::new(keys::METHOD, call),
         ];
         let (_, short_name) = service.rsplit_once('.').unwrap_or(("", service));
-        let (name, parent) = (format!("{short_name}/{call}"), TraceContext::of(headers));
+        let (name, parent) = (
+            format!("{short_name}/{call}"),
+            TraceContext::from_headers(headers),
+        );
         self.span(name, SpanKind::Server, &parent, attributes)
     }
 

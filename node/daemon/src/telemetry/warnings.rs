@@ -9,21 +9,21 @@ use metrics::counter;
 use crate::locks::Locked as _;
 
 /// Counts values that a tool overwrote after reading only an older version.
-const LOST_UPDATES: &str = "snakepit_lost_updates_total";
+const LOST_UPDATES_METRIC: &str = "snakepit_lost_updates_total";
 /// The minimum time between two lost-update warnings for the same tool.
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 /// The most tools to warn about per interval. Callers can choose some tool names, so this must be bounded.
 const TOOLS_MAX: usize = 100;
 
 /// When each tool's last warning was logged.
-type Logged = BTreeMap<String, Instant>;
+type WarningTimes = BTreeMap<String, Instant>;
 
-static LOGGED: Mutex<Logged> = Mutex::new(Logged::new());
+static LAST_WARNINGS: Mutex<WarningTimes> = Mutex::new(WarningTimes::new());
 
 /// Counts a lost update, and logs a warning unless the tool has had one recently.
-pub(crate) fn lost_update(tool: &str, variable: &str) {
-    counter!(LOST_UPDATES).increment(1);
-    let mut logged = LOGGED.locked();
+pub(crate) fn report_lost_update(tool: &str, variable: &str) {
+    counter!(LOST_UPDATES_METRIC).increment(1);
+    let mut logged = LAST_WARNINGS.locked();
     if is_due(&mut logged, tool, Instant::now()) {
         tracing::warn!(
             tool,
@@ -33,7 +33,7 @@ pub(crate) fn lost_update(tool: &str, variable: &str) {
     }
 }
 
-fn is_due(logged: &mut Logged, tool: &str, now: Instant) -> bool {
+fn is_due(logged: &mut WarningTimes, tool: &str, now: Instant) -> bool {
     logged.retain(|_, last| now.duration_since(*last) < LOG_INTERVAL);
     if logged.contains_key(tool) || logged.len() == TOOLS_MAX {
         return false;
@@ -48,7 +48,7 @@ const SHARED_OPTION_TOOLS_MAX: usize = 1_000;
 static SHARED_OPTION_TOOLS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Warns, once per tool, that a keyword is both an option of the call and an argument of the tool.
-pub(crate) fn shared_option(tool: &str, option: &str) {
+pub(crate) fn warn_shared_option(tool: &str, option: &str) {
     let mut reported = SHARED_OPTION_TOOLS.locked();
     if reported.len() < SHARED_OPTION_TOOLS_MAX && reported.insert(tool.to_owned()) {
         tracing::warn!(
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn warnings_are_rate_limited_per_tool() {
-        let (mut logged, now) = (Logged::new(), Instant::now());
+        let (mut logged, now) = (WarningTimes::new(), Instant::now());
         assert!(is_due(&mut logged, "a", now));
         assert!(!is_due(&mut logged, "a", now + LOG_INTERVAL / 2));
         assert!(is_due(&mut logged, "b", now + LOG_INTERVAL / 2));

@@ -57,8 +57,8 @@ impl Catalog {
     /// Whether every eligible pool marks the tool as idempotent. `None` if no pool currently has the tool.
     pub(crate) fn is_marked_idempotent(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_marked = |provider: Provider<'_>| provider.mark("idempotent") == Some("true");
-        let marks = self.read_providers(tool, pool, is_marked);
-        marks.reduce(|one, other| one && other)
+        let flags = self.read_providers(tool, pool, is_marked);
+        flags.reduce(|one, other| one && other)
     }
 
     /// Whether variables can be prefetched for a call.
@@ -134,11 +134,11 @@ impl Catalog {
 
     /// Waits up to `limit` for all pools to report their tools. Returns the pools that are still starting.
     pub(crate) async fn wait_for_pools(&self, limit: Duration) -> Vec<String> {
-        let began_at = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let has_reports = self.peers.are_polled();
+            let has_reports = self.peers.have_all_been_polled();
             let starting = self.starting_pools("");
-            if (has_reports && starting.is_empty()) || began_at.elapsed() >= limit {
+            if (has_reports && starting.is_empty()) || started_at.elapsed() >= limit {
                 let mut names: Vec<_> = starting.into_iter().map(|pool| pool.name).collect();
                 names.sort_unstable();
                 names.dedup();
@@ -156,16 +156,17 @@ impl Catalog {
         pool: &str,
         deadline: Option<Instant>,
     ) -> Result<(), Failure> {
-        let began_at = Instant::now();
+        let started_at = Instant::now();
         let mut permit = None;
         while !self.has_tool(tool, pool) {
-            let has_reports = self.peers.are_polled() && !self.peers.recently_had_tool(tool, pool);
+            let has_reports =
+                self.peers.have_all_been_polled() && !self.peers.recently_had_tool(tool, pool);
             let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
             match self.starting_pools(pool).first() {
                 None if has_reports || !has_time => break,
                 None => {}
-                Some(starting) if !has_time || began_at.elapsed() >= starting.queue_timeout => {
-                    let waited = began_at.elapsed();
+                Some(starting) if !has_time || started_at.elapsed() >= starting.queue_timeout => {
+                    let waited = started_at.elapsed();
                     return Err(self.pools.start_error(starting, waited, !has_time).into());
                 }
                 Some(starting) if permit.is_none() => {
@@ -179,7 +180,7 @@ impl Catalog {
     }
 
     /// [`Self::wait_for_tool`] with the tool, the pool and the deadline of a call.
-    pub(crate) async fn wait_for_tool_of(&self, call: &ToolCall) -> Result<(), Failure> {
+    pub(crate) async fn wait_for_called_tool(&self, call: &ToolCall) -> Result<(), Failure> {
         self.wait_for_tool(call.tool(), &call.pool, call.deadline)
             .await
     }

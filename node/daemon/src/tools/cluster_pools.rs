@@ -28,7 +28,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The pools that this node must run. If a cluster definition can't be parsed, for example because a newer release
 /// wrote it, the pool with the same name in the settings is used, if there is one.
-fn merge(
+fn merge_pool_settings(
     own_pools: &[PoolSettings],
     rows: Vec<PoolRow>,
     labels: &BTreeMap<String, String>,
@@ -117,7 +117,7 @@ impl ClusterPools {
                 .is_empty()
                 .then_some(pool))
         };
-        let wanted = merge(&settings.pools, rows, labels);
+        let wanted = merge_pool_settings(&settings.pools, rows, labels);
         self.releases.apply(wanted, &releases, place);
         Ok(releases)
     }
@@ -179,11 +179,11 @@ impl ClusterPools {
         let row = row.await?;
         let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
         let deployed = current.and_then(|it| parse_pool(&pool.name, &it.definition_json).ok());
-        let origin = |it: &PoolSettings| {
+        let code_source = |it: &PoolSettings| {
             let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
             (code, it.interpreter(), it.cwd.clone(), it.command.clone())
         };
-        if deployed.is_some_and(|deployed| origin(&deployed) != origin(pool)) {
+        if deployed.is_some_and(|deployed| code_source(&deployed) != code_source(pool)) {
             return Err(Failure::Refused(format!(
                 "pool {} is deployed, so its release decides adapter, python, venv, cwd, command and env.PYTHONPATH; hint: change them in pyproject.toml, and deploy",
                 pool.name
@@ -292,9 +292,9 @@ mod tests {
         };
         let labels = BTreeMap::new();
         let rows = vec![row(r#"{"adapter": "b", "size": 3}"#)];
-        let pools = merge(&own_pools, rows, &labels);
+        let pools = merge_pool_settings(&own_pools, rows, &labels);
         assert_eq!((pools[0].adapter.as_str(), pools[0].size), ("b", 3));
-        let pools = merge(&own_pools, vec![row(r#"{"later": 1}"#)], &labels);
+        let pools = merge_pool_settings(&own_pools, vec![row(r#"{"later": 1}"#)], &labels);
         assert_eq!(pools[0].adapter, "a", "an invalid definition is ignored");
     }
 }

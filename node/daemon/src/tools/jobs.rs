@@ -19,68 +19,75 @@ use snakepit_proto::session::{Job, Submit};
 use super::placement::{WorkerDirectory as _, candidates};
 use super::{Catalog, rate_limit};
 use crate::failure::Failure;
-use crate::jobs::{JobExt as _, MarkedSubmit, Parameters, Serial, arguments};
+use crate::jobs::{JobExt as _, Parameters, ResolvedSubmit, Serial, arguments};
 
 /// How long a submit waits for starting pools. After that, it is accepted and the job waits instead.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A job that was claimed longer ago has started or was returned, so its node need not be asked.
+/// A job that was claimed longer ago has started or was requeued, so its node need not be asked.
 const CLAIM_AGE_MAX_MS: u64 = 2_000;
 
 impl Catalog {
-    /// Like [`Self::mark_unchecked`], but also validates the arguments. Submits that name a pool skip this check, so
-    /// that a caller can be deployed before the tool it uses.
-    pub(crate) async fn mark_submits(
+    /// Like [`Self::resolve_serial_flags_unvalidated`], but validates the arguments. Submits that name a pool skip this
+    /// check, so that a caller can be deployed before the tool it uses.
+    pub(crate) async fn resolve_serial_flags(
         &self,
         submits: Vec<Submit>,
         has_session: bool,
-    ) -> Result<Vec<MarkedSubmit>, Failure> {
-        let marked = self.mark_unchecked(submits, has_session).await?;
+    ) -> Result<Vec<ResolvedSubmit>, Failure> {
+        let resolved = self
+            .resolve_serial_flags_unvalidated(submits, has_session)
+            .await?;
         let mut known = BTreeMap::new();
-        let submits = marked.iter().map(|marked| &marked.submit);
+        let submits = resolved.iter().map(|resolved| &resolved.submit);
         for submit in submits.filter(|submit| submit.pool.is_empty()) {
             let versions = known.entry(&submit.tool);
-            let versions = versions.or_insert_with(|| self.parameters_of(&submit.tool));
+            let versions = versions.or_insert_with(|| self.deployed_parameters(&submit.tool));
             arguments::check(submit, has_session, versions)?;
         }
-        Ok(marked)
+        Ok(resolved)
     }
 
     /// The parameters of each deployed version of a tool. Empty if any version accepts arbitrary arguments.
-    fn parameters_of(&self, tool: &str) -> Vec<Parameters> {
+    fn deployed_parameters(&self, tool: &str) -> Vec<Parameters> {
         let mut specs: Vec<_> = self.specs(tool, "").collect();
         specs.dedup();
-        let versions = specs.iter().map(|spec| Parameters::of(spec.as_ref()?));
+        let versions = specs
+            .iter()
+            .map(|spec| Parameters::from_spec(spec.as_ref()?));
         versions.collect::<Option<_>>().unwrap_or_default()
     }
 
     /// Determines for each submit whether it is serial. Fails if its tool is unknown and no pool could still provide
     /// it, or if its pool can't run jobs.
-    pub(crate) async fn mark_unchecked(
+    pub(crate) async fn resolve_serial_flags_unvalidated(
         &self,
         submits: Vec<Submit>,
         has_session: bool,
-    ) -> Result<Vec<MarkedSubmit>, Failure> {
+    ) -> Result<Vec<ResolvedSubmit>, Failure> {
         let deadline = Instant::now() + START_WAIT_MAX;
         let mut known = BTreeMap::new();
-        let mut marked = Vec::with_capacity(submits.len());
+        let mut resolved = Vec::with_capacity(submits.len());
         for submit in submits {
             let key = (submit.tool.clone(), submit.pool.clone());
             let serial = match known.get(&key) {
                 Some(serial) => *serial,
-                None => self.serial_of(&submit.tool, &submit.pool, deadline).await?,
+                None => {
+                    self.resolve_serial(&submit.tool, &submit.pool, deadline)
+                        .await?
+                }
             };
             known.insert(key, serial);
-            marked.push(MarkedSubmit {
+            resolved.push(ResolvedSubmit {
                 submit,
                 serial: if has_session { serial } else { Serial::No },
             });
         }
-        Ok(marked)
+        Ok(resolved)
     }
 
     /// Whether the jobs of a tool must run one at a time per session.
-    async fn serial_of(
+    async fn resolve_serial(
         &self,
         tool: &str,
         pool: &str,
@@ -144,8 +151,8 @@ impl Catalog {
     /// Whether any eligible pool marks the tool as serial. `None` if no pool currently has the tool.
     pub(crate) fn is_marked_serial(&self, tool: &str, pool: &str) -> Option<bool> {
         let is_serial = |provider: Provider<'_>| provider.durable().is_some_and(|it| it.serial);
-        let marks = self.read_providers(tool, pool, is_serial);
-        marks.reduce(|one, other| one || other)
+        let flags = self.read_providers(tool, pool, is_serial);
+        flags.reduce(|one, other| one || other)
     }
 
     /// The rate limit of a tool, if any eligible pool declares one.
@@ -154,7 +161,7 @@ impl Catalog {
     }
 
     /// Explains the wait if a tool's rate limit is holding back its ready jobs.
-    fn why_rate_limited(&self, tool: &str, pool: &str) -> Option<String> {
+    fn explain_rate_limit(&self, tool: &str, pool: &str) -> Option<String> {
         let rate = self.rate(tool, pool)?;
         if self.replica.machine_version() < PACING_SINCE {
             return Some(format!(
@@ -162,8 +169,8 @@ impl Catalog {
             ));
         }
         let pace = self.replica.state.rows().tool_pace(tool).ok()?;
-        let binds = rate.binds(pace, self.replica.group.now_ms());
-        binds.then(|| format!("{WAITS_FOR_RATE} of {tool}, which is {rate}"))
+        let is_limiting = rate.binds(pace, self.replica.group.now_ms());
+        is_limiting.then(|| format!("{WAITS_FOR_RATE} of {tool}, which is {rate}"))
     }
 
     /// Whether a tool is now known not to be serial. A wildcard adapter doesn't settle this while another pool could
@@ -254,8 +261,8 @@ impl Catalog {
             Ok((rows.tool_jobs(&name)?.running, rows.pauses()?))
         });
         let (running, pauses) = read.await?;
-        if let Some(reason) = self.why_no_pool(pool).await? {
-            return Ok(with_pauses(&pauses, reason));
+        if let Some(reason) = self.explain_missing_pool(pool).await? {
+            return Ok(with_pause_notice(&pauses, reason));
         }
         let durable = self.tool_spec(tool, pool).and_then(|spec| spec.durable);
         let running_max = durable.map_or(0, |durable| u64::from(durable.running_max));
@@ -264,11 +271,14 @@ impl Catalog {
                 "waits for a running job of {tool}, whose running_max is {running_max}"
             ));
         }
-        Ok(with_pauses(&pauses, self.why_not_started(tool, pool)))
+        Ok(with_pause_notice(
+            &pauses,
+            self.explain_not_started(tool, pool),
+        ))
     }
 
     /// Explains the wait of a job whose pool doesn't exist. `None` if it does, or if the job names no pool.
-    async fn why_no_pool(&self, pool: &str) -> Result<Option<String>, Failure> {
+    async fn explain_missing_pool(&self, pool: &str) -> Result<Option<String>, Failure> {
         if pool.is_empty() || self.has_pool(pool).await? {
             return Ok(None);
         }
@@ -279,7 +289,7 @@ impl Catalog {
         names.extend(self.peers.served_pools().into_iter().map(|(name, _)| name));
         let others = match names.is_empty() {
             true => String::new(),
-            false => format!(", only {}", arguments::listed(names)),
+            false => format!(", only {}", arguments::format_names(names)),
         };
         Ok(Some(format!(
             "there is no pool {pool}{others}; hint: add this pool, or cancel the job and submit it to another one"
@@ -287,7 +297,7 @@ impl Catalog {
     }
 
     /// Explains why no worker has picked up a ready job, as far as the state of the pools shows.
-    fn why_not_started(&self, tool: &str, pool: &str) -> String {
+    fn explain_not_started(&self, tool: &str, pool: &str) -> String {
         let mut loads = candidates(self, tool, pool);
         loads.retain(|load| load.slots > 0);
         if loads.is_empty() {
@@ -300,7 +310,7 @@ impl Catalog {
         if let Err(failure) = self.check_affinity(tool, pool) {
             return failure.to_string();
         }
-        if let Some(reason) = self.why_rate_limited(tool, pool) {
+        if let Some(reason) = self.explain_rate_limit(tool, pool) {
             return reason;
         }
         let first = &loads[0];
@@ -321,7 +331,7 @@ impl Catalog {
     }
 }
 
-fn with_pauses(pauses: &PausesRow, reason: String) -> String {
+fn with_pause_notice(pauses: &PausesRow, reason: String) -> String {
     let nodes: Vec<_> = pauses.nodes.iter().map(u64::to_string).collect();
     let paused = match &nodes[..] {
         [] => return reason,

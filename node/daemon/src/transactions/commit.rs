@@ -1,4 +1,4 @@
-//! Commits an atomic tool's changes, the jobs that it submitted and the end of its call, all in one command.
+//! Commits an atomic tool's changes, the jobs that it submitted and its call's completion record, all in one command.
 //!
 //! [`Transactions::build_commit`] builds this command for both calls and job attempts, and [`Transactions::commit`]
 //! proposes it for a call. Every run of a call uses the same request id, so at most one of them takes effect.
@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::Transactions;
 use crate::dispatch::journal::{
-    CallEnd, end_command, end_id, end_with_result, end_without_result, ended_by_other_attempt,
-    worker_label,
+    CompletionLog, already_completed_error, build_end_command, completion_with_result,
+    completion_without_result, end_request_id, worker_label,
 };
 use crate::failure::Failure;
 use crate::messages::outcome::LoggedOutcome;
@@ -59,7 +59,7 @@ impl Changes {
     ) -> Result<Self, Failure> {
         let submits = std::mem::take(&mut request.submits);
         let mut commit = match is_pipelined {
-            true => requests::chained_commit(request)?,
+            true => requests::pipelined_commit(request)?,
             false => requests::commit(request)?,
         };
         session_id.clone_into(&mut commit.session_id);
@@ -69,7 +69,7 @@ impl Changes {
 
 impl Transactions {
     /// Builds the commit of an atomic call or a job attempt, and the context to propose it in. The log attributes the
-    /// changes to the tool and its worker, acting for the caller. It only remains to add the end of the call or attempt.
+    /// changes to the tool and its worker, acting for the caller. The caller still has to add the completion record.
     ///
     /// `queued` is cancelled once the proposal is in the proposal queue.
     pub(crate) async fn build_commit(
@@ -94,8 +94,8 @@ impl Transactions {
         };
         if !submits.is_empty() {
             let (jobs, session_id) = (&self.jobs, &body.commit.session_id);
-            jobs.check_own_name(&context, session_id, &submits, true)?;
-            let marked = Box::pin(self.catalog.mark_submits(submits, true)).await?;
+            jobs.reject_self_submit(&context, session_id, &submits, true)?;
+            let marked = Box::pin(self.catalog.resolve_serial_flags(submits, true)).await?;
             body.submit = Box::pin(jobs.new_jobs(&context, session_id, marked)).await?;
         }
         Ok((context, body))
@@ -120,59 +120,68 @@ impl Transactions {
         Ok(Box::pin(supports).await)
     }
 
-    /// Ends a call that was restarted under its idempotency key with a commit, even if it has no changes. The earlier
-    /// run may still commit, and this one may have seen its changes. Both use the same request id, so the first to
-    /// commit wins.
+    /// Commits the response of a call that was restarted under its idempotency key, even if it has no changes. The
+    /// earlier run may still commit, and this one may have seen its changes. Both use the same request id, so the first
+    /// to commit wins.
     pub(crate) async fn commit_response(
         self: &Arc<Self>,
         call: &ToolCall,
         response: ExecuteToolResponse,
-        end: &mut CallEnd,
+        completion: &mut CompletionLog,
     ) -> Result<ExecuteToolResponse, Failure> {
-        if !call.atomic || matches!(end, CallEnd::Written) {
+        if !call.atomic || matches!(completion, CompletionLog::AlreadyLogged) {
             return Ok(response);
         }
         let changes = Changes::none(call.session_id());
-        match self.commit(call, changes, &response, end, None).await {
+        match self
+            .commit(call, changes, &response, completion, None)
+            .await
+        {
             Ok(CommitOutcome::Superseded(earlier)) => Ok(*earlier),
             // If the session is gone, no other run can commit either.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(response),
-            Err(failure) => Err(self.journal.not_logged(call, failure)),
+            Err(failure) => Err(self.journal.not_logged_error(call, failure)),
         }
     }
 
-    /// Commits a call's changes together with its end. The write continues if the caller disconnects.
+    /// Commits a call's changes together with its completion record. The write continues if the caller disconnects.
     pub(super) async fn commit(
         self: &Arc<Self>,
         call: &ToolCall,
         changes: Changes,
         response: &ExecuteToolResponse,
-        end: &mut CallEnd,
+        completion: &mut CompletionLog,
         queued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
         let (this, call, response) = (self.clone(), call.clone(), response.clone());
-        let mut own_end = std::mem::replace(end, CallEnd::Written);
+        let mut owned_completion = std::mem::replace(completion, CompletionLog::AlreadyLogged);
         let commit = async move {
-            let outcome = this.commit_with_end(&call, changes, response, &mut own_end, queued);
-            (outcome.await, own_end)
+            let outcome = this.commit_with_completion(
+                &call,
+                changes,
+                response,
+                &mut owned_completion,
+                queued,
+            );
+            (outcome.await, owned_completion)
         };
-        let (outcome, returned_end) = self.journal.spawn(commit).await?;
-        *end = returned_end;
+        let (outcome, returned_completion) = self.journal.spawn(commit).await?;
+        *completion = returned_completion;
         outcome
     }
 
-    async fn commit_with_end(
+    async fn commit_with_completion(
         &self,
         call: &ToolCall,
         changes: Changes,
         response: ExecuteToolResponse,
-        end: &mut CallEnd,
+        completion: &mut CompletionLog,
         queued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
         let attempt = changes.commit.attempt;
-        let request_id = match end {
-            CallEnd::Shared(request_id) => request_id.clone(),
-            _ => end_id(&call.call_id),
+        let request_id = match completion {
+            CompletionLog::Idempotent(request_id) => request_id.clone(),
+            _ => end_request_id(&call.call_id),
         };
         let built = self.build_commit(call, Some(&response), changes, request_id, queued);
         let (context, mut body) = match built.await {
@@ -184,59 +193,61 @@ impl Transactions {
             }
         };
         let (result, has_jobs) = (Ok(response), !body.submit.is_empty());
-        body.commit.call = match end {
-            CallEnd::Record(recorder) => recorder
+        body.commit.call = match completion {
+            CompletionLog::Record(recorder) => recorder
                 .to_record(&result)
                 .map(|record| CommittedCall::Record(record.into())),
-            CallEnd::Event | CallEnd::Shared(_) => {
-                let end = end_command(call, end_with_result(&result));
-                Some(CommittedCall::End(end.into()))
+            CompletionLog::Event | CompletionLog::Idempotent(_) => {
+                let completion = build_end_command(call, completion_with_result(&result));
+                Some(CommittedCall::End(completion.into()))
             }
-            CallEnd::Off | CallEnd::Written => None,
+            CompletionLog::Off | CompletionLog::AlreadyLogged => None,
         };
         let mut proposed = self.propose_commit(&context, body.clone()).await;
         if matches!(&proposed, Err(Failure::Rejected(it)) if it.kind == RejectionKind::Invalid)
-            && let Some(CommittedCall::End(end)) = &mut body.commit.call
-            && !std::mem::take(&mut end.result).is_empty()
+            && let Some(CommittedCall::End(completion)) = &mut body.commit.call
+            && !std::mem::take(&mut completion.result).is_empty()
         {
             // The result may be too large for the log. Its digest is enough.
             proposed = self.propose_commit(&context, body).await;
         }
         let (index, answer) = match proposed {
-            Err(Failure::Rejected(rejection)) => return outcome_of(rejection),
+            Err(Failure::Rejected(rejection)) => return outcome_from_rejection(rejection),
             // Some node in the cluster is too old to support jobs.
             Err(Failure::Propose(ProposeError::Unsupported(reason))) if has_jobs => {
                 return Ok(CommitOutcome::Rejected(Rejection::refused(reason)));
             }
             other => other?,
         };
-        let end = std::mem::replace(end, CallEnd::Written);
+        let completion = std::mem::replace(completion, CompletionLog::AlreadyLogged);
         let Answer::Committed {
             call: ended,
             attempt: committed_attempt,
             ..
         } = answer
         else {
-            return Err(ended_by_other_attempt(call));
+            return Err(already_completed_error(call));
         };
-        match (end, ended) {
-            (CallEnd::Shared(_), Some(ended)) => {
+        match (completion, ended) {
+            (CompletionLog::Idempotent(_), Some(ended)) => {
                 // Another call with the same key may have committed first.
                 self.replica.wait_until_applied(&context, index).await?;
-                if self.journal.committed_call(call, &ended).await? != call.call_id {
+                if self.journal.committed_call_id(call, &ended).await? != call.call_id {
                     let superseded = EndCall {
                         outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
                         error_type: "Superseded".into(),
-                        ..end_without_result(&result)
+                        ..completion_without_result(&result)
                     };
-                    let (journal, request_id) = (&self.journal, end_id(&call.call_id));
-                    let _ = journal.log_end_or_warn(call, &request_id, superseded).await;
+                    let (journal, request_id) = (&self.journal, end_request_id(&call.call_id));
+                    let _ = journal
+                        .log_completion_or_warn(call, &request_id, superseded)
+                        .await;
                     let response = journal.committed_response(call, ended).await?;
                     return Ok(CommitOutcome::Superseded(response.into()));
                 }
             }
-            _ if committed_attempt != attempt => return Err(ended_by_other_attempt(call)),
-            (CallEnd::Record(recorder), _) => recorder.discard(),
+            _ if committed_attempt != attempt => return Err(already_completed_error(call)),
+            (CompletionLog::Record(recorder), _) => recorder.discard(),
             _ => {}
         }
         Ok(CommitOutcome::Committed(index))
@@ -270,7 +281,7 @@ pub(crate) fn permanent_rejection(failure: &Failure) -> Option<Rejection> {
     Some(Rejection::new(kind, failure.to_string()))
 }
 
-fn outcome_of(rejection: Rejection) -> Result<CommitOutcome, Failure> {
+fn outcome_from_rejection(rejection: Rejection) -> Result<CommitOutcome, Failure> {
     match rejection.kind {
         RejectionKind::Conflict | RejectionKind::Outdated => Ok(CommitOutcome::Conflict(rejection)),
         // The session is gone, the job attempt that made the call is over, or the outcome is unknown.
@@ -322,7 +333,7 @@ mod tests {
 
     #[test]
     fn only_conflicts_run_again() {
-        let outcome = |kind| outcome_of(Rejection::new(kind, ""));
+        let outcome = |kind| outcome_from_rejection(Rejection::new(kind, ""));
         assert!(matches!(
             outcome(RejectionKind::Conflict),
             Ok(CommitOutcome::Conflict(_))

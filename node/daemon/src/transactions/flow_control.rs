@@ -7,13 +7,13 @@ use snakepit_machine::{Commit, VariableChange};
 
 /// The largest and the initial window: the number of calls in one pipeline.
 const WINDOW_MAX: usize = 32;
-const WINDOW_FIRST: usize = 8;
+const INITIAL_WINDOW: usize = 8;
 /// Conflicts with outside writers never shrink the window below this.
 const WINDOW_FLOOR: usize = 4;
 /// After the shortest pipeline fails, this many calls run one at a time.
-const SINGLE_CALLS: u32 = 8;
+const UNPIPELINED_CALLS: u32 = 8;
 /// A queue closes when it runs out of credit. Each call that wouldn't have conflicted without the queue costs one.
-const CREDIT_FIRST: u32 = 16;
+const INITIAL_CREDIT: u32 = 16;
 const CREDIT_MAX: u32 = 64;
 /// The credit earned by each call that would have conflicted.
 const CREDIT_FOR_CONFLICT: u32 = 3;
@@ -48,7 +48,7 @@ impl RunReport {
 #[derive(Debug)]
 pub(super) struct FlowControl {
     window: usize,
-    single_calls: u32,
+    unpipelined_calls_left: u32,
     credit: u32,
     /// The variables that the previous batch wrote.
     written: BTreeSet<String>,
@@ -57,9 +57,9 @@ pub(super) struct FlowControl {
 impl Default for FlowControl {
     fn default() -> Self {
         Self {
-            window: WINDOW_FIRST,
-            single_calls: 0,
-            credit: CREDIT_FIRST,
+            window: INITIAL_WINDOW,
+            unpipelined_calls_left: 0,
+            credit: INITIAL_CREDIT,
             written: BTreeSet::new(),
         }
     }
@@ -78,7 +78,7 @@ impl FlowControl {
 
     /// Adjusts the window and the credit after a batch. `was_contended` means that other calls of the session were
     /// waiting meanwhile, on any node.
-    pub(super) fn learn(&mut self, reports: Vec<RunReport>, was_contended: bool) {
+    pub(super) fn record_batch(&mut self, reports: Vec<RunReport>, was_contended: bool) {
         let has_failed = |report: &&RunReport| report.has_failed;
         let failed = reports.iter().filter(has_failed).count();
         let passed = reports.len() - failed;
@@ -88,9 +88,13 @@ impl FlowControl {
             self.window = (self.window / 2).max(WINDOW_FLOOR.min(self.window));
         } else if failed > 0 {
             self.window = passed.max(self.window / 2).max(1);
-            self.single_calls = if self.window == 1 { SINGLE_CALLS } else { 0 };
-        } else if self.single_calls > 0 {
-            self.single_calls -= 1;
+            self.unpipelined_calls_left = if self.window == 1 {
+                UNPIPELINED_CALLS
+            } else {
+                0
+            };
+        } else if self.unpipelined_calls_left > 0 {
+            self.unpipelined_calls_left -= 1;
         } else if passed == self.window {
             self.window = WINDOW_MAX.min(2 * self.window);
         }
@@ -127,7 +131,7 @@ mod tests {
             is_speculative: number > 0,
             ..update("x")
         };
-        flow.learn((0..flow.window()).map(report).collect(), true);
+        flow.record_batch((0..flow.window()).map(report).collect(), true);
         flow.window()
     }
 
@@ -156,10 +160,10 @@ mod tests {
     #[test]
     fn a_queue_closes_if_its_calls_are_independent_or_uncontended() {
         let (mut independent, mut alone) = (FlowControl::default(), FlowControl::default());
-        for number in 0..CREDIT_FIRST {
+        for number in 0..INITIAL_CREDIT {
             assert!(independent.is_useful() && alone.is_useful());
-            independent.learn(vec![update(&number.to_string())], true);
-            alone.learn(vec![update("x")], false);
+            independent.record_batch(vec![update(&number.to_string())], true);
+            alone.record_batch(vec![update("x")], false);
         }
         assert!(!independent.is_useful() && !alone.is_useful());
     }

@@ -47,15 +47,15 @@ impl Lease {
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct LeaseTable {
     sessions: HashMap<String, Lease>,
     /// When the table reaches this size, the entries of nodes that never released their lease are removed.
-    cleanup_at: usize,
+    cleanup_threshold: usize,
 }
 
 /// The lease of each contended session. Only the leader's table is used.
 #[derive(Debug, Default)]
-pub(crate) struct AdvisoryLeases(Mutex<Table>);
+pub(crate) struct AdvisoryLeases(Mutex<LeaseTable>);
 
 impl AdvisoryLeases {
     /// Releases a lease, if `node` holds it.
@@ -71,7 +71,7 @@ impl AdvisoryLeases {
 
     /// Waits until `node` holds the lease. Returns whether another node held it.
     async fn acquire(&self, session_id: &str, node: u64) -> bool {
-        let queue = self.queue_of(session_id);
+        let queue = self.semaphore_for(session_id);
         let is_shared = queue.available_permits() == 0;
         let mut permit = pin!(queue.acquire_owned());
         loop {
@@ -93,14 +93,14 @@ impl AdvisoryLeases {
         }
     }
 
-    fn queue_of(&self, session_id: &str) -> Arc<Semaphore> {
+    fn semaphore_for(&self, session_id: &str) -> Arc<Semaphore> {
         let mut table = self.0.locked();
-        if table.sessions.len() >= table.cleanup_at {
+        if table.sessions.len() >= table.cleanup_threshold {
             table.sessions.retain(|_, lease| {
                 lease.expire();
                 !lease.is_unused()
             });
-            table.cleanup_at = 2 * table.sessions.len() + 16;
+            table.cleanup_threshold = 2 * table.sessions.len() + 16;
         }
         let lease = table.sessions.entry(session_id.to_owned());
         let lease = lease.or_insert_with(|| Lease {
@@ -140,7 +140,7 @@ impl Transactions {
         let lease = async {
             match leader == self.replica.id() {
                 true => Some(self.grant_lease(request).await),
-                false => self.catalog.peers.turn(leader, request).await,
+                false => self.catalog.peers.request_lease(leader, request).await,
             }
         };
         timeout(WAIT_MAX, lease).await.ok()?

@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub(crate) use self::commit::{Changes, permanent_rejection, rejected_response};
 use self::leases::AdvisoryLeases;
 use self::queue::SessionQueues;
-pub(crate) use self::queue::{QueuePermit, is_quick_enough};
+pub(crate) use self::queue::{QueuePermit, is_fast_enough_to_queue};
 pub(crate) use self::run::{PREFETCH_CONFLICTS_MAX, backoff_after_conflict};
 use crate::dispatch::Dispatcher;
 use crate::dispatch::journal::CallJournal;

@@ -22,7 +22,7 @@ use crate::replica::is_sealed;
 use crate::tools::placement::{Target, candidates};
 
 /// Counts the calls that ran on the uncommitted changes of earlier calls.
-const SPECULATIVE_RUNS: &str = "snakepit_tool_links_total";
+const SPECULATIVE_RUNS_METRIC: &str = "snakepit_tool_links_total";
 /// If no call of a batch finishes for this long, the queue moves on.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(150);
 
@@ -64,6 +64,7 @@ impl OrderGuard {
 /// A call's position in a pipeline, and what it needs to run there.
 #[derive(Debug)]
 pub(super) struct PipelinedCall {
+    /// The pipeline's id, and the call's number within it.
     position: ChainLink,
     pool: String,
     snapshot: SharedSnapshot,
@@ -84,6 +85,7 @@ impl PipelinedCall {
     pub(super) fn target(&self) -> Target {
         Target {
             pool: self.pool.clone(),
+            // The balancer may still move the call to another node while it is queued.
             may_move: true,
             ..Target::default()
         }
@@ -159,11 +161,12 @@ impl Transactions {
         // The pool admits the call when it is polled for the first time.
         let admitted = async { drop(pipelined.admission) };
         match join(self.dispatcher.run_locally(call), admitted).await.0 {
+            // The pool bounced the call without running it.
             Err(Failure::Call(CallError::NoneFree { .. })) => Ok(None),
             Err(failure) => Err(failure),
             Ok(response) => {
                 if is_speculative {
-                    metrics::counter!(SPECULATIVE_RUNS).increment(1);
+                    metrics::counter!(SPECULATIVE_RUNS_METRIC).increment(1);
                 }
                 Ok(Some((response, pipelined.proposal)))
             }

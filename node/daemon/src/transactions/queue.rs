@@ -25,7 +25,7 @@ const QUEUES_MAX: usize = 1_024;
 /// A slower tool would hold up the others, so it isn't queued.
 const QUEUED_RUN_TIME_MAX: Duration = Duration::from_millis(50);
 /// How long an empty queue stays open, since callers often come straight back.
-const LINGER: Duration = Duration::from_millis(100);
+const IDLE_LINGER: Duration = Duration::from_millis(100);
 /// How long a node keeps starting batches before it lets other nodes have the lease.
 const LEASE_SLICE: Duration = Duration::from_millis(10);
 /// How long a call without a deadline waits. This is generous, because a call that leaves the queue causes conflicts
@@ -118,7 +118,7 @@ impl SessionQueues {
     }
 
     /// Dequeues the first call, and the following ones that can share its pipeline.
-    fn take(&self, session_id: &str, count_max: usize) -> Vec<Waiter> {
+    fn take_batch(&self, session_id: &str, count_max: usize) -> Vec<Waiter> {
         let mut queues = self.0.locked();
         let Some(queue) = queues.get_mut(session_id) else {
             return Vec::new();
@@ -231,7 +231,7 @@ impl QueueTask {
     /// Returns false if no call arrives in time.
     async fn wait_for_calls(&self) -> bool {
         while !self.has_work() {
-            if timeout(LINGER, self.arrived.notified()).await.is_err() {
+            if timeout(IDLE_LINGER, self.arrived.notified()).await.is_err() {
                 return false;
             }
         }
@@ -248,7 +248,7 @@ impl QueueTask {
         let may_pipeline =
             is_applied && pool.is_some_and(|pool| !transactions.is_faster_elsewhere(&pool));
         let count_max = if may_pipeline { self.flow.window() } else { 1 };
-        let waiters = transactions.queues.take(session_id, count_max);
+        let waiters = transactions.queues.take_batch(session_id, count_max);
         let count = waiters.len();
         let mut calls = Vec::new().into_iter();
         if let Some(pool) = waiters
@@ -281,7 +281,7 @@ impl QueueTask {
         let last_commit = reports.iter().map(|report| report.index).max();
         let has_failed = reports.iter().any(|report| report.has_failed);
         let was_contended = is_shared || count > 1 || transactions.queues.has_waiters(session_id);
-        self.flow.learn(reports, was_contended);
+        self.flow.record_batch(reports, was_contended);
         (!has_failed).then(|| last_commit.unwrap_or(0))
     }
 }
@@ -300,6 +300,6 @@ async fn recall_pipeline(
 }
 
 /// Whether the tool that produced a response is quick enough to be queued.
-pub(crate) fn is_quick_enough(response: &ExecuteToolResponse) -> bool {
+pub(crate) fn is_fast_enough_to_queue(response: &ExecuteToolResponse) -> bool {
     Duration::from_micros(response.execution_time_us) <= QUEUED_RUN_TIME_MAX
 }

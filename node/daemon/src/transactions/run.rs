@@ -18,8 +18,8 @@ use super::Transactions;
 use super::commit::{Changes, CommitOutcome, rejected_response};
 use super::flow_control::RunReport;
 use super::pipeline::{OrderGuard, PipelinedCall};
-use super::queue::{QueuePermit, is_quick_enough};
-use crate::dispatch::journal::CallEnd;
+use super::queue::{QueuePermit, is_fast_enough_to_queue};
+use crate::dispatch::journal::CompletionLog;
 use crate::failure::Failure;
 use crate::locks::Locked as _;
 
@@ -31,18 +31,18 @@ const RUNS_MIN: u32 = 16;
 /// A cap on those extra runs. Without a deadline, each run would get a fresh timeout.
 const SLOW_RUNNING_TIME_MAX: Duration = Duration::from_secs(300);
 /// The maximum backoff before the second run. It doubles with each run, up to [`BACKOFF_MAX`].
-const BACKOFF_FIRST: Duration = Duration::from_millis(4);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(4);
 const BACKOFF_MAX: Duration = Duration::from_millis(128);
 /// Counts the runs that were wasted because of a conflict.
-const CONFLICTS: &str = "snakepit_tool_conflicts_total";
+const CONFLICTS_METRIC: &str = "snakepit_tool_conflicts_total";
 /// After this many conflicts with writers outside the queue, a call backs off before it rejoins the queue.
-const EAGER_CONFLICTS_MAX: u32 = 3;
+const CONFLICTS_BEFORE_BACKOFF: u32 = 3;
 /// After this many conflicts with writers outside the queue, prefetching stops. The writer may be the tool itself,
 /// through a subprocess that it starts before its first read.
 pub(crate) const PREFETCH_CONFLICTS_MAX: u32 = 8;
 
 /// The state of one call across its runs.
-struct Runs<'a> {
+struct RunState<'a> {
     transactions: &'a Arc<Transactions>,
     call: &'a ToolCall,
     /// Whether variables are prefetched for the next run.
@@ -68,12 +68,12 @@ enum RunOutcome {
 }
 
 impl Transactions {
-    /// Runs a call on a suitable worker. If the tool is atomic, also commits its changes, and logs the end as `end`
-    /// says.
+    /// Runs a call on a suitable worker. If the tool is atomic, also commits its changes, and logs the call as
+    /// `completion` specifies.
     pub(crate) async fn run(
         self: &Arc<Self>,
         call: &ToolCall,
-        end: &mut CallEnd,
+        completion: &mut CompletionLog,
     ) -> Result<ExecuteToolResponse, Failure> {
         let mut first_run = None;
         if !self.catalog.uses_prefetch(call) {
@@ -90,7 +90,7 @@ impl Transactions {
             }
             first_run = Some(Box::new(response));
         }
-        self.run_until_committed(call, first_run, end).await
+        self.run_until_committed(call, first_run, completion).await
     }
 
     /// The conflict retry loop. A call without prefetching has already run once, and passes that response as
@@ -99,9 +99,9 @@ impl Transactions {
         self: &Arc<Self>,
         call: &ToolCall,
         first_run: Option<Box<ExecuteToolResponse>>,
-        end: &mut CallEnd,
+        completion: &mut CompletionLog,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let mut runs = Runs {
+        let mut runs = RunState {
             transactions: self,
             call,
             uses_prefetch: first_run.is_none(),
@@ -131,7 +131,7 @@ impl Transactions {
                 .is_some_and(PipelinedCall::is_speculative);
             runs.advance_read_index(permit.as_ref());
             let report = permit.as_mut().map(|permit| &mut permit.report);
-            let run = runs.run_once(pipelined, end, report).await?;
+            let run = runs.run_once(pipelined, completion, report).await?;
             let release = |has_failed| {
                 if let Some(mut permit) = permit {
                     permit.report.is_speculative = is_speculative;
@@ -151,7 +151,7 @@ impl Transactions {
                 RunOutcome::Conflict { conflict, is_slow } => (conflict, is_slow),
             };
             let Some(backoff) = backoff_after_conflict(call, runs.count, runs.running_time) else {
-                return Err(gave_up(call, runs.count, &conflict).into());
+                return Err(too_many_conflicts_error(call, runs.count, &conflict).into());
             };
             if let Some(reads) = &call.reads {
                 reads.clear();
@@ -159,7 +159,7 @@ impl Transactions {
             external_conflicts += u32::from(!is_speculative);
             runs.uses_prefetch &= external_conflicts < PREFETCH_CONFLICTS_MAX;
             let may_queue = may_queue && !is_slow;
-            if may_queue && (is_speculative || external_conflicts <= EAGER_CONFLICTS_MAX) {
+            if may_queue && (is_speculative || external_conflicts <= CONFLICTS_BEFORE_BACKOFF) {
                 // Rejoin before the batch ends, so that the call keeps its position.
                 ticket = self.enqueue(call, since);
             }
@@ -172,7 +172,7 @@ impl Transactions {
     }
 }
 
-impl Runs<'_> {
+impl RunState<'_> {
     /// Runs a barrier if no read index is known, for example because the request asked for weaker consistency.
     async fn ensure_read_index(&mut self) {
         if self.read_index == 0 {
@@ -197,7 +197,7 @@ impl Runs<'_> {
     async fn run_once(
         &mut self,
         pipelined: Option<PipelinedCall>,
-        end: &mut CallEnd,
+        completion: &mut CompletionLog,
         mut report: Option<&mut RunReport>,
     ) -> Result<RunOutcome, Failure> {
         let (transactions, call) = (self.transactions, self.call);
@@ -205,7 +205,7 @@ impl Runs<'_> {
             return Ok(RunOutcome::Skipped);
         };
         self.running_time += Duration::from_micros(response.execution_time_us);
-        let is_slow = !is_quick_enough(&response);
+        let is_slow = !is_fast_enough_to_queue(&response);
         if is_slow && report.is_some() {
             transactions.queues.stop_queueing(call);
         }
@@ -228,7 +228,7 @@ impl Runs<'_> {
             report.record_variables(&changes.commit);
         }
         let queued = order.as_ref().map(|order| order.done.clone());
-        let commit = Box::pin(transactions.commit(call, changes, &response, end, queued));
+        let commit = Box::pin(transactions.commit(call, changes, &response, completion, queued));
         Ok(match commit.await? {
             CommitOutcome::Committed(index) => {
                 if let Some(report) = report {
@@ -291,7 +291,7 @@ pub(crate) fn backoff_after_conflict(
     runs: u32,
     running_time: Duration,
 ) -> Option<Duration> {
-    metrics::counter!(CONFLICTS, "tool" => call.tool().to_owned()).increment(1);
+    metrics::counter!(CONFLICTS_METRIC, "tool" => call.tool().to_owned()).increment(1);
     let backoff = backoff(runs);
     can_run_again(call, runs, running_time, backoff).then_some(backoff)
 }
@@ -307,7 +307,7 @@ fn can_run_again(call: &ToolCall, runs: u32, running_time: Duration, backoff: Du
 }
 
 /// The error for a call that gives up.
-fn gave_up(call: &ToolCall, runs: u32, conflict: &Rejection) -> Rejection {
+fn too_many_conflicts_error(call: &ToolCall, runs: u32, conflict: &Rejection) -> Rejection {
     let message = format!(
         "{}; tool {} ran {runs} times, and each time another caller was faster; hint: use add, append or peek, or call transact in a tool with session: Session",
         without_hint(&conflict.message),
@@ -318,7 +318,7 @@ fn gave_up(call: &ToolCall, runs: u32, conflict: &Rejection) -> Rejection {
 
 /// Exponential backoff with full jitter.
 fn backoff(runs: u32) -> Duration {
-    let longest = BACKOFF_FIRST
+    let longest = INITIAL_BACKOFF
         .saturating_mul(1 << (runs - 1).min(10))
         .min(BACKOFF_MAX);
     longest.mul_f64(rand::random())
@@ -342,7 +342,7 @@ mod tests {
                 deadline: left_s.map(|left| std::time::Instant::now() + Duration::from_secs(left)),
                 ..ToolCall::default()
             };
-            can_run_again(&call, runs, Duration::from_secs(running_s), BACKOFF_FIRST)
+            can_run_again(&call, runs, Duration::from_secs(running_s), INITIAL_BACKOFF)
         };
         assert!(runs_again(1_000, 4, None) && !runs_again(1_000, 5, None));
         assert!(runs_again(15, 30, None) && !runs_again(16, 32, None));

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use crate::failure::{ErrorKind, after_lost_attempt, error_kind, maybe_done, unavailable};
+use crate::failure::{ErrorKind, error_kind, maybe_done, status_after_lost_attempt, unavailable};
 use crate::gate::{Revocation, WebCaller};
 use crate::locks::Locked as _;
 use crate::request::VerifiedUser;
@@ -51,9 +51,11 @@ pub(crate) struct WebClient {
 }
 
 impl WebClient {
-    pub(crate) fn new(node: Arc<Node>, sender: WebCaller, sent: &HeaderMap) -> Self {
+    pub(crate) fn new(node: Arc<Node>, sender: WebCaller, request_headers: &HeaderMap) -> Self {
         let is_known = |name: &str| FORWARDED_HEADERS.contains(&name.trim_end_matches("-bin"));
-        let known = sent.iter().filter(|(name, _)| is_known(name.as_str()));
+        let known = request_headers
+            .iter()
+            .filter(|(name, _)| is_known(name.as_str()));
         let known = known.map(|(name, value)| (name.clone(), value.clone()));
         Self {
             node,
@@ -95,7 +97,7 @@ impl WebClient {
     pub(crate) async fn admit(&mut self, method: Method) -> Result<Revocation, Status> {
         let admission = self.sender.admit(method.service, method.name).await?;
         self.user = admission.user;
-        Ok(admission.end)
+        Ok(admission.revocation)
     }
 
     pub(crate) fn user(&self) -> Option<&VerifiedUser> {
@@ -138,8 +140,8 @@ impl WebClient {
             return self.with_retries(method, call, handle, is_safe).await;
         }
         let session_id = &call.session_id.clone();
-        let (unsent, handle) = (&Mutex::new(Some(call)), &handle);
-        let lock = move || unsent.locked();
+        let (pending_call, handle) = (&Mutex::new(Some(call)), &handle);
+        let lock = move || pending_call.locked();
         let send = |scope: Scope, ()| async move {
             if !session_id.is_empty() {
                 scope.require_session(session_id).await?;
@@ -212,7 +214,9 @@ impl Retries<'_> {
         let is_uncertain = maybe_done(&status) == Some(true);
         if !is_transient || is_stopping || !is_safe || Instant::now() >= self.deadline {
             return Err(match self.maybe_done && !is_uncertain {
-                true => (self.job_error.take()).unwrap_or_else(|| after_lost_attempt(&status)),
+                true => {
+                    (self.job_error.take()).unwrap_or_else(|| status_after_lost_attempt(&status))
+                }
                 false => status,
             });
         }

@@ -22,7 +22,7 @@ use snakepit_json::checkers::Checkers;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-use crate::failure::plain_page;
+use crate::failure::to_plain_text;
 use crate::gate::{Users, WebGate, is_malformed_token};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
 use crate::locks::Locked as _;
@@ -119,7 +119,7 @@ fn console(
         let (mut head, body) = request.into_parts();
         let problem = match gate.check(&mut head).await {
             Ok(sender) if sender.is_trusted() => return next.run(Request::from_parts(head, body)).await,
-            Err(status) if status.code() == tonic::Code::PermissionDenied || is_malformed_token(&status) => plain_page(&status),
+            Err(status) if status.code() == tonic::Code::PermissionDenied || is_malformed_token(&status) => to_plain_text(&status),
             _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`\n".into(),
         };
         (StatusCode::FORBIDDEN, problem).into_response()

@@ -24,9 +24,10 @@ use self::revocation::TokenUser;
 use super::Router;
 use super::accept::new_call_id;
 use crate::dispatch::journal::{
-    CallEnd, call_lost, cancelled, end_id, end_of_lost_node, end_with_result, equivalent_digests,
+    CompletionLog, call_lost_error, cancelled_error, completion_for_lost_node,
+    completion_with_result, end_request_id, equivalent_digests,
 };
-use crate::failure::{Failure, after_lost_attempt, request_id_reused};
+use crate::failure::{Failure, request_id_reused, status_after_lost_attempt};
 use crate::messages::outcome::LoggedOutcome;
 use crate::request::{RequestContext, RequestPermit};
 
@@ -69,7 +70,7 @@ fn hash_key(key: &str) -> String {
 }
 
 /// The error for a key that was already used for a different call.
-pub(super) fn key_reused() -> Failure {
+pub(super) fn key_reused_error() -> Failure {
     Failure::key_reused(
         "the idempotency key was already used for a call with another tool or other arguments; hint: use a unique key \
          for each call",
@@ -79,11 +80,11 @@ pub(super) fn key_reused() -> Failure {
 /// Which call turned out to own the key.
 enum KeyOwner {
     /// This call, which has run.
-    This(Box<ExecuteToolResponse>),
+    ThisCall(Box<ExecuteToolResponse>),
     /// An earlier call. This call hasn't run.
-    Other(Box<ToolCall>, StartedCall),
+    EarlierCall(Box<ToolCall>, StartedCall),
     /// The next round. This call ran, but was declared lost before it finished.
-    Next(Box<ToolCall>),
+    NextRound(Box<ToolCall>),
 }
 
 /// The logged start of a call.
@@ -104,7 +105,7 @@ enum WaitOutcome {
 
 impl Router {
     /// Runs a call with an idempotency key, or returns the recorded response if it has run before.
-    pub(super) async fn run_once(
+    pub(super) async fn run_at_most_once(
         self: &Arc<Self>,
         mut call: ToolCall,
         journal: Journal,
@@ -115,17 +116,17 @@ impl Router {
         while round <= ROUNDS_MAX {
             let ids = RoundIds::new(&key, round);
             // Spawned so that it finishes even if the caller disconnects, since a retry will want its response.
-            let (user, permit) = (TokenUser::of(context), context.permit.clone());
+            let (user, permit) = (TokenUser::from_context(context), context.permit.clone());
             let this = self.clone();
             let run = this.claim_and_run(call, ids.clone(), journal == Journal::Full, user, permit);
             let owner = self.journal.spawn(run).await.flatten();
-            let other = match owner.map_err(|failure| self.round_failure(round, failure))? {
-                KeyOwner::This(response) => return Ok(*response),
-                KeyOwner::Other(this, other) => {
+            let other = match owner.map_err(|failure| self.adjust_round_failure(round, failure))? {
+                KeyOwner::ThisCall(response) => return Ok(*response),
+                KeyOwner::EarlierCall(this, other) => {
                     call = *this;
                     other
                 }
-                KeyOwner::Next(this) => {
+                KeyOwner::NextRound(this) => {
                     call = *this;
                     call.call_id = new_call_id(&call.call_id);
                     if let Some(reads) = &call.reads {
@@ -148,7 +149,7 @@ impl Router {
     }
 
     /// Adjusts the error of a later round: an earlier round may have taken effect, even if this one didn't.
-    fn round_failure(&self, round: u32, failure: Failure) -> Failure {
+    fn adjust_round_failure(&self, round: u32, failure: Failure) -> Failure {
         if round == 1 || failure.maybe_done() {
             return failure;
         }
@@ -156,24 +157,24 @@ impl Router {
         Failure::Remote(match status.code() {
             // Clients only wait for a free worker if the error says that the call had no effect.
             Code::ResourceExhausted => status,
-            _ => after_lost_attempt(&status),
+            _ => status_after_lost_attempt(&status),
         })
     }
 
     /// The prefix of the request ids for a call's key.
     async fn key_prefix(&self, call: &ToolCall) -> Result<String, Failure> {
         // In the first release, keys were shared between principals. Its data may still hold a call by this principal.
-        let shared = hash_key(&call.idempotency_key);
-        let first = RoundIds::new(&shared, 1);
+        let legacy_prefix = hash_key(&call.idempotency_key);
+        let first = RoundIds::new(&legacy_prefix, 1);
         if let Some(Answer::CallStarted { position, .. }) =
-            self.journal.local_answer(call, &first.start).await?
+            self.journal.find_answer_locally(call, &first.start).await?
             && self.journal.event_at(position).await?.principal.name == call.principal.name
         {
-            return Ok(shared);
+            return Ok(legacy_prefix);
         }
         // Scope the key to the principal, or one user could fetch another's response.
-        let own = format!("{}\n{}", call.principal.name, call.idempotency_key);
-        Ok(hash_key(&own))
+        let scoped_key = format!("{}\n{}", call.principal.name, call.idempotency_key);
+        Ok(hash_key(&scoped_key))
     }
 
     /// Whether a call has an idempotency key under which a direct call has already started.
@@ -182,12 +183,12 @@ impl Router {
             return Ok(false);
         }
         let ids = RoundIds::new(&Box::pin(self.key_prefix(call)).await?, 1);
-        let start = Box::pin(self.journal.latest_answer(call, &ids.start));
+        let start = Box::pin(self.journal.find_answer_linearizable(call, &ids.start));
         Ok(start.await?.is_some())
     }
 
-    /// Tries to claim the key and, if that succeeds, runs the call and logs its end. Holds the request's permit until
-    /// then.
+    /// Tries to claim the key and, if that succeeds, runs the call and logs its completion. Holds the request's permit
+    /// until then.
     async fn claim_and_run(
         self: Arc<Self>,
         mut call: ToolCall,
@@ -198,7 +199,10 @@ impl Router {
     ) -> Result<KeyOwner, Failure> {
         let journal = &self.journal;
         if !call.request.parameters_if_declared.is_empty()
-            && journal.latest_answer(&call, &ids.start).await?.is_none()
+            && journal
+                .find_answer_linearizable(&call, &ids.start)
+                .await?
+                .is_none()
         {
             Box::pin(self.add_declared_arguments(&mut call, true)).await?;
         }
@@ -224,7 +228,7 @@ impl Router {
                 node,
                 position,
             };
-            return Ok(KeyOwner::Other(Box::new(call), other));
+            return Ok(KeyOwner::EarlierCall(Box::new(call), other));
         }
         if !call.request.parameters_if_declared.is_empty() {
             // The key was released just now, so the optional arguments are still unresolved. The client's retry will
@@ -235,13 +239,13 @@ impl Router {
             ));
         }
         Ok(match self.run_and_hold_key(&call, &ids, &user).await? {
-            Some(response) => KeyOwner::This(Box::new(response)),
-            None => KeyOwner::Next(Box::new(call)),
+            Some(response) => KeyOwner::ThisCall(Box::new(response)),
+            None => KeyOwner::NextRound(Box::new(call)),
         })
     }
 
-    /// Runs the call that owns the key, and logs its end. Releases the key if the tool never ran. `None` if the round
-    /// was declared lost meanwhile.
+    /// Runs the call that owns the key, and logs its completion. Releases the key if the tool never ran. `None` if the
+    /// round was declared lost meanwhile.
     async fn run_and_hold_key(
         self: &Arc<Self>,
         call: &ToolCall,
@@ -249,45 +253,50 @@ impl Router {
         user: &TokenUser,
     ) -> Result<Option<ExecuteToolResponse>, Failure> {
         let started = Instant::now();
-        let mut call_end = CallEnd::Shared(ids.commit.clone());
+        let mut completion_log = CompletionLog::Idempotent(ids.commit.clone());
         let run = async {
-            let response = self.transactions.run(call, &mut call_end).await?;
+            let response = self.transactions.run(call, &mut completion_log).await?;
             if ids.round == 1 {
                 return Ok(response);
             }
             let commit = self
                 .transactions
-                .commit_response(call, response, &mut call_end);
+                .commit_response(call, response, &mut completion_log);
             Box::pin(commit).await
         };
         let result = tokio::select! {
             result = run => Some(result),
             () = self.until_revoked(user, call.session_id()) => None,
-            never = self.hold_key(call, ids) => match never {},
+            never = self.keep_renewing_key(call, ids) => match never {},
         };
         let result = match result {
-            Some(result) if matches!(call_end, CallEnd::Written) => return result.map(Some),
+            Some(result) if matches!(completion_log, CompletionLog::AlreadyLogged) => {
+                return result.map(Some);
+            }
             // The tool may only have failed because its writes were fenced. The job's next attempt must not get this
             // response.
             Some(Ok(response)) if !response.success && self.has_outlived_attempt(call).await => {
-                Err(call_lost(&call.call_id, LoggedOutcome::Lost.as_str()))
+                Err(call_lost_error(&call.call_id, LoggedOutcome::Lost.as_str()))
             }
             Some(result) => result,
-            None => Err(cancelled()),
+            None => Err(cancelled_error()),
         };
-        let end = end_with_result(&result);
+        let end = completion_with_result(&result);
         let did_not_run = result.as_ref().is_err_and(|failure| !failure.maybe_done());
         if did_not_run && self.release_key(call, ids).await {
             // Leave the round's request id free for the key's next owner.
-            let request_id = end_id(&call.call_id);
-            let _ = self.journal.log_end_or_warn(call, &request_id, end).await;
+            let request_id = end_request_id(&call.call_id);
+            let _ = self
+                .journal
+                .log_completion_or_warn(call, &request_id, end)
+                .await;
             return result.map(Some);
         }
         if started.elapsed() >= KEY_CHECK_INTERVAL {
-            // The start must not expire before the end does.
+            // The stored answer for the start must not expire before the one for the completion.
             self.renew_key(call, ids).await;
         }
-        let logged = self.journal.log_end(call, &ids.end, end).await?;
+        let logged = self.journal.log_completion(call, &ids.end, end).await?;
         let response = result?;
         let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if LoggedOutcome::from_name(outcome) == Some(LoggedOutcome::Lost));
         Ok((!counts_as_lost || !self.catalog.is_idempotent(call)).then_some(response))
@@ -304,7 +313,7 @@ impl Router {
     }
 
     /// Keeps renewing a running call's key, because the state machine forgets old request ids.
-    async fn hold_key(&self, call: &ToolCall, ids: &RoundIds) -> Infallible {
+    async fn keep_renewing_key(&self, call: &ToolCall, ids: &RoundIds) -> Infallible {
         loop {
             tokio::time::sleep(KEY_CHECK_INTERVAL).await;
             self.renew_key(call, ids).await;
@@ -318,7 +327,7 @@ impl Router {
             Ok(state.rows().has_recent_answer(&session_id, &request_id)?)
         });
         if !matches!(is_recent.await, Ok(true))
-            && let Err(failure) = self.propose_key(call, ids, false).await
+            && let Err(failure) = self.propose_key_update(call, ids, false).await
         {
             let call_id = &call.call_id;
             tracing::debug!(?failure, call_id, "cannot renew a call's idempotency key");
@@ -327,14 +336,15 @@ impl Router {
 
     /// Releases the key of a call that didn't run. Returns false if the cluster doesn't support that.
     async fn release_key(&self, call: &ToolCall, ids: &RoundIds) -> bool {
-        match self.propose_key(call, ids, true).await {
+        match self.propose_key_update(call, ids, true).await {
             Ok(_) => true,
-            // The key may have been released, so the end must not use the request id that its next owner needs.
+            // The key may have been released, so the completion record must not use the request id that its next owner
+            // needs.
             Err(failure) => failure.maybe_done(),
         }
     }
 
-    async fn propose_key(
+    async fn propose_key_update(
         &self,
         call: &ToolCall,
         ids: &RoundIds,
@@ -356,14 +366,14 @@ impl Router {
         let context = self.replica.internal_context(&call.principal)?;
         let (replica, mut digests) = (&self.replica, Vec::new());
         for digest in equivalent_digests(call) {
-            let logged = replica.logged_digest(&context, call.session_id(), digest);
+            let logged = replica.digest_as_logged(&context, call.session_id(), digest);
             digests.push(logged.await?);
         }
         // The answer came from the leader, so this node may not have applied the start yet.
         self.replica.barrier(&context).await?;
         match self.journal.event_at(position).await?.payload {
             Payload::CallStarted(start) if digests.contains(&start.arguments_digest) => Ok(()),
-            _ => Err(key_reused()),
+            _ => Err(key_reused_error()),
         }
     }
 
@@ -374,18 +384,21 @@ impl Router {
         ids: &RoundIds,
         StartedCall { call_id, node, .. }: StartedCall,
     ) -> Result<WaitOutcome, Failure> {
-        let mut other = self.probe(node, &call_id, call);
+        let mut other = self.new_probe(node, &call_id, call);
         loop {
-            // Probe first: if the call finishes between the two checks, its end will be in the log.
+            // Probe first: if the call finishes between the two checks, its completion will be in the log.
             let may_be_running = self.may_be_running(&mut other).await;
-            let end = self.journal.logged_end(call, &ids.end).await?;
+            let end = self.journal.logged_completion(call, &ids.end).await?;
             if end.is_some() && self.owns_key(call, ids, &call_id).await? == Some(false) {
-                // The end belongs to another call.
+                // The completion record belongs to another call.
                 return Ok(WaitOutcome::KeyIsFree);
             }
             if let Some(Answer::Committed {
                 call: Some(ended), ..
-            }) = self.journal.latest_answer(call, &ids.commit).await?
+            }) = self
+                .journal
+                .find_answer_linearizable(call, &ids.commit)
+                .await?
             {
                 let response = self.journal.committed_response(call, ended).await?;
                 return Ok(WaitOutcome::Ended(Box::new(response)));
@@ -398,7 +411,7 @@ impl Router {
                     }
                     Some(LoggedOutcome::Refused) => return Ok(WaitOutcome::Lost),
                     _ if self.may_run_again(call).await? => return Ok(WaitOutcome::Lost),
-                    _ => return Err(call_lost(&call_id, &outcome)),
+                    _ => return Err(call_lost_error(&call_id, &outcome)),
                 },
                 None if may_be_running => {}
                 None if self.owns_key(call, ids, &call_id).await? != Some(true) => {
@@ -410,12 +423,12 @@ impl Router {
                         reads: None,
                         ..call.clone()
                     };
-                    // The real end may still win this race. The next iteration finds out.
+                    // The call's real completion may still win this race. The next iteration finds out.
                     self.journal
-                        .log_end(&lost_call, &ids.end, end_of_lost_node())
+                        .log_completion(&lost_call, &ids.end, completion_for_lost_node())
                         .await?;
                 }
-                None => return Err(call_lost(&call_id, LoggedOutcome::Lost.as_str())),
+                None => return Err(call_lost_error(&call_id, LoggedOutcome::Lost.as_str())),
             }
             if !call.has_time_for(POLL_INTERVAL) {
                 return Err(CallError::DeadlineExceeded { maybe: true }.into());
@@ -427,7 +440,7 @@ impl Router {
     /// Whether a lost call may start again. Waits for its tool, which can be unknown for a while after a node is lost.
     pub(super) async fn may_run_again(&self, call: &ToolCall) -> Result<bool, Failure> {
         if !call.is_idempotent() {
-            self.catalog.wait_for_tool_of(call).await?;
+            self.catalog.wait_for_called_tool(call).await?;
         }
         Ok(self.catalog.is_idempotent(call))
     }
@@ -439,15 +452,21 @@ impl Router {
         ids: &RoundIds,
         call_id: &str,
     ) -> Result<Option<bool>, Failure> {
-        Ok(match self.journal.latest_answer(call, &ids.start).await? {
-            Some(Answer::CallStarted { call_id: owner, .. }) => Some(owner == call_id),
-            _ => None,
-        })
+        Ok(
+            match self
+                .journal
+                .find_answer_linearizable(call, &ids.start)
+                .await?
+            {
+                Some(Answer::CallStarted { call_id: owner, .. }) => Some(owner == call_id),
+                _ => None,
+            },
+        )
     }
 
     /// Creates a probe for the call `call_id` on `node`. If `call` is idempotent, an unreachable node gets no grace
     /// period, because running it again is safe.
-    pub(super) fn probe(&self, node: u64, call_id: &str, call: &ToolCall) -> CallProbe {
+    pub(super) fn new_probe(&self, node: u64, call_id: &str, call: &ToolCall) -> CallProbe {
         CallProbe {
             node,
             call_id: call_id.to_owned(),

@@ -21,11 +21,11 @@ pub(super) enum TokenUser {
     /// A tool made the call on behalf of this name, which may also be a Unix user without a token.
     ThroughTool(String),
     /// The caller sent no token.
-    Nobody,
+    Anonymous,
 }
 
 impl TokenUser {
-    pub(super) fn of(context: &RequestContext) -> Self {
+    pub(super) fn from_context(context: &RequestContext) -> Self {
         let principal = &context.origin.principal;
         match (&context.call, &context.user) {
             (Some(_), _) if principal.verified => {
@@ -35,7 +35,7 @@ impl TokenUser {
             (None, Some(user)) if user.name != VerifiedUser::NODE_KEY => {
                 Self::Direct(user.name.clone())
             }
-            _ => Self::Nobody,
+            _ => Self::Anonymous,
         }
     }
 }

@@ -17,7 +17,7 @@ use tonic::Status;
 use super::BUFFERED_CHUNKS_MAX;
 use super::replay::ReplayCheck;
 use crate::calls::Router;
-use crate::dispatch::journal::{OpenCall, StreamTimer, cancelled, end_of_failure};
+use crate::dispatch::journal::{OpenCall, StreamTimer, cancelled_error, completion_from_failure};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
@@ -27,13 +27,13 @@ use crate::tasks;
 const ENTRY_CHUNKS_MAX: usize = 256;
 
 /// The request id for a batch of chunks.
-pub(super) fn batch_id(call_id: &str, batch: u64) -> String {
+pub(super) fn batch_request_id(call_id: &str, batch: u64) -> String {
     format!("call:{call_id}:chunks:{batch}")
 }
 
 impl Router {
     /// Runs a stream, and logs its chunks. The chunks that `replay` expects to be repeated aren't sent to the client.
-    pub(super) async fn stream_with_log(
+    pub(super) async fn stream_with_full_journal(
         self: &Arc<Self>,
         call: ToolCall,
         replay: ReplayCheck,
@@ -44,7 +44,7 @@ impl Router {
         let chunks = match self.dispatcher.start_stream(&call).await {
             Ok(chunks) => chunks,
             Err(failure) => {
-                open.end(end_of_failure(&failure)).await?;
+                open.end(completion_from_failure(&failure)).await?;
                 return Err(failure);
             }
         };
@@ -60,17 +60,17 @@ impl Router {
                     // value.
                     result: (returned.as_ref())
                         .map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
-                    ..LoggedOutcome::Ok.into_end("")
+                    ..LoggedOutcome::Ok.into_completion("")
                 },
                 Err(failure) => EndCall {
                     // A client that resumes the stream gets this message.
                     result: failure.to_string().into_bytes(),
-                    ..end_of_failure(failure)
+                    ..completion_from_failure(failure)
                 },
             };
             end.chunks = count;
             if let Some(timer) = timer {
-                timer.add_to_end(&mut end);
+                timer.add_to_completion(&mut end);
             }
             let logged = open.end(end).await;
             // The client only sees the end of the stream once it is logged.
@@ -97,7 +97,7 @@ impl Router {
         loop {
             let results = tokio::select! {
                 results = chunks.next() => results,
-                () = client.closed() => return Err(cancelled()),
+                () = client.closed() => return Err(cancelled_error()),
             };
             let Some(results) = results else {
                 return replay.check().map(|()| returned);
@@ -132,16 +132,16 @@ impl Router {
                     first,
                     chunks: new_chunks.iter().map(ToolChunk::encode_to_vec).collect(),
                 });
-                let request_id = batch_id(&call.call_id, batch);
+                let request_id = batch_request_id(&call.call_id, batch);
                 let logged = self.replica.propose_for(&call.principal, &request_id, body);
                 logged
                     .await
-                    .map_err(|failure| self.journal.not_logged(call, failure))?;
+                    .map_err(|failure| self.journal.not_logged_error(call, failure))?;
                 batch += 1;
             }
             for chunk in new_chunks {
                 if replay.is_new(&chunk)? && client.send(Ok(chunk)).await.is_err() {
-                    return Err(cancelled());
+                    return Err(cancelled_error());
                 }
             }
             if let Some(status) = error {

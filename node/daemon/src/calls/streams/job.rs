@@ -25,12 +25,12 @@ use tonic::Status;
 use crate::calls::Router;
 use crate::calls::accept::IDEMPOTENCY_KEY;
 use crate::failure::{Failure, check_length};
-use crate::jobs::{FollowedJob, JobExt as _, response_of};
+use crate::jobs::{FollowedJob, JobExt as _, job_to_response};
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
 use crate::quota::QuotaPermit;
 use crate::request::RequestContext;
-use crate::runner::yielded;
+use crate::runner::yielded_items;
 use crate::tasks;
 
 /// How long to wait for the remaining items of a finished attempt before they count as lost.
@@ -40,7 +40,7 @@ type Batches = BoxStream<'static, ReadItemsResponse>;
 
 /// The task behind one stream. It only fetches the next batch when the client is ready for it, so a slow client uses no
 /// extra memory.
-struct Reader {
+struct JobStreamer {
     router: Arc<Router>,
     job: FollowedJob,
     arrays: Arrays,
@@ -64,7 +64,7 @@ impl Router {
         let mut job = FollowedJob::new(self.jobs.clone(), context, id);
         // Read once up front, so that a rejection is returned before the stream starts.
         let position = job.read().await?.position;
-        Ok(self.spawn_reader(job, Some(position), permit, arrays, offset, None))
+        Ok(self.spawn_streamer(job, Some(position), permit, arrays, offset, None))
     }
 
     /// Submits a call as a job, and streams it. The first update carries the job's id, before any error can occur.
@@ -87,10 +87,10 @@ impl Router {
         let (arrays, deadline) = (context.arrays, call.deadline.map(Instant::from_std));
         let job = FollowedJob::new(self.jobs.clone(), context, submitted.id);
         let job = job.submitted_at(submitted.index);
-        Ok(self.spawn_reader(job, None, permit, arrays, Offset::default(), deadline))
+        Ok(self.spawn_streamer(job, None, permit, arrays, Offset::default(), deadline))
     }
 
-    fn spawn_reader(
+    fn spawn_streamer(
         self: &Arc<Self>,
         job: FollowedJob,
         position: Option<u64>,
@@ -100,7 +100,7 @@ impl Router {
         deadline: Option<Instant>,
     ) -> ResponseStream<JobUpdate> {
         let (updates, mut receiver) = mpsc::channel(1);
-        let mut reader = Reader {
+        let mut streamer = JobStreamer {
             router: self.clone(),
             job,
             arrays,
@@ -110,10 +110,10 @@ impl Router {
         };
         let task = AbortOnDropHandle::new(tasks::spawn(async move {
             let _permit = permit;
-            if let Err(failure) = reader.run(position).await {
-                let status = reader.router.replica.status(failure);
-                let status = Failure::Remote(status).with_job_id(&reader.job.id());
-                let _ = reader.updates.send(Err(status.into_status())).await;
+            if let Err(failure) = streamer.run(position).await {
+                let status = streamer.router.replica.status(failure);
+                let status = Failure::Remote(status).with_job_id(&streamer.job.id());
+                let _ = streamer.updates.send(Err(status.into_status())).await;
             }
         }));
         Box::pin(stream::poll_fn(move |context| {
@@ -130,7 +130,7 @@ impl Router {
     }
 }
 
-impl Reader {
+impl JobStreamer {
     /// Follows the job until it ends. `position` is that of its submit event, if the job has already been read.
     async fn run(&mut self, mut position: Option<u64>) -> Result<(), Failure> {
         let job_id = self.job.id().to_string();
@@ -173,7 +173,7 @@ impl Reader {
                 return Ok(());
             }
             if self.deadline.is_some_and(|end| end <= Instant::now()) {
-                return response_of(job).map(drop);
+                return job_to_response(job).map(drop);
             }
             loop {
                 // A frozen node sends nothing, but the leader eventually abandons its attempt, which changes the job.
@@ -187,7 +187,7 @@ impl Reader {
 
     /// Switches to the job's latest attempt, and reads its items from the current offset.
     async fn open_attempt(&mut self, job: &Job) -> Batches {
-        let attempt = attempt_key(&job.call_id);
+        let attempt = attempt_hash(&job.call_id);
         if attempt != self.offset.attempt {
             self.switch_to(attempt, 0).await;
         }
@@ -253,11 +253,11 @@ impl Reader {
     /// Delivers the remaining items of a finished attempt. Its result includes the item count, so the attempt's node
     /// isn't contacted if the client already has them all.
     async fn drain_attempt(&mut self, job: &Job) -> Result<(), Failure> {
-        let attempt = attempt_key(&job.call_id);
-        if let Some((run, count)) = job.result.as_ref().and_then(yielded) {
+        let attempt = attempt_hash(&job.call_id);
+        if let Some((run, count)) = job.result.as_ref().and_then(yielded_items) {
             self.switch_to(attempt, run).await;
             if self.offset.next < count {
-                self.fetch_rest(job).await?;
+                self.fetch_remaining_items(job).await?;
                 self.skip_to(count).await;
             }
             return Ok(());
@@ -268,7 +268,7 @@ impl Reader {
         // A response has no count if the tool doesn't yield, or if the worker or node is from an older release.
         let outcome = job.last_outcome();
         let has_responded = matches!(outcome, Some(LoggedOutcome::Ok | LoggedOutcome::Raised));
-        let is_complete = !has_responded && self.fetch_rest(job).await?;
+        let is_complete = !has_responded && self.fetch_remaining_items(job).await?;
         if !is_complete && (self.offset.next > 0 || self.router.may_yield(job)) {
             self.send(|update| update.gap = true).await;
         }
@@ -276,7 +276,7 @@ impl Reader {
     }
 
     /// Delivers whatever the attempt's node still has. Returns whether that node tracked the attempt's items.
-    async fn fetch_rest(&mut self, job: &Job) -> Result<bool, Failure> {
+    async fn fetch_remaining_items(&mut self, job: &Job) -> Result<bool, Failure> {
         let mut batches = self.open_attempt(job).await;
         while let Ok(Some(batch)) = timeout(FETCH_TIMEOUT, batches.next()).await {
             let (more, is_tracked) = (batch.more, batch.is_tracked);
@@ -305,7 +305,7 @@ impl Reader {
 /// determines which attempt is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Offset {
-    /// See [`attempt_key`].
+    /// See [`attempt_hash`].
     attempt: u64,
     /// The run of the tool within its attempt.
     run: u32,
@@ -314,7 +314,7 @@ struct Offset {
 }
 
 /// A short hash of an attempt's id. It differs between retries, cron runs, and jobs that reuse a name.
-fn attempt_key(call_id: &str) -> u64 {
+fn attempt_hash(call_id: &str) -> u64 {
     let hash = blake3::hash(call_id.as_bytes());
     u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
 }

@@ -24,7 +24,7 @@ use self::replay::ReplayCheck;
 use super::Router;
 use super::plan::{CallMode, CallPlan, is_resumed};
 use crate::dispatch::journal::CallRecorder;
-use crate::dispatch::{on_stream_end, without_result};
+use crate::dispatch::{on_stream_end, strip_return_value};
 use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
@@ -62,28 +62,32 @@ impl Router {
             CallPlan::Direct { .. } if is_resumed(&call) => self.resume(call).await?,
             CallPlan::Direct { journal, .. } => match journal {
                 Journal::Off => self.dispatcher.start_stream(&call).await?,
-                Journal::Outcome => self.stream_with_record(&call).await?,
-                Journal::Full => self.stream_with_log(call, ReplayCheck::default()).await?,
+                Journal::Outcome => self.stream_with_outcome_record(&call).await?,
+                Journal::Full => {
+                    self.stream_with_full_journal(call, ReplayCheck::default())
+                        .await?
+                }
             },
         };
         Ok(CallStream::Chunks(match with_result {
             true => self.with_final_result(chunks, context.arrays),
-            false => without_result(chunks),
+            false => strip_return_value(chunks),
         }))
     }
 
     /// Starts a stream, and records how it ends. A stream that is dropped early is recorded as cancelled.
-    async fn stream_with_record(
+    async fn stream_with_outcome_record(
         &self,
         call: &ToolCall,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let recorder = CallRecorder::start(&self.journal, call);
         match self.dispatcher.start_stream(call).await {
             Ok(chunks) => Ok(on_stream_end(chunks, |error| {
-                recorder.record_outcome(error.map_or(LoggedOutcome::Ok, LoggedOutcome::of_status));
+                recorder
+                    .record_outcome(error.map_or(LoggedOutcome::Ok, LoggedOutcome::from_status));
             })),
             Err(failure) => {
-                recorder.record_outcome(LoggedOutcome::of_failure(&failure));
+                recorder.record_outcome(LoggedOutcome::from_failure(&failure));
                 Err(failure)
             }
         }

@@ -16,10 +16,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::BUFFERED_CHUNKS_MAX;
-use super::chunk_log::batch_id;
+use super::chunk_log::batch_request_id;
 use super::replay::{ChunkDigest, ReplayCheck};
 use crate::calls::Router;
-use crate::dispatch::journal::{CallJournal, end_id, start_id};
+use crate::dispatch::journal::{CallJournal, end_request_id, start_request_id};
 use crate::failure::{ErrorKind, Failure, request_id_reused};
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
@@ -41,8 +41,11 @@ impl Router {
                 "no stream of call {call_id} is in the log of this session; hint: only streams of pools with journal full are resumed, within ten minutes, by the principal that started them"
             ))
         };
-        let request_id = start_id(&call_id);
-        let answer = self.journal.latest_answer(&call, &request_id).await?;
+        let request_id = start_request_id(&call_id);
+        let answer = self
+            .journal
+            .find_answer_linearizable(&call, &request_id)
+            .await?;
         let Some(Answer::CallStarted { node, position, .. }) = answer else {
             return Err(not_found());
         };
@@ -83,14 +86,17 @@ impl Router {
     ) -> Result<(), Failure> {
         let mut next = from;
         let (mut batch, mut logged) = (0, ChunkDigest::default());
-        let mut original = self.probe(node, call_id, &call);
+        let mut original = self.new_probe(node, call_id, &call);
         loop {
             // Check these first, so that every chunk logged before the end is found below.
             let may_be_running = self.may_be_running(&mut original).await;
-            let end = self.journal.logged_end(&call, &end_id(call_id)).await?;
+            let end = self
+                .journal
+                .logged_completion(&call, &end_request_id(call_id))
+                .await?;
             while let Some(Answer::CallChunksPut { position, .. }) = self
                 .journal
-                .latest_answer(&call, &batch_id(call_id, batch))
+                .find_answer_linearizable(&call, &batch_request_id(call_id, batch))
                 .await?
             {
                 batch += 1;
@@ -154,7 +160,7 @@ impl Router {
             "rerunning a lost stream to get the missing chunks"
         );
         let replay = ReplayCheck::new(call_id, logged, next);
-        let mut chunks = self.stream_with_log(call, replay).await?;
+        let mut chunks = self.stream_with_full_journal(call, replay).await?;
         // Watch for a disconnect too, since nothing is sent while the tool replays its earlier chunks.
         while let Some(chunk) = tokio::select! {
             chunk = chunks.next() => chunk,
@@ -176,7 +182,9 @@ async fn return_value(
 ) -> Result<Option<ExecuteToolResponse>, Failure> {
     let Some(Answer::CallEnded {
         result, position, ..
-    }) = journal.local_answer(call, &end_id(call_id)).await?
+    }) = journal
+        .find_answer_locally(call, &end_request_id(call_id))
+        .await?
     else {
         return Err(request_id_reused());
     };

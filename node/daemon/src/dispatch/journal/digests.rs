@@ -11,7 +11,7 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use crate::replica::is_sealed;
 
 /// The options that can affect what a tool does. Others, such as timeouts and ids, may differ between retries.
-const DATA_OPTIONS: [&str; 2] = ["metadata", "pool"];
+const SEMANTIC_OPTIONS: [&str; 2] = ["metadata", "pool"];
 
 /// BLAKE3 of length-prefixed parts.
 fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
@@ -23,16 +23,16 @@ fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     hasher.finalize().as_bytes().to_vec()
 }
 
-/// BLAKE3 of the tool's name and its arguments, sorted by name. With `by_value`, JSON is canonicalized first.
-pub(super) fn arguments_digest(call: &ToolCall, by_value: bool) -> Vec<u8> {
+/// BLAKE3 of the tool's name and its arguments, sorted by name. `canonicalize` makes it ignore JSON formatting.
+pub(super) fn arguments_digest(call: &ToolCall, canonicalize: bool) -> Vec<u8> {
     let is_declared = |name: &&str| call.request.parameters.contains_key(*name);
-    digest_with(
+    digest_with_options(
         call,
-        &DATA_OPTIONS
+        &SEMANTIC_OPTIONS
             .into_iter()
             .filter(is_declared)
             .collect::<Vec<_>>(),
-        by_value,
+        canonicalize,
     )
 }
 
@@ -40,17 +40,19 @@ pub(super) fn arguments_digest(call: &ToolCall, by_value: bool) -> Vec<u8> {
 /// pass no options to tools, and the tool version that declared the options may be gone.
 pub(crate) fn equivalent_digests(call: &ToolCall) -> Vec<Vec<u8>> {
     let is_sent = |name: &&str| call.optional_arguments.contains_key(*name);
-    let sent: Vec<_> = DATA_OPTIONS.into_iter().filter(is_sent).collect();
+    let sent: Vec<_> = SEMANTIC_OPTIONS.into_iter().filter(is_sent).collect();
     let mut choices = vec![&[][..]];
     choices.extend(sent.chunks(1).chain(sent.chunks_exact(2)));
     choices
         .into_iter()
-        .flat_map(|options| [true, false].map(|by_value| digest_with(call, options, by_value)))
+        .flat_map(|options| {
+            [true, false].map(|canonicalize| digest_with_options(call, options, canonicalize))
+        })
         .collect()
 }
 
 /// The digest of a call's arguments, including only the optional ones named in `options`.
-fn digest_with(call: &ToolCall, options: &[&str], by_value: bool) -> Vec<u8> {
+fn digest_with_options(call: &ToolCall, options: &[&str], canonicalize: bool) -> Vec<u8> {
     let mut arguments: BTreeMap<_, _> = call.request.parameters.iter().collect();
     for (name, value) in &call.optional_arguments {
         match options.contains(&name.as_str()) {
@@ -58,7 +60,7 @@ fn digest_with(call: &ToolCall, options: &[&str], by_value: bool) -> Vec<u8> {
             false => arguments.remove(name),
         };
     }
-    let contents = Vec::from_iter(arguments.values().map(|value| match by_value {
+    let contents = Vec::from_iter(arguments.values().map(|value| match canonicalize {
         true => canonical::content(value),
         false => Cow::Borrowed(&value.value[..]),
     }));
@@ -83,7 +85,7 @@ pub(super) fn result_digest(response: &ExecuteToolResponse) -> Vec<u8> {
 }
 
 /// Omits the digest for a sealed session, where it would let others test guesses about the contents.
-pub(super) fn unless_sealed(session_id: &str, digest: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
+pub(super) fn digest_unless_sealed(session_id: &str, digest: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     let digest = (!is_sealed(session_id)).then(digest);
     digest.unwrap_or_default()
 }

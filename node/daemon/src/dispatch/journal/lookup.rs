@@ -13,18 +13,18 @@ use crate::replica::request_ids;
 
 impl CallJournal {
     /// The stored answer to a request in the call's session, read after a linearizable barrier.
-    pub(crate) async fn latest_answer(
+    pub(crate) async fn find_answer_linearizable(
         &self,
         call: &ToolCall,
         request_id: &str,
     ) -> Result<Option<Answer>, Failure> {
         let context = self.replica.internal_context(&call.principal)?;
         self.replica.barrier(&context).await?;
-        self.local_answer(call, request_id).await
+        self.find_answer_locally(call, request_id).await
     }
 
-    /// Like [`Self::latest_answer`], but without the barrier, so it may be stale.
-    pub(crate) async fn local_answer(
+    /// Like [`Self::find_answer_linearizable`], but without the barrier, so it may be stale.
+    pub(crate) async fn find_answer_locally(
         &self,
         call: &ToolCall,
         request_id: &str,
@@ -41,13 +41,13 @@ impl CallJournal {
         read.await
     }
 
-    /// The outcome and the result that were logged under `end_id`. `None` if the call hasn't ended.
-    pub(crate) async fn logged_end(
+    /// The outcome and the result that were logged under `end_request_id`. `None` if the call hasn't ended.
+    pub(crate) async fn logged_completion(
         &self,
         call: &ToolCall,
-        end_id: &str,
+        end_request_id: &str,
     ) -> Result<Option<(String, Vec<u8>)>, Failure> {
-        match self.latest_answer(call, end_id).await? {
+        match self.find_answer_linearizable(call, end_request_id).await? {
             Some(Answer::CallEnded {
                 outcome, result, ..
             }) => Ok(Some((outcome, result))),
@@ -60,7 +60,7 @@ impl CallJournal {
     pub(crate) async fn event_at(&self, position: u64) -> Result<Event, Failure> {
         let read = move |state: &StateStore| Ok(event_at(state, position)?);
         let event = self.replica.read_blocking(read).await;
-        event.map_err(|failure| request_ids::first_attempt_unknown(&failure))
+        event.map_err(|failure| request_ids::first_attempt_not_found_error(&failure))
     }
 
     /// Decodes a logged result into a response that is marked as recorded.
@@ -71,7 +71,7 @@ impl CallJournal {
         result: Vec<u8>,
     ) -> Result<ExecuteToolResponse, Failure> {
         if result.is_empty() {
-            return Err(call_lost(
+            return Err(call_lost_error(
                 call_id,
                 "ok, but its result is too large for the log",
             ));
@@ -83,14 +83,14 @@ impl CallJournal {
     }
 
     /// The id of the call that made a commit.
-    pub(crate) async fn committed_call(
+    pub(crate) async fn committed_call_id(
         &self,
         call: &ToolCall,
         ended: &EndedCall,
     ) -> Result<String, Failure> {
         match self.event_at(ended.position).await?.payload {
             Payload::CallEnded(stored::CallEnded { call_id, .. }) => Ok(call_id),
-            _ => Err(ended_by_other_attempt(call)),
+            _ => Err(already_completed_error(call)),
         }
     }
 
@@ -100,7 +100,7 @@ impl CallJournal {
         call: &ToolCall,
         ended: EndedCall,
     ) -> Result<ExecuteToolResponse, Failure> {
-        let call_id = self.committed_call(call, &ended).await?;
+        let call_id = self.committed_call_id(call, &ended).await?;
         self.recorded_response(call, &call_id, ended.result).await
     }
 
@@ -113,13 +113,13 @@ impl CallJournal {
     ) -> Result<Vec<u8>, Failure> {
         let context = self.replica.internal_context(&call.principal)?;
         self.replica
-            .open_bytes(&context, call.session_id(), call_id, bytes)
+            .decrypt_call_data(&context, call.session_id(), call_id, bytes)
             .await
     }
 }
 
 /// The error for a retry whose original call has no response in the log.
-pub(crate) fn call_lost(call_id: &str, outcome: &str) -> Failure {
+pub(crate) fn call_lost_error(call_id: &str, outcome: &str) -> Failure {
     let message = format!(
         "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it \
          took effect, and use another key to run it again"
@@ -128,7 +128,7 @@ pub(crate) fn call_lost(call_id: &str, outcome: &str) -> Failure {
 }
 
 /// The error for a commit that finds the call already ended, for example because it was cancelled meanwhile.
-pub(crate) fn ended_by_other_attempt(call: &ToolCall) -> Failure {
+pub(crate) fn already_completed_error(call: &ToolCall) -> Failure {
     let message = format!(
         "an earlier attempt of call {} already completed it; it may be done; hint: check whether it took effect",
         call.call_id

@@ -27,11 +27,11 @@ use tokio_util::task::TaskTracker;
 
 use self::digests::arguments_digest;
 pub(crate) use self::digests::equivalent_digests;
-pub(crate) use self::lookup::{call_lost, ended_by_other_attempt};
+pub(crate) use self::lookup::{already_completed_error, call_lost_error};
 pub(crate) use self::open_call::OpenCall;
 pub(crate) use self::outcome::{
-    cancelled, end_command, end_of_failure, end_of_lost_node, end_with_result, end_without_result,
-    worker_label,
+    build_end_command, cancelled_error, completion_for_lost_node, completion_from_failure,
+    completion_with_result, completion_without_result, worker_label,
 };
 pub(crate) use self::reads::track_reads;
 pub(crate) use self::records::CallRecorder;
@@ -39,17 +39,17 @@ use self::records::RecordQueue;
 pub(crate) use self::stream_worker::StreamTimer;
 use crate::failure::{ErrorKind, Failure};
 use crate::locks::Locked as _;
-use crate::replica::{Replica, stores_value_digests};
+use crate::replica::{Replica, supports_value_digests};
 use crate::tasks;
 
-/// How long to keep trying to log the end of a call with an idempotency key, for example while there is no leader.
-/// Without a logged end, the call counts as lost.
-const LOG_END_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long to keep trying to log the completion of a call with an idempotency key, for example while there is no
+/// leader. Without a completion record, the call counts as lost.
+const LOG_COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay before retrying a write to the log.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How to log the end of a call, if an atomic tool's commit ends it.
-pub(crate) enum CallEnd {
+/// How an atomic tool's commit logs the completion of its call.
+pub(crate) enum CompletionLog {
     /// The call isn't journaled.
     Off,
     /// As a record, for `journal = "outcome"`.
@@ -57,18 +57,18 @@ pub(crate) enum CallEnd {
     /// As an event that includes the result, for `journal = "full"`.
     Event,
     /// Like `Event`, under a request id that all calls with the same idempotency key share.
-    Shared(String),
-    /// A commit has already logged the end.
-    Written,
+    Idempotent(String),
+    /// A commit has already logged the completion.
+    AlreadyLogged,
 }
 
 /// The request id for the start of a call.
-pub(crate) fn start_id(call_id: &str) -> String {
+pub(crate) fn start_request_id(call_id: &str) -> String {
     format!("call:{call_id}:start")
 }
 
-/// The request id for the end of a call.
-pub(crate) fn end_id(call_id: &str) -> String {
+/// The request id for the completion of a call.
+pub(crate) fn end_request_id(call_id: &str) -> String {
     format!("call:{call_id}:end")
 }
 
@@ -113,8 +113,8 @@ impl CallJournal {
         })
     }
 
-    /// Spawns work that must finish for a call's end to be logged. It continues if the caller disconnects, and shutdown
-    /// waits for it.
+    /// Spawns work that must finish for a call's completion to be logged. It continues if the caller disconnects, and
+    /// shutdown waits for it.
     pub(crate) fn spawn<F>(
         &self,
         work: F,
@@ -122,7 +122,7 @@ impl CallJournal {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        tasks::spawn_with_output(self.tasks.track_future(work)).map_err(|_| cancelled())
+        tasks::spawn_with_output(self.tasks.track_future(work)).map_err(|_| cancelled_error())
     }
 
     /// Call this before logging the start, because other nodes may see the start before this node gets the response.
@@ -153,15 +153,15 @@ impl CallJournal {
         let arguments = with_arguments.then(|| call.request.encode_to_vec());
         let mut context = self.replica.internal_context(&call.principal)?;
         // Digests are only ever compared for calls with an idempotency key.
-        let by_value =
-            !call.idempotency_key.is_empty() && stores_value_digests(&self.replica, &context).await;
+        let by_value = !call.idempotency_key.is_empty()
+            && supports_value_digests(&self.replica, &context).await;
         let start = StartCall {
             session_id: call.session_id().to_owned(),
             of_session: call.session_id().to_owned(),
             call_id: call.call_id.clone(),
             pool: call.pool.clone(),
             tool: call.tool().to_owned(),
-            tool_version: outcome::clip(tool_version),
+            tool_version: outcome::truncate_label(tool_version),
             idempotency_key: call.idempotency_key.clone(),
             arguments: arguments.unwrap_or_default(),
             arguments_digest: arguments_digest(call, by_value),
@@ -176,34 +176,37 @@ impl CallJournal {
         Ok(proposed.await?.1)
     }
 
-    /// Logs the end of a call. With an idempotency key, temporary failures are retried.
-    pub(crate) async fn log_end(
+    /// Logs the completion of a call. With an idempotency key, temporary failures are retried.
+    pub(crate) async fn log_completion(
         &self,
         call: &ToolCall,
         request_id: &str,
         end: EndCall,
     ) -> Result<Answer, Failure> {
-        let mut end = end_command(call, end);
+        let mut end = build_end_command(call, end);
         let began = Instant::now();
         let logged = loop {
-            let logged = self.propose_end(call, request_id, &mut end).await;
+            let logged = self.propose_completion(call, request_id, &mut end).await;
             let can_retry = logged.as_ref().is_err_and(is_temporary);
-            if !can_retry || call.idempotency_key.is_empty() || began.elapsed() > LOG_END_TIMEOUT {
+            if !can_retry
+                || call.idempotency_key.is_empty()
+                || began.elapsed() > LOG_COMPLETION_TIMEOUT
+            {
                 break logged;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
-        logged.map_err(|failure| self.not_logged(call, failure))
+        logged.map_err(|failure| self.not_logged_error(call, failure))
     }
 
     /// Like [`Self::log_end`], but also warns about a failure, for cases where no client would see it.
-    pub(crate) async fn log_end_or_warn(
+    pub(crate) async fn log_completion_or_warn(
         &self,
         call: &ToolCall,
         request_id: &str,
         end: EndCall,
     ) -> Result<(), Failure> {
-        let logged = self.log_end(call, request_id, end).await;
+        let logged = self.log_completion(call, request_id, end).await;
         if let Err(failure) = &logged {
             let call_id = &call.call_id;
             tracing::warn!(?failure, call_id, "a call's outcome is not in the log");
@@ -211,8 +214,8 @@ impl CallJournal {
         logged.map(drop)
     }
 
-    /// Proposes the end of a call. If the state machine rejects a part of it, retries once without that part.
-    async fn propose_end(
+    /// Proposes a call's completion record. If the state machine rejects a part of it, retries once without that part.
+    async fn propose_completion(
         &self,
         call: &ToolCall,
         request_id: &str,
@@ -227,7 +230,7 @@ impl CallJournal {
             return logged;
         };
         match rejection.kind {
-            // The session is gone, so log the end outside it.
+            // The session is gone, so log the completion outside it.
             RejectionKind::NotFound | RejectionKind::Lost if !end.session_id.is_empty() => {
                 end.session_id.clear()
             }
@@ -239,7 +242,7 @@ impl CallJournal {
     }
 
     /// The error for a call that ran, but whose result couldn't be logged.
-    pub(crate) fn not_logged(&self, call: &ToolCall, failure: Failure) -> Failure {
+    pub(crate) fn not_logged_error(&self, call: &ToolCall, failure: Failure) -> Failure {
         let message = format!(
             "the result of call {} is not in the log: {}; it may be done; hint: check whether it took effect",
             call.call_id,

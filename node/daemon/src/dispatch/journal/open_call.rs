@@ -1,12 +1,15 @@
-//! The journal for `journal = "full"`: once the start of a call is logged, its end is logged too, even if the caller
-//! disconnects.
+//! The journal for `journal = "full"`: once the start of a call is logged, its outcome is logged too, even if the
+//! caller disconnects.
 
 use std::sync::Arc;
 
 use snakepit_machine::EndCall;
 use snakepit_pool::ToolCall;
 
-use super::{CallJournal, RunningCall, cancelled, end_id, end_of_failure, start_id};
+use super::{
+    CallJournal, RunningCall, cancelled_error, completion_from_failure, end_request_id,
+    start_request_id,
+};
 use crate::failure::Failure;
 
 /// A call whose start has been logged. Dropping it logs the call as cancelled.
@@ -28,7 +31,7 @@ impl OpenCall {
             let (journal, call) = (journal.clone(), call.clone());
             async move {
                 let running = Some(journal.mark_running(&call.call_id));
-                let request_id = start_id(&call.call_id);
+                let request_id = start_request_id(&call.call_id);
                 journal
                     .log_start(&call, &tool_version, &request_id, 1, true)
                     .await?;
@@ -42,17 +45,17 @@ impl OpenCall {
         journal.spawn(start).await?
     }
 
-    /// Logs the end of the call. The write continues if the caller disconnects.
+    /// Logs the completion of the call. The write continues if the caller disconnects.
     pub(crate) async fn end(mut self, end: EndCall) -> Result<(), Failure> {
-        self.spawn_end(end).await?
+        self.spawn_log_completion(end).await?
     }
 
-    /// Logs nothing, because a commit has already logged the end.
+    /// Logs nothing, because a commit has already logged the completion.
     pub(crate) fn discard(mut self) {
         self.running = None;
     }
 
-    fn spawn_end(
+    fn spawn_log_completion(
         &mut self,
         end: EndCall,
     ) -> impl Future<Output = Result<Result<(), Failure>, Failure>> + use<> {
@@ -60,8 +63,10 @@ impl OpenCall {
             (self.journal.clone(), self.call.clone(), self.running.take());
         self.journal.spawn(async move {
             let _running = running;
-            let request_id = end_id(&call.call_id);
-            journal.log_end_or_warn(&call, &request_id, end).await
+            let request_id = end_request_id(&call.call_id);
+            journal
+                .log_completion_or_warn(&call, &request_id, end)
+                .await
         })
     }
 }
@@ -70,7 +75,7 @@ impl Drop for OpenCall {
     fn drop(&mut self) {
         // Without a runtime, the process is exiting.
         if self.running.is_some() && tokio::runtime::Handle::try_current().is_ok() {
-            drop(self.spawn_end(end_of_failure(&cancelled())));
+            drop(self.spawn_log_completion(completion_from_failure(&cancelled_error())));
         }
     }
 }

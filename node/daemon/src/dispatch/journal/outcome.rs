@@ -14,12 +14,12 @@ use crate::messages::outcome::LoggedOutcome;
 /// Maximum length of an error's type in the log, in bytes.
 const LABEL_BYTES_MAX: usize = 256;
 
-/// Describes how a call ended, without the result itself. [`end_command`] adds the remaining fields.
-pub(crate) fn end_without_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+/// Builds a call's completion record, without the result itself. [`build_end_command`] adds the remaining fields.
+pub(crate) fn completion_without_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
     match result {
         Ok(response) => EndCall {
-            outcome: LoggedOutcome::of_result(result).as_str().to_owned(),
-            error_type: clip(response.error.as_ref().map_or("", |error| &error.r#type)),
+            outcome: LoggedOutcome::from_result(result).as_str().to_owned(),
+            error_type: truncate_label(response.error.as_ref().map_or("", |error| &error.r#type)),
             worker: worker_label(response),
             node: response.node_id,
             duration_us: response.execution_time_us,
@@ -27,7 +27,7 @@ pub(crate) fn end_without_result(result: &Result<ExecuteToolResponse, Failure>) 
             attempts: response.attempts,
             ..EndCall::default()
         },
-        Err(failure) => end_of_failure(failure),
+        Err(failure) => completion_from_failure(failure),
     }
 }
 
@@ -41,47 +41,47 @@ pub(crate) fn worker_label(response: &ExecuteToolResponse) -> String {
     label.encode()
 }
 
-/// Fills in the worker for a call that reached one but got no response. `own_node` is this node.
-pub(super) fn add_worker(end: &mut EndCall, reads: Option<&Arc<Reads>>, own_node: u64) {
+/// Fills in the worker for a call that reached one but got no response. `local_node` is this node.
+pub(super) fn add_worker(end: &mut EndCall, reads: Option<&Arc<Reads>>, local_node: u64) {
     let is_missing = end.worker.is_empty() && end.outcome != LoggedOutcome::Refused.as_str();
     if let Some((node, label)) = reads.filter(|_| is_missing).map(|reads| reads.worker())
         && !label.is_empty()
     {
-        (end.node, end.worker) = (node.unwrap_or(own_node), (*label).to_owned());
+        (end.node, end.worker) = (node.unwrap_or(local_node), (*label).to_owned());
     }
 }
 
-/// Describes how a call ended, including its encoded response.
-pub(crate) fn end_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
+/// Builds a call's completion record, including its encoded response.
+pub(crate) fn completion_with_result(result: &Result<ExecuteToolResponse, Failure>) -> EndCall {
     let response = result.as_ref().ok();
     EndCall {
         result: response.map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
-        ..end_without_result(result)
+        ..completion_without_result(result)
     }
 }
 
-/// Describes the end of a call that has no response.
-pub(crate) fn end_of_failure(failure: &Failure) -> EndCall {
+/// Builds the completion record for a call that has no response.
+pub(crate) fn completion_from_failure(failure: &Failure) -> EndCall {
     let error_type = match failure {
         Failure::Call(error) => format!("{:?}", error.kind()),
         Failure::Remote(status) => format!("{:?}", status.code()),
         _ => String::new(),
     };
-    LoggedOutcome::of_failure(failure).into_end(&error_type)
+    LoggedOutcome::from_failure(failure).into_completion(&error_type)
 }
 
-/// Describes the end of a call whose node has forgotten it or is unreachable.
-pub(crate) fn end_of_lost_node() -> EndCall {
-    LoggedOutcome::Lost.into_end("NodeLost")
+/// Builds the completion record for a call whose node has forgotten it or is unreachable.
+pub(crate) fn completion_for_lost_node() -> EndCall {
+    LoggedOutcome::Lost.into_completion("NodeLost")
 }
 
 /// The error for a call whose caller has disconnected.
-pub(crate) fn cancelled() -> Failure {
+pub(crate) fn cancelled_error() -> Failure {
     CallError::Cancelled { maybe: true }.into()
 }
 
-/// Completes `end` with the details of the call, ready to be proposed.
-pub(crate) fn end_command(call: &ToolCall, mut end: EndCall) -> EndCall {
+/// Fills in the details of the call, so that `end` can be proposed.
+pub(crate) fn build_end_command(call: &ToolCall, mut end: EndCall) -> EndCall {
     add_worker(&mut end, call.reads.as_ref(), call.origin);
     let result_digest = match &*end.result {
         [] => Vec::new(),
@@ -100,16 +100,16 @@ pub(crate) fn end_command(call: &ToolCall, mut end: EndCall) -> EndCall {
     }
 }
 
-pub(super) fn clip(text: &str) -> String {
+pub(super) fn truncate_label(text: &str) -> String {
     text[..text.floor_char_boundary(LABEL_BYTES_MAX)].to_owned()
 }
 
 impl LoggedOutcome {
-    /// An end with only this outcome and an error type, which may be empty.
-    pub(crate) fn into_end(self, error_type: &str) -> EndCall {
+    /// A completion record with only this outcome and an error type, which may be empty.
+    pub(crate) fn into_completion(self, error_type: &str) -> EndCall {
         EndCall {
             outcome: self.as_str().to_owned(),
-            error_type: clip(error_type),
+            error_type: truncate_label(error_type),
             ..EndCall::default()
         }
     }

@@ -28,18 +28,18 @@ pub(super) fn snapshot(reads: Option<&Arc<Reads>>) -> CallReads {
 }
 
 /// Removes the reads from another node's response, and adds them to `reads`.
-pub(crate) fn take_reads(
+pub(crate) fn extract_reads(
     reads: Option<&Arc<Reads>>,
     result: &mut Result<ExecuteToolResponse, Status>,
 ) {
     match result {
-        Ok(response) => add(reads, &std::mem::take(&mut response.call_reads)),
-        Err(status) => take_error_reads(reads, status),
+        Ok(response) => merge_encoded(reads, &std::mem::take(&mut response.call_reads)),
+        Err(status) => extract_error_reads(reads, status),
     }
 }
 
-/// Like [`take_reads`], for a stream.
-pub(crate) fn take_stream_reads<S>(
+/// Like [`extract_reads`], for a stream.
+pub(crate) fn extract_stream_reads<S>(
     reads: Option<Arc<Reads>>,
     chunks: S,
 ) -> ResponseStream<ToolChunk>
@@ -49,7 +49,7 @@ where
     Box::pin(chunks.filter_map(move |item| {
         let item = match item {
             Ok(chunk) if !chunk.call_reads.is_empty() => {
-                add(reads.as_ref(), &chunk.call_reads);
+                merge_encoded(reads.as_ref(), &chunk.call_reads);
                 None
             }
             other => Some(other),
@@ -59,7 +59,7 @@ where
 }
 
 /// Attaches the reads to a response or an error for the forwarding node.
-pub(crate) fn send_reads(
+pub(crate) fn attach_reads(
     reads: Option<&Arc<Reads>>,
     result: &mut Result<ExecuteToolResponse, Status>,
 ) {
@@ -74,7 +74,7 @@ pub(crate) fn send_reads(
 }
 
 /// Attaches the reads to a stream for the forwarding node, after its last chunk or before its error.
-pub(crate) fn send_stream_reads(
+pub(crate) fn attach_stream_reads(
     reads: Option<Arc<Reads>>,
     chunks: ResponseStream<ToolChunk>,
 ) -> ResponseStream<ToolChunk> {
@@ -98,7 +98,7 @@ pub(crate) fn send_stream_reads(
     }))
 }
 
-fn add(reads: Option<&Arc<Reads>>, bytes: &[u8]) {
+fn merge_encoded(reads: Option<&Arc<Reads>>, bytes: &[u8]) {
     if let (Some(reads), Ok(message)) = (reads, peer::CallReads::decode(bytes)) {
         let from_peer = |read: peer::CallRead| CallRead {
             session_id: read.session_id,
@@ -116,10 +116,10 @@ fn add(reads: Option<&Arc<Reads>>, bytes: &[u8]) {
     }
 }
 
-fn take_error_reads(reads: Option<&Arc<Reads>>, status: &mut Status) {
+fn extract_error_reads(reads: Option<&Arc<Reads>>, status: &mut Status) {
     let value = status.metadata_mut().remove_bin(headers::CALL_READS);
     if let Some(bytes) = value.and_then(|value| value.to_bytes().ok()) {
-        add(reads, &bytes);
+        merge_encoded(reads, &bytes);
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
 
     fn received(bytes: &[u8]) -> CallReads {
         let reads = Arc::new(Reads::default());
-        add(Some(&reads), bytes);
+        merge_encoded(Some(&reads), bytes);
         reads.snapshot()
     }
 
@@ -180,14 +180,14 @@ mod tests {
     fn responses_have_all_reads_and_errors_as_many_as_fit() {
         let sent_reads = noted(100);
         let mut result = Ok(ExecuteToolResponse::default());
-        send_reads(Some(&sent_reads), &mut result);
+        attach_reads(Some(&sent_reads), &mut result);
         assert_eq!(received(&result.unwrap().call_reads), sent_reads.snapshot());
 
         let mut result = Err(Status::unknown("lost"));
-        send_reads(Some(&sent_reads), &mut result);
+        attach_reads(Some(&sent_reads), &mut result);
         let received_reads = Arc::new(Reads::default());
         let mut status = result.unwrap_err();
-        take_error_reads(Some(&received_reads), &mut status);
+        extract_error_reads(Some(&received_reads), &mut status);
         assert!(status.metadata().is_empty(), "callers do not see it");
         let reads = received_reads.snapshot();
         assert!(
@@ -211,7 +211,7 @@ mod tests {
             };
             [Ok(given), Err(Status::unknown("as asked"))]
         };
-        let sent = send_stream_reads(Some(noted(3)), Box::pin(stream::iter(items())));
+        let sent = attach_stream_reads(Some(noted(3)), Box::pin(stream::iter(items())));
         let sent: Vec<_> = sent.take(3).collect().await;
         let [Ok(first), Ok(second), Err(_)] = &sent[..] else {
             panic!("{sent:?}")
@@ -219,10 +219,10 @@ mod tests {
         assert!(first.call_reads.is_empty() && second.data.is_empty());
         assert_eq!(received(&second.call_reads), noted(3).snapshot());
         let [good, _] = items();
-        let ended = send_stream_reads(Some(noted(3)), Box::pin(stream::iter([good])));
+        let ended = attach_stream_reads(Some(noted(3)), Box::pin(stream::iter([good])));
         assert_eq!(ended.count().await, 2);
         // A call that has read nothing sends no reads.
-        let sent = send_stream_reads(Some(noted(0)), Box::pin(stream::iter(items())));
+        let sent = attach_stream_reads(Some(noted(0)), Box::pin(stream::iter(items())));
         let sent: Vec<_> = sent.take(3).collect().await;
         assert!(matches!(&sent[..], [Ok(_), Err(_)]), "{sent:?}");
     }

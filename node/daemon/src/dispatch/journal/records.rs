@@ -17,8 +17,8 @@ use snakepit_raft::ProposeError;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::digests::{arguments_digest, result_digest, unless_sealed};
-use super::outcome::{add_worker, end_without_result};
+use super::digests::{arguments_digest, digest_unless_sealed, result_digest};
+use super::outcome::{add_worker, completion_without_result};
 use super::reads::snapshot;
 use super::{CallJournal, RETRY_DELAY, StreamTimer, is_temporary};
 use crate::failure::Failure;
@@ -30,7 +30,7 @@ const RECORDS_WAITING_MAX: usize = 8_192;
 /// How long to collect records for one entry. A large batch costs little more than a single record.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Counts the records that were dropped because the queue was full or the log rejected them.
-const DROPPED: &str = "snakepit_journal_dropped_total";
+const DROPPED_METRIC: &str = "snakepit_journal_dropped_total";
 
 /// Records waiting to be written.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Default for RecordQueue {
 impl RecordQueue {
     fn push(&self, record: CallRecord) {
         if self.records.try_send(record).is_err() {
-            metrics::counter!(DROPPED).increment(1);
+            metrics::counter!(DROPPED_METRIC).increment(1);
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -73,7 +73,7 @@ impl RecordQueue {
     }
 }
 
-/// Records the end of a call. If it is dropped early, the call is recorded as cancelled.
+/// Records a call's completion. If it is dropped early, the call is recorded as cancelled.
 pub(crate) struct CallRecorder {
     journal: Arc<CallJournal>,
     record: Option<CallRecord>,
@@ -91,7 +91,9 @@ impl CallRecorder {
             tool: call.tool().to_owned(),
             principal: truncate_name(&call.principal.name),
             request_id: call.request_id.clone(),
-            arguments_digest: unless_sealed(call.session_id(), || arguments_digest(call, false)),
+            arguments_digest: digest_unless_sealed(call.session_id(), || {
+                arguments_digest(call, false)
+            }),
             started_ms: started.map_or(0, |since| since.as_millis() as u64),
             ..CallRecord::default()
         };
@@ -125,7 +127,7 @@ impl CallRecorder {
 
     /// Records the outcome of a call without a response.
     pub(crate) fn record_outcome(mut self, outcome: LoggedOutcome) {
-        self.send(outcome);
+        self.enqueue_outcome(outcome);
     }
 
     fn with_result(
@@ -133,15 +135,16 @@ impl CallRecorder {
         record: CallRecord,
         result: &Result<ExecuteToolResponse, Failure>,
     ) -> CallRecord {
-        let mut record = self.with_end(record, end_without_result(result));
+        let mut record = self.with_completion(record, completion_without_result(result));
         if let Ok(response) = result {
             record.pool.clone_from(&response.pool);
-            record.result_digest = unless_sealed(&record.session_id, || result_digest(response));
+            record.result_digest =
+                digest_unless_sealed(&record.session_id, || result_digest(response));
         }
         record
     }
 
-    fn with_end(&self, mut record: CallRecord, mut end: EndCall) -> CallRecord {
+    fn with_completion(&self, mut record: CallRecord, mut end: EndCall) -> CallRecord {
         add_worker(&mut end, self.reads.as_ref(), self.journal.replica.id());
         record.tool_version = WorkerLabel::parse(&end.worker).tool_version.to_owned();
         (record.worker, record.node) = (end.worker, end.node);
@@ -152,27 +155,28 @@ impl CallRecorder {
         record
     }
 
-    fn send(&mut self, outcome: LoggedOutcome) {
+    fn enqueue_outcome(&mut self, outcome: LoggedOutcome) {
         if let Some(mut record) = self.record.take() {
-            let mut end = outcome.into_end("");
+            let mut end = outcome.into_completion("");
             end.pool = std::mem::take(&mut record.pool);
             if let Some(stream) = &self.stream {
-                stream.add_to_end(&mut end);
+                stream.add_to_completion(&mut end);
             }
             record.pool = std::mem::take(&mut end.pool);
-            self.journal.records.push(self.with_end(record, end));
+            self.journal.records.push(self.with_completion(record, end));
         }
     }
 }
 
 impl Drop for CallRecorder {
     fn drop(&mut self) {
-        self.send(LoggedOutcome::Cancelled);
+        self.enqueue_outcome(LoggedOutcome::Cancelled);
     }
 }
 
 impl CallJournal {
-    /// Writes queued records until `stop`. Then flushes the queue, and waits for all pending writes of call ends.
+    /// Writes queued records until `stop`. Then flushes the queue, and waits for all pending writes of completion
+    /// records.
     pub(crate) async fn run_record_writer(self: Arc<Self>, stop: CancellationToken) {
         let receiver = self.records.receiver.locked().take();
         let Some(mut receiver) = receiver else { return };
@@ -208,14 +212,14 @@ impl CallJournal {
     async fn log_records(&self, records: &mut Vec<CallRecord>) {
         let interrupted = records.extract_if(.., |record| is_interrupted(record));
         let in_sessions = interrupted.map(|record| self.log_in_session(record));
-        let left = join_all(in_sessions.collect::<Vec<_>>()).await;
-        records.extend(left.into_iter().flatten());
+        let unlogged = join_all(in_sessions.collect::<Vec<_>>()).await;
+        records.extend(unlogged.into_iter().flatten());
         while !records.is_empty() {
-            let rest = records.split_off(entry_len(records));
+            let rest = records.split_off(records_per_entry(records));
             let calls = std::mem::replace(records, rest);
             self.records.report_dropped();
-            for (record, failure) in write_all(calls, |calls| self.log_entry(calls)).await {
-                metrics::counter!(DROPPED).increment(1);
+            for (record, failure) in write_bisecting(calls, |calls| self.log_entry(calls)).await {
+                metrics::counter!(DROPPED_METRIC).increment(1);
                 tracing::error!(call_id = record.call_id, %failure, "a call's journal record was rejected");
             }
         }
@@ -224,7 +228,7 @@ impl CallJournal {
     /// Writes one entry, retrying until the log accepts or rejects it.
     async fn log_entry(&self, calls: Vec<CallRecord>) -> Result<(), Failure> {
         // A batch mixes the calls of several principals.
-        let nobody = Principal::default();
+        let no_principal = Principal::default();
         let request_id = format!("calls:{}", uuid::Uuid::now_v7());
         let body = Body::RecordCalls(RecordCalls { calls });
         let can_retry = |failure: &Failure| {
@@ -233,7 +237,7 @@ impl CallJournal {
                 Failure::Rejected(_) | Failure::Propose(ProposeError::TooLarge(_))
             )
         };
-        self.propose_with_retries(&nobody, &request_id, body, can_retry)
+        self.propose_with_retries(&no_principal, &request_id, body, can_retry)
             .await
     }
 
@@ -286,8 +290,8 @@ fn truncate_name(name: &str) -> String {
     format!("{}{end}", &name[..kept])
 }
 
-/// Whether a call may have made only some of its changes. Anyone reading the session's events needs its end to make
-/// sense of them.
+/// Whether a call may have made only some of its changes. Anyone reading the session's events needs its completion
+/// record to make sense of them.
 fn is_interrupted(record: &CallRecord) -> bool {
     use LoggedOutcome::{Cancelled, Deadline, Lost};
     let outcome = LoggedOutcome::from_name(&record.outcome);
@@ -296,7 +300,7 @@ fn is_interrupted(record: &CallRecord) -> bool {
 
 /// Writes records, and returns the rejected ones. The log accepts an entry as a whole or not at all, so a rejected
 /// batch is bisected.
-async fn write_all<F>(
+async fn write_bisecting<F>(
     records: Vec<CallRecord>,
     write: impl Fn(Vec<CallRecord>) -> F,
 ) -> Vec<(CallRecord, Failure)>
@@ -318,7 +322,7 @@ where
 }
 
 /// How many of the leading records fit into one entry, given the limits on calls and on recorded reads.
-fn entry_len(calls: &[CallRecord]) -> usize {
+fn records_per_entry(calls: &[CallRecord]) -> usize {
     let mut reads = 0;
     let fits = |call: &&CallRecord| {
         reads += call.reads.len();
@@ -362,7 +366,7 @@ mod tests {
             written.lock().unwrap().extend(nodes);
             std::future::ready(Ok(()))
         };
-        let rejected = write_all((0..7).map(record).collect(), write).await;
+        let rejected = write_bisecting((0..7).map(record).collect(), write).await;
         assert!(matches!(&rejected[..], [(record, _)] if record.node == 3));
         assert_eq!(*written.lock().unwrap(), [0, 1, 2, 4, 5, 6]);
     }
@@ -374,10 +378,13 @@ mod tests {
             ..CallRecord::default()
         };
         let half = RECORDED_READS_MAX / 2;
-        assert_eq!(entry_len(&[call(half), call(half), call(0), call(1)]), 3);
-        assert_eq!(entry_len(&[call(0), call(half)]), 2);
-        assert_eq!(entry_len(&[call(half + 1), call(half)]), 1);
+        assert_eq!(
+            records_per_entry(&[call(half), call(half), call(0), call(1)]),
+            3
+        );
+        assert_eq!(records_per_entry(&[call(0), call(half)]), 2);
+        assert_eq!(records_per_entry(&[call(half + 1), call(half)]), 1);
         let many = vec![call(0); RECORDED_CALLS_MAX + 1];
-        assert_eq!(entry_len(&many), RECORDED_CALLS_MAX);
+        assert_eq!(records_per_entry(&many), RECORDED_CALLS_MAX);
     }
 }

@@ -29,8 +29,8 @@ use crate::replica::Replica;
 /// How long a call waits for this node to apply its read index.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(200);
 /// The encoding overhead of the whole message, and of each variable or name.
-const FIELDS_BYTES: usize = 64;
-const FIELD_BYTES: usize = 4;
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
+const ITEM_OVERHEAD_BYTES: usize = 4;
 
 /// The snapshot of one call, or of all calls in a pipeline.
 #[derive(Clone, Debug)]
@@ -48,22 +48,22 @@ struct PrefetchedValues {
     view: ViewContext,
     snapshot: SharedSnapshot,
     /// Whether to refresh the snapshot when the call reaches a worker, since it may have been queued for a long time.
-    refreshes: bool,
+    refresh_on_start: bool,
 }
 
 impl ValueSource for PrefetchedValues {
     fn values(&self, bytes_max: usize) -> Option<SessionValues> {
         let snapshot = {
             let mut snapshot = self.snapshot.0.locked();
-            if self.refreshes {
+            if self.refresh_on_start {
                 *snapshot = snapshot.take()?.refresh(&self.replica.state);
             }
             snapshot.clone()?
         };
-        let mut left = bytes_max.checked_sub(FIELDS_BYTES)?;
+        let mut bytes_left = bytes_max.checked_sub(MESSAGE_OVERHEAD_BYTES)?;
         let mut fits = |bytes: usize| {
-            let rest = left.checked_sub(bytes + FIELD_BYTES);
-            left = rest.unwrap_or(left);
+            let rest = bytes_left.checked_sub(bytes + ITEM_OVERHEAD_BYTES);
+            bytes_left = rest.unwrap_or(bytes_left);
             rest.is_some()
         };
         let [variables, tails] = [&snapshot.variables, &snapshot.tails].map(|variables| {
@@ -77,7 +77,7 @@ impl ValueSource for PrefetchedValues {
         let missing = snapshot.missing.iter().filter(|name| fits(name.len()));
         let session = &snapshot.session;
         Some(SessionValues {
-            state: Some(convert::state_of(session)),
+            state: Some(convert::session_state_from_row(session)),
             complete: variables.len() as u64 == session.variables,
             missing: missing.cloned().collect(),
             variables,
@@ -101,7 +101,7 @@ impl PrefetchedValues {
             access_control_json: row.access_json.clone(),
             constraints_json: row.constraints_json.clone(),
             optimization_status: message.optimization_status.clone(),
-            ..convert::bare(message)
+            ..convert::without_metadata(message)
         })
     }
 }
@@ -114,7 +114,7 @@ pub(crate) struct Prefetcher {
 
 impl Prefetcher {
     /// Prefetches the variables for a local call that isn't part of a pipeline.
-    pub(super) async fn values_for(&self, call: &ToolCall) -> Option<Arc<dyn ValueSource>> {
+    pub(super) async fn prefetch_for(&self, call: &ToolCall) -> Option<Arc<dyn ValueSource>> {
         let read_set = self.predictor.predict(call.tool());
         if read_set.names.is_empty() && !read_set.is_uncertain {
             return None;
@@ -139,7 +139,7 @@ impl Prefetcher {
         &self,
         call: &ToolCall,
         snapshot: SharedSnapshot,
-        refreshes: bool,
+        refresh_on_start: bool,
     ) -> Option<Arc<dyn ValueSource>> {
         let mut context = self.replica.internal_context(&call.principal).ok()?;
         call.tool()
@@ -149,7 +149,7 @@ impl Prefetcher {
             replica: self.replica.clone(),
             view: context.view(0),
             snapshot,
-            refreshes,
+            refresh_on_start,
         }))
     }
 

@@ -14,7 +14,7 @@ const NAME_BYTES_MAX: usize = 256;
 /// A name is forgotten after this many calls that don't read it.
 const UNUSED_CALLS_MAX: u64 = 32;
 /// After a misprediction, this many calls receive the whole session, if it is small.
-const UNCERTAIN_CALLS: u64 = 2;
+const CALLS_AFTER_MISS: u64 = 2;
 
 /// For lists of which only the tail is read, the number of items.
 pub(crate) type Tails = Arc<BTreeMap<String, u32>>;
@@ -104,7 +104,7 @@ impl ReadHistory {
     }
 
     fn predict(&self) -> ReadSet {
-        let is_recent = |miss| self.calls - miss < UNCERTAIN_CALLS;
+        let is_recent = |miss| self.calls - miss < CALLS_AFTER_MISS;
         ReadSet {
             names: self.names.clone(),
             tails: self.tails.clone(),

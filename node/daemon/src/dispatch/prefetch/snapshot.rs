@@ -49,18 +49,18 @@ impl Snapshot {
     ) -> Option<Self> {
         let names = || read_set.names.iter().map(String::as_str);
         if let Some(snapshot) =
-            Self::in_memory(&replica.state, session_id, names(), &read_set.tails)
-            && !(read_set.is_uncertain && snapshot.could_be_complete())
+            Self::from_cache(&replica.state, session_id, names(), &read_set.tails)
+            && !(read_set.is_uncertain && snapshot.could_load_whole_session())
         {
             return Some(snapshot);
         }
         let id = session_id.to_owned();
-        let read = replica.read_view(move |_, view| Ok(Self::in_view(view, &id, &read_set)));
+        let read = replica.read_view(move |_, view| Ok(Self::from_view(view, &id, &read_set)));
         Box::pin(read).await.ok()?.ok()?
     }
 
     /// Whether the session has more variables, and is small enough to send in full.
-    fn could_be_complete(&self) -> bool {
+    fn could_load_whole_session(&self) -> bool {
         let known = (self.variables.len() + self.tails.len()) as u64;
         (known + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
     }
@@ -73,7 +73,7 @@ impl Snapshot {
         let existing = self.variables.iter().chain(&self.tails);
         let existing = existing.map(|variable| &variable.row.name);
         let names = existing.chain(&self.missing).map(String::as_str);
-        Self::in_memory(state, &self.session.id, names, &self.tail_lengths).map(Arc::new)
+        Self::from_cache(state, &self.session.id, names, &self.tail_lengths).map(Arc::new)
     }
 
     /// Every change to a session increments its revision in the same write, so comparing revisions is enough.
@@ -83,7 +83,7 @@ impl Snapshot {
     }
 
     /// Reads from the cache only. `None` if a row isn't cached, or if the session keeps changing during the read.
-    fn in_memory<'a>(
+    fn from_cache<'a>(
         state: &StateStore,
         session_id: &str,
         names: impl Iterator<Item = &'a str> + Clone,
@@ -99,7 +99,7 @@ impl Snapshot {
         None
     }
 
-    fn in_view(
+    fn from_view(
         view: &StateView<'_>,
         session_id: &str,
         read_set: &ReadSet,
@@ -108,7 +108,7 @@ impl Snapshot {
         let Some(mut snapshot) = Self::read(view, session_id, names, &read_set.tails)? else {
             return Ok(None);
         };
-        if read_set.is_uncertain && snapshot.could_be_complete() {
+        if read_set.is_uncertain && snapshot.could_load_whole_session() {
             for row in view.find_variables(session_id, "*", "")? {
                 let row = Arc::new(row?);
                 if !read_set.names.contains(&row.name) {
@@ -150,7 +150,7 @@ impl Snapshot {
 
     /// Adds a variable, if it fits.
     fn add(&mut self, rows: &impl Rows, row: Arc<VariableRow>) -> Result<(), Failure> {
-        let left = BYTES_MAX - self.bytes;
+        let bytes_left = BYTES_MAX - self.bytes;
         let key = ListKey {
             session_id: &self.session.id,
             name: &row.name,
@@ -162,18 +162,18 @@ impl Snapshot {
             (Some(span), Some(count)) => {
                 is_whole = span.length() <= count;
                 let skip = span.length().saturating_sub(count);
-                Some(key.items(rows, span, skip, count, left + 1)?)
+                Some(key.items(rows, span, skip, count, bytes_left + 1)?)
             }
-            (Some(span), _) if span.length() > ITEMS_MAX || span.is_larger_than(left) => {
+            (Some(span), _) if span.length() > ITEMS_MAX || span.is_larger_than(bytes_left) => {
                 return Ok(());
             }
-            (Some(span), _) => Some(key.items(rows, span, 0, u64::MAX, left + 1)?),
+            (Some(span), _) => Some(key.items(rows, span, 0, u64::MAX, bytes_left + 1)?),
             (None, _) => None,
         };
         let bytes = items
             .as_ref()
             .map_or(row.value.size_bytes(), ListItems::bytes);
-        if bytes <= left {
+        if bytes <= bytes_left {
             self.bytes += bytes;
             let sent = if is_whole {
                 &mut self.variables

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use super::{ReadyChecks, is_ready};
+use super::{ReadinessChecks, is_ready};
 
 /// How often the checks run.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ const NAMES: [&str; 6] = [
 /// Keeps the reported status up to date until the node stops.
 pub async fn report_health(
     reporter: HealthReporter,
-    checks: Arc<dyn ReadyChecks>,
+    checks: Arc<dyn ReadinessChecks>,
     stop: CancellationToken,
 ) {
     let mut reported = None;
@@ -62,16 +62,16 @@ mod tests {
     use tonic_health::server::HealthService;
 
     use super::*;
-    use crate::ops::health::{Check, Verdict};
+    use crate::ops::health::{Check, CheckStatus};
 
     #[derive(Default)]
     struct Checks(AtomicBool);
 
-    impl ReadyChecks for Checks {
+    impl ReadinessChecks for Checks {
         fn checks(&self) -> Vec<Check> {
             vec![Check {
                 name: "leader",
-                verdict: Verdict::of(self.0.load(Ordering::Relaxed)),
+                verdict: CheckStatus::pass_if(self.0.load(Ordering::Relaxed)),
                 detail: String::new(),
             }]
         }

@@ -10,7 +10,7 @@ pub(crate) use self::readiness::{ProcessChecks, Readiness, StartupPhase};
 
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CheckStatus {
     Ok,
     /// The check failed, but the node is still ready.
     Warning,
@@ -18,9 +18,9 @@ pub enum Verdict {
     Failed,
 }
 
-impl Verdict {
+impl CheckStatus {
     /// The outcome of a check that must pass for the node to be ready.
-    pub fn of(ok: bool) -> Self {
+    pub fn pass_if(ok: bool) -> Self {
         if ok { Self::Ok } else { Self::Failed }
     }
 }
@@ -30,13 +30,13 @@ impl Verdict {
 pub struct Check {
     /// Lowercase words joined by `-`.
     pub name: &'static str,
-    pub verdict: Verdict,
+    pub verdict: CheckStatus,
     /// Why the check failed, or other useful details. May be empty.
     pub detail: String,
 }
 
 /// Provides the readiness checks. They run on every probe, so they must only use in-memory data and never block.
-pub trait ReadyChecks: Send + Sync + 'static {
+pub trait ReadinessChecks: Send + Sync + 'static {
     /// All checks, always in the same order.
     fn checks(&self) -> Vec<Check>;
 
@@ -49,27 +49,29 @@ pub trait ReadyChecks: Send + Sync + 'static {
 
 /// Whether these results make a node ready.
 pub fn is_ready(checks: &[Check]) -> bool {
-    checks.iter().all(|check| check.verdict != Verdict::Failed)
+    checks
+        .iter()
+        .all(|check| check.verdict != CheckStatus::Failed)
 }
 
 /// Whether the node is ready, and a report in the format of Kubernetes' `/readyz?verbose`, which marks each check with
 /// +, ! or -.
 pub fn report(checks: &[Check]) -> (bool, String) {
     let ready = is_ready(checks);
-    let mut page = String::new();
+    let mut text = String::new();
     for check in checks {
         let (sign, word) = match check.verdict {
-            Verdict::Ok => ('+', "ok"),
-            Verdict::Warning => ('!', "warning"),
-            Verdict::Failed => ('-', "failed"),
+            CheckStatus::Ok => ('+', "ok"),
+            CheckStatus::Warning => ('!', "warning"),
+            CheckStatus::Failed => ('-', "failed"),
         };
-        let _ = write!(page, "[{sign}]{} {word}", check.name);
+        let _ = write!(text, "[{sign}]{} {word}", check.name);
         if !check.detail.is_empty() {
-            let _ = write!(page, ": {}", check.detail);
+            let _ = write!(text, ": {}", check.detail);
         }
-        page.push('\n');
+        text.push('\n');
     }
     let outcome = if ready { "passed" } else { "failed" };
-    let _ = writeln!(page, "readyz check {outcome}");
-    (ready, page)
+    let _ = writeln!(text, "readyz check {outcome}");
+    (ready, text)
 }

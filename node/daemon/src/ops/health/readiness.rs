@@ -6,7 +6,7 @@ use snakepit_proto::transport::last_failure;
 use snakepit_raft::{CLOCKS_AGREE_MS, GroupStatus, Role};
 use tokio::sync::watch;
 
-use super::{Check, ReadyChecks, Verdict};
+use super::{Check, CheckStatus, ReadinessChecks};
 use crate::listen::Certificates;
 use crate::replica::{DiskSpace, IntegrityStatus};
 use crate::services::Node;
@@ -30,7 +30,7 @@ impl StartupPhase {
     fn checks(&self) -> Vec<Check> {
         let failed = |name, detail: &str| Check {
             name,
-            verdict: Verdict::Failed,
+            verdict: CheckStatus::Failed,
             detail: detail.into(),
         };
         match self {
@@ -49,7 +49,7 @@ pub(crate) struct ProcessChecks {
     pub(crate) certificates: Option<Arc<Certificates>>,
 }
 
-impl ReadyChecks for ProcessChecks {
+impl ReadinessChecks for ProcessChecks {
     fn checks(&self) -> Vec<Check> {
         let mut checks = self.phase.borrow().checks();
         let certificates = self.certificates.as_ref();
@@ -57,7 +57,7 @@ impl ReadyChecks for ProcessChecks {
         checks.extend(days_left.map(|days_left| Check {
             name: "certificate",
             // Only a warning, because clients that know the node key don't need the certificate.
-            verdict: warn_unless(days_left.is_enough()),
+            verdict: warn_unless(days_left.is_sufficient()),
             detail: days_left.to_string(),
         }));
         checks
@@ -74,7 +74,7 @@ impl ReadyChecks for ProcessChecks {
 /// How many committed entries a ready node may have left to apply.
 const LAG_MAX: u64 = 1_000;
 
-impl ReadyChecks for Readiness {
+impl ReadinessChecks for Readiness {
     fn checks(&self) -> Vec<Check> {
         let replica = &self.0.replica;
         let status = replica.group.status();
@@ -82,17 +82,18 @@ impl ReadyChecks for Readiness {
         let is_current = committed.saturating_sub(applied) <= LAG_MAX;
         let lag = format!("{applied} of {committed}");
         let has_leader = replica.leader_confirmed();
-        let is_reached_by_leader = status.role == Role::Leader || replica.is_reached_by_leader();
+        let is_reachable_from_leader =
+            status.role == Role::Leader || replica.is_reachable_from_leader();
         let leader = match status.leader {
-            Some(leader) if has_leader && !is_reached_by_leader => {
+            Some(leader) if has_leader && !is_reachable_from_leader => {
                 let address = replica.settings.address("").peer;
                 format!("node {leader} cannot reach this node at {address}")
             }
-            _ => leader(&status, has_leader),
+            _ => describe_leader(&status, has_leader),
         };
         let missing = replica.completeness.missing().describe();
-        let (log, log_detail) = log(replica.integrity.status());
-        let (space, free_bytes) = replica.space();
+        let (log, log_detail) = integrity_check(replica.integrity.status());
+        let (space, free_bytes) = replica.disk_space();
         let disk_detail = format!("{} MiB are free", free_bytes >> 20);
         let offset_ms = status.clock_offset_ms;
         let clock_detail = format!("{offset_ms:+} ms from the cluster's time");
@@ -105,13 +106,17 @@ impl ReadyChecks for Readiness {
         };
         let is_running = status.role != Role::Stopped;
         vec![
-            check("raft", Verdict::of(is_running), status.role.name().into()),
+            check(
+                "raft",
+                CheckStatus::pass_if(is_running),
+                status.role.name().into(),
+            ),
             check(
                 "leader",
-                Verdict::of(has_leader && is_reached_by_leader),
+                CheckStatus::pass_if(has_leader && is_reachable_from_leader),
                 leader,
             ),
-            check("applied", Verdict::of(is_current), lag),
+            check("applied", CheckStatus::pass_if(is_current), lag),
             check("log", log, log_detail),
             // Missing keys are fetched on demand, and other nodes can serve old events.
             check("complete", warn_unless(missing.is_empty()), missing),
@@ -154,11 +159,15 @@ impl Readiness {
     }
 }
 
-fn warn_unless(is_ok: bool) -> Verdict {
-    if is_ok { Verdict::Ok } else { Verdict::Warning }
+fn warn_unless(is_ok: bool) -> CheckStatus {
+    if is_ok {
+        CheckStatus::Ok
+    } else {
+        CheckStatus::Warning
+    }
 }
 
-fn leader(status: &GroupStatus, is_confirmed: bool) -> String {
+fn describe_leader(status: &GroupStatus, is_confirmed: bool) -> String {
     match status.leader {
         Some(leader) if is_confirmed => format!("node {leader}"),
         Some(leader) => match connection_failure(status) {
@@ -187,13 +196,13 @@ fn connection_failure(status: &GroupStatus) -> Option<String> {
     })
 }
 
-fn log(status: IntegrityStatus) -> (Verdict, String) {
+fn integrity_check(status: IntegrityStatus) -> (CheckStatus, String) {
     match status {
-        IntegrityStatus::Healthy => (Verdict::Ok, "matches the other nodes".into()),
+        IntegrityStatus::Healthy => (CheckStatus::Ok, "matches the other nodes".into()),
         // Clients must still be able to reach the node, to rescue the remaining data.
-        IntegrityStatus::ReadOnly(reason) => (Verdict::Warning, reason),
+        IntegrityStatus::ReadOnly(reason) => (CheckStatus::Warning, reason),
         IntegrityStatus::Suspect(reason) | IntegrityStatus::Corrupt(reason) => {
-            (Verdict::Failed, reason)
+            (CheckStatus::Failed, reason)
         }
     }
 }

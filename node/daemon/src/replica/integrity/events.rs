@@ -10,7 +10,7 @@ use snakepit_storage::StateStore;
 use snakepit_storage::identity::write_json;
 use snakepit_storage::state_store::EventCheck;
 
-use super::{HealRecord, IntegrityStatus, leave_service};
+use super::{HealRecord, IntegrityStatus, take_out_of_service};
 use crate::replica::segments::ArchiveRepair;
 use crate::replica::{Replica, segments};
 
@@ -77,22 +77,19 @@ impl Scrubber {
 }
 
 /// Checks the next batch of events against their hashes. Returns any damage that fetching a segment can't repair.
-pub(super) async fn check_stored_events(
-    replica: &Replica,
-    checks: &mut Scrubber,
-) -> Option<Damage> {
-    let mut running = std::mem::take(checks);
+pub(super) async fn scrub_next_batch(replica: &Replica, scrubber: &mut Scrubber) -> Option<Damage> {
+    let mut running = std::mem::take(scrubber);
     let result = replica.read_blocking(move |state| {
         let result = running.run(state, ROUND_BYTES, Instant::now());
         Ok((running, result))
     });
     let (running, result) = result.await.ok()?;
-    *checks = running;
+    *scrubber = running;
     let error = result.err()?;
     if error.kind() != io::ErrorKind::InvalidData {
         if error.kind() == io::ErrorKind::NotFound {
             // The segment is not on this node yet. Continue after the archived events.
-            checks.check = EventCheck::after(replica.state.head().archived);
+            scrubber.check = EventCheck::after(replica.state.head().archived);
         } else {
             tracing::error!(%error, "stored events cannot be read");
         }
@@ -101,12 +98,12 @@ pub(super) async fn check_stored_events(
     // If only an archived segment is damaged, a copy from another node is enough.
     match segments::repair(replica).await {
         Ok(ArchiveRepair::NotNeeded) => Some(Damage {
-            position: checks.check.next_position(),
+            position: scrubber.check.next_position(),
             reason: error.to_string(),
         }),
         Ok(ArchiveRepair::Complete) => None,
         Ok(ArchiveRepair::Incomplete) => {
-            checks.check = EventCheck::after(replica.state.head().archived);
+            scrubber.check = EventCheck::after(replica.state.head().archived);
             None
         }
         Err(failure) => {
@@ -127,12 +124,12 @@ pub(super) async fn repair(replica: &Replica, damage: &Damage) {
         .members
         .iter()
         .filter(|other| other.id != replica.id());
-    let checks = others.map(|other| async move {
+    let scrubber = others.map(|other| async move {
         let client = CopyClient::new(replica.group.local(), other.id, &other.address);
         let is_intact = client.has_intact_copy(damage.position, purged).await;
         is_intact.then_some(other.id)
     });
-    let intact: Vec<u64> = join_all(checks).await.into_iter().flatten().collect();
+    let intact: Vec<u64> = join_all(scrubber).await.into_iter().flatten().collect();
     // A node is only safe to copy from if it has all committed entries. Winning an election proves that.
     let can_heal = match status.role {
         Role::Leader => transfer_leadership(replica, &intact).await,
@@ -141,7 +138,7 @@ pub(super) async fn repair(replica: &Replica, damage: &Damage) {
     if !can_heal {
         return become_read_only(replica, damage, status.members.len()).await;
     }
-    leave_service(replica, &damage.reason).await;
+    take_out_of_service(replica, &damage.reason).await;
 }
 
 /// Transfers leadership to one of `nodes`. Returns whether any of them took over.
@@ -203,17 +200,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         create_sessions(&state, 300);
-        let mut checks = Scrubber::resume(dir.path());
+        let mut scrubber = Scrubber::resume(dir.path());
         let start = Instant::now();
         for round in 0..700 {
             let now = start + Duration::from_secs(5 * round);
-            checks.run(&state, ROUND_BYTES, now).unwrap();
-            assert_eq!(checks.completed, Some(start));
+            scrubber.run(&state, ROUND_BYTES, now).unwrap();
+            assert_eq!(scrubber.completed, Some(start));
         }
-        assert_eq!(checks.check.next_position(), 301);
+        assert_eq!(scrubber.check.next_position(), 301);
         let next = start + CHECK_INTERVAL;
-        checks.run(&state, ROUND_BYTES, next).unwrap();
-        assert_eq!(checks.completed, Some(next));
+        scrubber.run(&state, ROUND_BYTES, next).unwrap();
+        assert_eq!(scrubber.completed, Some(next));
     }
 
     #[test]
@@ -221,13 +218,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         create_sessions(&state, 300);
-        let mut checks = Scrubber::resume(dir.path());
+        let mut scrubber = Scrubber::resume(dir.path());
         for _ in 0..280 {
-            checks.run(&state, 1, Instant::now()).unwrap();
+            scrubber.run(&state, 1, Instant::now()).unwrap();
         }
-        let mut checks = Scrubber::resume(dir.path());
-        assert_eq!(checks.check.next_position(), 257);
-        checks.run(&state, ROUND_BYTES, Instant::now()).unwrap();
+        let mut scrubber = Scrubber::resume(dir.path());
+        assert_eq!(scrubber.check.next_position(), 257);
+        scrubber.run(&state, ROUND_BYTES, Instant::now()).unwrap();
         assert_eq!(Scrubber::resume(dir.path()).check.next_position(), 1);
     }
 }

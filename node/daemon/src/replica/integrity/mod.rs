@@ -14,7 +14,7 @@ use snakepit_raft::{CopyClient, TreeHead, Trust};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::events::{Damage, Scrubber, check_stored_events, repair};
+use self::events::{Damage, Scrubber, repair, scrub_next_batch};
 pub use self::heal_record::HealRecord;
 use self::verdict::{Verdict, majority_verdict};
 use crate::failure::Failure;
@@ -113,7 +113,7 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     let replica = &*replica;
     let interval = Duration::from_millis(replica.settings.audit.compare_interval_ms);
     let pause = || stop.run_until_cancelled(tokio::time::sleep(interval));
-    let mut checks = Scrubber::resume(&replica.settings.node.data_dir);
+    let mut scrubber = Scrubber::resume(&replica.settings.node.data_dir);
     let mut damage: Option<Damage> = None;
     // Export zeros, so that monitoring can tell a healthy node from a missing metric.
     metrics::gauge!("snakepit_log_differs").set(0.0);
@@ -123,12 +123,12 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
             IntegrityStatus::Corrupt(_) => continue,
             IntegrityStatus::ReadOnly(_) => {}
             IntegrityStatus::Healthy | IntegrityStatus::Suspect(_) => {
-                let verdict = compare(replica).await;
-                damage = check_stored_events(replica, &mut checks).await;
+                let verdict = compare_with_voters(replica).await;
+                damage = scrub_next_batch(replica, &mut scrubber).await;
                 if damage.is_none()
                     && let Some(reason) = apply_verdict(replica, verdict).await
                 {
-                    leave_service(replica, &reason).await;
+                    take_out_of_service(replica, &reason).await;
                 }
             }
         }
@@ -140,13 +140,15 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
 
 /// Updates the status after a comparison. If this node's log is the corrupt one, returns the reason instead.
 async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String> {
-    if let Verdict::Wrong(_) = verdict {
+    if let Verdict::LocalDiffers(_) = verdict {
         // Confirm the verdict before taking the node out of service.
-        verdict = compare(replica).await;
+        verdict = compare_with_voters(replica).await;
     }
     let differing = match &verdict {
-        Verdict::Same => 0,
-        Verdict::OthersDiffer(nodes) | Verdict::Split(nodes) | Verdict::Wrong(nodes) => nodes.len(),
+        Verdict::AllAgree => 0,
+        Verdict::OthersDiffer(nodes)
+        | Verdict::NoMajority(nodes)
+        | Verdict::LocalDiffers(nodes) => nodes.len(),
     };
     metrics::gauge!("snakepit_log_differs").set(differing as f64);
     if let Verdict::OthersDiffer(nodes) = &verdict {
@@ -156,12 +158,13 @@ async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String
         );
     }
     match verdict {
-        Verdict::Same | Verdict::OthersDiffer(_) => {
+        Verdict::AllAgree | Verdict::OthersDiffer(_) => {
             replica.integrity.update(IntegrityStatus::Healthy);
+            // Tell the Raft group that this node's data is correct.
             replica.group.set_trust(Trust::Right).await;
             None
         }
-        Verdict::Split(nodes) => {
+        Verdict::NoMajority(nodes) => {
             let reason =
                 format!("its log differs from that of nodes {nodes:?}, and no log has a majority");
             tracing::error!(
@@ -173,14 +176,14 @@ async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String
             replica.group.set_trust(Trust::InDoubt).await;
             None
         }
-        Verdict::Wrong(nodes) => Some(format!(
+        Verdict::LocalDiffers(nodes) => Some(format!(
             "its log differs from that of nodes {nodes:?}, which are the majority"
         )),
     }
 }
 
 /// Compares this node's Merkle tree with those of the other voters, at a size that all of them have reached.
-async fn compare(replica: &Replica) -> Verdict {
+async fn compare_with_voters(replica: &Replica) -> Verdict {
     let mut voters = replica.group.status().members;
     voters.retain(|member| member.voter);
     let others = voters.iter().filter(|member| member.id != replica.id());
@@ -189,14 +192,14 @@ async fn compare(replica: &Replica) -> Verdict {
         .collect();
     let heads = tree_heads(&others, replica.state.head().position).await;
     let Some(size) = heads.iter().map(|head| head.size).min() else {
-        return Verdict::Same;
+        return Verdict::AllAgree;
     };
     let mut heads = tree_heads(&others, size).await;
     heads.retain(|head| head.size == size);
     let own = replica.read_blocking(move |state| Ok((state.head(), state.tree_root(size)?)));
     let Ok((head, root)) = own.await else {
-        // Damaged data is reported by `check_stored_events`.
-        return Verdict::Same;
+        // Damaged data is reported by `scrub_next_batch`.
+        return Verdict::AllAgree;
     };
     let own = TreeHead {
         node_id: replica.id(),
@@ -210,12 +213,13 @@ async fn compare(replica: &Replica) -> Verdict {
 }
 
 /// Takes the node out of service, so that it rejects all requests, and requests a heal.
-async fn leave_service(replica: &Replica, reason: &str) {
+async fn take_out_of_service(replica: &Replica, reason: &str) {
     tracing::error!(reason, "this node is taking itself out of service");
     metrics::gauge!("snakepit_out_of_service").set(1.0);
     replica
         .integrity
         .set(IntegrityStatus::Corrupt(reason.to_owned()));
+    // Tell the Raft group that this node's data is corrupt.
     replica.group.set_trust(Trust::Wrong).await;
     match HealRecord::request(&replica.settings.node.data_dir, reason) {
         Ok(true) => replica.integrity.heal.cancel(),

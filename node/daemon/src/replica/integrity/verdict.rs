@@ -7,13 +7,13 @@ use snakepit_storage::tree::Hash;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// All nodes that respond have the same log.
-    Same,
+    AllAgree,
     /// This node agrees with the majority of voters, and the listed nodes differ.
     OthersDiffer(Vec<u64>),
     /// The listed nodes form a majority with the same log, and this node differs.
-    Wrong(Vec<u64>),
+    LocalDiffers(Vec<u64>),
     /// The listed nodes differ from this one, and no log has a majority.
-    Split(Vec<u64>),
+    NoMajority(Vec<u64>),
 }
 
 /// Compares this node's tree with others of the same size. `others` contains only nodes that are in service.
@@ -33,7 +33,7 @@ pub(crate) fn majority_verdict(own: &TreeHead, others: &[TreeHead], voters: usiz
         .iter()
         .partition(|head| fingerprint(head) == own_fingerprint);
     if different.is_empty() {
-        return Verdict::Same;
+        return Verdict::AllAgree;
     }
     let ids = |heads: &[TreeHead]| heads.iter().map(|head| head.node_id).collect();
     for head in &different {
@@ -43,13 +43,13 @@ pub(crate) fn majority_verdict(own: &TreeHead, others: &[TreeHead], voters: usiz
             .filter(|other| fingerprint(other) == fingerprint(head))
             .collect();
         if agreeing.len() >= majority {
-            return Verdict::Wrong(ids(&agreeing));
+            return Verdict::LocalDiffers(ids(&agreeing));
         }
     }
     if same.len() + 1 >= majority {
         Verdict::OthersDiffer(ids(&different))
     } else {
-        Verdict::Split(ids(&different))
+        Verdict::NoMajority(ids(&different))
     }
 }
 
@@ -71,24 +71,27 @@ mod tests {
     #[test]
     fn majority_is_right() {
         let (own, a, b) = (head(1, 1, 9, 5), head(2, 1, 9, 5), head(3, 1, 8, 4));
-        assert_eq!(majority_verdict(&own, &[a, b], 3), Verdict::Same);
-        assert_eq!(majority_verdict(&own, &[], 3), Verdict::Same);
+        assert_eq!(majority_verdict(&own, &[a, b], 3), Verdict::AllAgree);
+        assert_eq!(majority_verdict(&own, &[], 3), Verdict::AllAgree);
         let (a, b) = (head(2, 2, 9, 5), head(3, 2, 8, 5));
         assert_eq!(
             majority_verdict(&own, &[a, b], 3),
-            Verdict::Wrong(vec![2, 3])
+            Verdict::LocalDiffers(vec![2, 3])
         );
         let b = head(3, 1, 8, 5);
         assert_eq!(
             majority_verdict(&own, &[a, b], 3),
             Verdict::OthersDiffer(vec![2])
         );
-        assert_eq!(majority_verdict(&own, &[a], 3), Verdict::Split(vec![2]));
+        assert_eq!(
+            majority_verdict(&own, &[a], 3),
+            Verdict::NoMajority(vec![2])
+        );
         // Each node has a different log.
         let b = head(3, 3, 8, 5);
         assert_eq!(
             majority_verdict(&own, &[a, b], 3),
-            Verdict::Split(vec![2, 3])
+            Verdict::NoMajority(vec![2, 3])
         );
     }
 
@@ -98,7 +101,7 @@ mod tests {
         let (a, b) = (head(2, 1, 9, 6), head(3, 1, 9, 6));
         assert_eq!(
             majority_verdict(&own, &[a, b], 3),
-            Verdict::Wrong(vec![2, 3])
+            Verdict::LocalDiffers(vec![2, 3])
         );
         let later = head(3, 1, 10, 7);
         assert_eq!(

@@ -9,7 +9,7 @@ use snakepit_machine::{
     Value, VariableChange,
 };
 
-use super::{quotes_no_value, seal_end, seal_value};
+use super::{is_safe_to_log, seal_completion, seal_value};
 use crate::failure::Failure;
 use crate::messages::decryptor::{item_aad, variable_aad};
 use crate::replica::Replica;
@@ -40,11 +40,11 @@ impl Replica {
             if deleted.contains(name) {
                 continue;
             }
-            let mut opened = self.open_list(key, session_id, name)?;
+            let mut opened = self.split_sealed_list(key, session_id, name)?;
             if opened.is_err() {
                 // This node may not have the latest value yet.
                 self.catch_up(context.deadline).await?;
-                opened = self.open_list(key, session_id, name)?;
+                opened = self.split_sealed_list(key, session_id, name)?;
             }
             match opened {
                 Ok(opened) => list.opened = opened,
@@ -52,14 +52,14 @@ impl Replica {
             }
         }
         if let Some(CommittedCall::End(end)) = &mut body.call {
-            seal_end(key, end);
+            seal_completion(key, end);
         }
         Ok(())
     }
 
     /// Splits a list that was encrypted as one value into sealed items, which the state machine can't do. Returns a
     /// rejection if the value isn't a list.
-    fn open_list(
+    fn split_sealed_list(
         &self,
         key: &Key,
         session_id: &str,
@@ -89,7 +89,7 @@ fn seal_change(key: &Key, session_id: &str, change: &mut VariableChange) {
     match &mut change.action {
         ChangeAction::Set { value, .. } => match value {
             Ok(plain) => *plain = seal_value(key, &variable_aad(session_id, &change.name), plain),
-            Err(rejection) if quotes_no_value(rejection) => {}
+            Err(rejection) if is_safe_to_log(rejection) => {}
             Err(_) => *value = Err(Rejection::unquoted_invalid_value()),
         },
         ChangeAction::Add { amount, bounds } => {

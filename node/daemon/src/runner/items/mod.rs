@@ -24,8 +24,8 @@ use self::run::Run;
 use crate::locks::Locked as _;
 
 /// Metadata keys in a generator's result: the number of items, and the run that yielded them.
-pub(super) const COUNT: &str = "items";
-pub(super) const RUN: &str = "run";
+pub(super) const ITEM_COUNT_KEY: &str = "items";
+pub(super) const RUN_KEY: &str = "run";
 
 const RUN_BYTES_MAX: usize = 4 << 20;
 const NODE_BYTES_MAX: usize = 32 << 20;
@@ -34,8 +34,11 @@ const RETENTION: Duration = Duration::from_secs(300);
 const FINISHED_MAX: usize = 20_000;
 
 /// The run that produced a result, and how many items it yielded. `None` if the worker didn't count them.
-pub(crate) fn yielded(response: &ExecuteToolResponse) -> Option<(u32, u64)> {
-    let (run, count) = (response.metadata.get(RUN)?, response.metadata.get(COUNT)?);
+pub(crate) fn yielded_items(response: &ExecuteToolResponse) -> Option<(u32, u64)> {
+    let (run, count) = (
+        response.metadata.get(RUN_KEY)?,
+        response.metadata.get(ITEM_COUNT_KEY)?,
+    );
     Some((run.parse().ok()?, count.parse().ok()?))
 }
 
@@ -57,7 +60,7 @@ struct Buffers {
 }
 
 #[derive(Clone, Debug)]
-struct Sink {
+struct RunSink {
     buffers: Arc<ItemBuffers>,
     id: Arc<str>,
     run: u32,
@@ -65,11 +68,11 @@ struct Sink {
 
 /// Dropping this finishes the run.
 pub(super) struct RunGuard {
-    sink: Sink,
+    sink: RunSink,
     yields: bool,
 }
 
-struct Reader {
+struct ItemReader {
     buffers: Arc<ItemBuffers>,
     request: ReadItemsRequest,
     changes: watch::Receiver<()>,
@@ -118,7 +121,7 @@ impl Buffers {
         {
             if *largest > RUN_BYTES_MAX || self.finished.is_empty() {
                 let (id, number) = (id.clone(), self.runs[id].number);
-                self.update(&id, number, Run::drop_page);
+                self.update(&id, number, Run::evict_oldest_page);
             } else {
                 self.remove_oldest();
             }
@@ -137,7 +140,7 @@ impl ItemBuffers {
     /// generator.
     pub(super) fn begin(self: &Arc<Self>, call: &ToolCall, run: u32, yields: bool) -> RunGuard {
         let (buffers, id) = (self.clone(), Arc::from(call.call_id.as_str()));
-        let sink = Sink { buffers, id, run };
+        let sink = RunSink { buffers, id, run };
         if let Some(job) = &call.job {
             job.send_items_to(Box::new(sink.clone()));
         }
@@ -156,7 +159,7 @@ impl ItemBuffers {
     ) -> impl Stream<Item = ReadItemsResponse> + Send + use<> {
         let mut buffers = self.0.locked();
         let readers = buffers.readers.entry(request.call_id.clone()).or_default();
-        let reader = Reader {
+        let reader = ItemReader {
             buffers: self.clone(),
             request,
             changes: readers.subscribe(),
@@ -181,7 +184,7 @@ impl ItemBuffers {
     }
 }
 
-impl ItemSink for Sink {
+impl ItemSink for RunSink {
     fn push(&self, item: &Progress) {
         let mut buffers = self.buffers.0.locked();
         buffers.update(&self.id, self.run, |run| {
@@ -197,7 +200,7 @@ impl ItemSink for Sink {
 
 impl Drop for RunGuard {
     fn drop(&mut self) {
-        let Sink { buffers, id, run } = &self.sink;
+        let RunSink { buffers, id, run } = &self.sink;
         let (mut buffers, mut keep) = (buffers.0.locked(), self.yields);
         buffers.update(id, *run, |run| {
             run.is_finished = true;
@@ -214,7 +217,7 @@ impl Drop for RunGuard {
     }
 }
 
-impl Reader {
+impl ItemReader {
     /// Returns the next batch, and whether it advanced the reader's position.
     fn next_batch(&mut self) -> (ReadItemsResponse, bool) {
         let (buffers, request) = (self.buffers.0.locked(), &mut self.request);
@@ -234,7 +237,7 @@ impl Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for ItemReader {
     fn drop(&mut self) {
         let readers = &mut self.buffers.0.locked().readers;
         // Unsubscribe while holding the lock, so that the last of several readers knows it is the last.

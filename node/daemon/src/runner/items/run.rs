@@ -46,7 +46,7 @@ impl Page {
     }
 }
 
-fn take_field<'a>(data: &mut &'a [u8]) -> &'a [u8] {
+fn read_length_prefixed<'a>(data: &mut &'a [u8]) -> &'a [u8] {
     let length = decode_varint(data).unwrap_or_default() as usize;
     data.split_off(..length).unwrap_or_default()
 }
@@ -94,7 +94,7 @@ impl Run {
     }
 
     /// Drops the oldest items.
-    pub(super) fn drop_page(&mut self) {
+    pub(super) fn evict_oldest_page(&mut self) {
         self.bytes -= self.pages.pop_front().map_or(0, |page| page.bytes());
     }
 
@@ -114,7 +114,10 @@ impl Run {
                 if number > next || items.len() >= BATCH_ITEMS || bytes >= BATCH_BYTES {
                     break 'pages;
                 }
-                let (value, binary) = (take_field(&mut data), take_field(&mut data));
+                let (value, binary) = (
+                    read_length_prefixed(&mut data),
+                    read_length_prefixed(&mut data),
+                );
                 if number == next {
                     (next, bytes) = (next + 1, bytes + value.len() + binary.len());
                     items.push(JobItem {

@@ -48,13 +48,14 @@ pub(super) async fn read(
     let (replica, permit) = (&scope.node.replica, row_streams::acquire_permit(&scope)?);
     let base = Base::parse(&request.name).filter(|_| !replica.settings.archive.url.is_empty());
     let wanted = base.clone();
-    let is_own = replica.read_blocking(move |state| Ok(wanted.map(|base| state.has_base(&base))));
+    let belongs_to_cluster =
+        replica.read_blocking(move |state| Ok(wanted.map(|base| state.has_base(&base))));
     // The archive may also hold later states of the cluster that this one was restored from.
-    let is_own = is_own
+    let belongs_to_cluster = belongs_to_cluster
         .await?
         .transpose()
         .map_err(|error| Failure::Refused(error.to_string()))?;
-    if !request.name.is_empty() && is_own != Some(true) {
+    if !request.name.is_empty() && belongs_to_cluster != Some(true) {
         return Err(Rejection::new(
             RejectionKind::NotFound,
             "this cluster has no such base; hint: ListBases names the bases",

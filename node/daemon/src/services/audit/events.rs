@@ -32,7 +32,7 @@ pub(super) async fn send(
         selection = read;
         if let Some(events) = events {
             for event in events {
-                if stream.send(Ok(message(event))).await.is_err() {
+                if stream.send(Ok(to_message(event))).await.is_err() {
                     return Ok(());
                 }
             }
@@ -60,7 +60,7 @@ async fn send_newest(
         position,
         ..Default::default()
     });
-    for message in found.events.into_iter().map(message).chain(next) {
+    for message in found.events.into_iter().map(to_message).chain(next) {
         if stream.send(Ok(message)).await.is_err() {
             break;
         }
@@ -68,7 +68,7 @@ async fn send_newest(
     Ok(())
 }
 
-fn message(event: StoredEvent) -> cluster::StoredEvent {
+fn to_message(event: StoredEvent) -> cluster::StoredEvent {
     cluster::StoredEvent {
         position: event.position,
         event: event.bytes.into(),

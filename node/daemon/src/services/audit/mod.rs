@@ -74,7 +74,7 @@ async fn log_backup(scope: Scope, request: LogBackupRequest) -> Reply<LogBackupR
     let (position, mut index) = (request.position, 0);
     if position > 0 || request.keys_copied_ms == 0 {
         let body = Body::LogBackup(LogBackup { position });
-        (index, _) = scope.propose_done(body).await?;
+        (index, _) = scope.propose_and_check_existed(body).await?;
     }
     scope.node.backups.record(request).await?;
     Ok((index, LogBackupResponse {}))

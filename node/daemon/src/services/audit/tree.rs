@@ -28,7 +28,7 @@ pub(crate) async fn checkpoint(
         origin: checkpoint.origin,
         size: head.size,
         root: head.root.to_vec().into(),
-        peaks: bytes(head.peaks),
+        peaks: hashes_to_bytes(head.peaks),
         chain_hash: head.chain_hash.to_vec().into(),
     };
     Ok((0, response))
@@ -44,7 +44,7 @@ pub(crate) async fn inclusion(
         Ok(ProveInclusionResponse {
             size,
             leaf: leaf_hash(&state.event(position)?.bytes).to_vec().into(),
-            proof: bytes(proof),
+            proof: hashes_to_bytes(proof),
             root: state.tree_root(size)?.to_vec().into(),
         })
     })
@@ -59,7 +59,7 @@ pub(crate) async fn consistency(
     read(&scope, request.new_size, move |state, new_size| {
         Ok(ProveConsistencyResponse {
             new_size,
-            proof: bytes(state.consistency_proof(old_size, new_size)?),
+            proof: hashes_to_bytes(state.consistency_proof(old_size, new_size)?),
             old_root: state.tree_root(old_size)?.to_vec().into(),
             new_root: state.tree_root(new_size)?.to_vec().into(),
         })
@@ -95,6 +95,6 @@ async fn read<T: Send + 'static>(
     }
 }
 
-fn bytes(hashes: Vec<Hash>) -> Vec<bytes::Bytes> {
+fn hashes_to_bytes(hashes: Vec<Hash>) -> Vec<bytes::Bytes> {
     hashes.iter().map(|hash| hash.to_vec().into()).collect()
 }

@@ -7,8 +7,8 @@ use snakepit_proto::bridge::*;
 use snakepit_proto::times;
 
 use crate::failure::request_id_reused;
-use crate::messages::requests::or_default;
-use crate::replica::last_rules::LastRules;
+use crate::messages::requests::positive_or_default;
+use crate::replica::last_rules::LatestAccessRules;
 use crate::replica::versions::Version;
 use crate::services::{Reply, Scope};
 
@@ -26,7 +26,9 @@ pub(crate) async fn add_dependency(
         to: request.to_variable,
         kind: kind.to_owned(),
     };
-    let (index, _) = scope.propose_done(Body::AddDependency(body)).await?;
+    let (index, _) = scope
+        .propose_and_check_existed(Body::AddDependency(body))
+        .await?;
     let response = AddDependencyResponse {
         success: true,
         ..Default::default()
@@ -41,7 +43,7 @@ pub(crate) async fn start_optimization(
     scope: Scope,
     request: StartOptimizationRequest,
 ) -> Reply<StartOptimizationResponse> {
-    let lease_ms = or_default("lease_ms", request.lease_ms, DEFAULT_LEASE_MS)?;
+    let lease_ms = positive_or_default("lease_ms", request.lease_ms, DEFAULT_LEASE_MS)?;
     let body = StartOptimization {
         session_id: request.session_id,
         identifier: request.variable_identifier,
@@ -90,13 +92,16 @@ pub(crate) async fn stop_optimization(
     let view = context.view(0);
     let read = replica.read_blocking(move |state| {
         let version = Version::read(state, position)?;
-        let rules = LastRules::new(&session_id).of(state, version.variable())?;
-        match view.readable_by(&session_id, &version.name, &[&rules]) {
-            Ok(readable) => version.encode_whole_value(state, readable),
+        let rules = LatestAccessRules::new(&session_id).lookup(state, version.variable())?;
+        match view.readable_under(&session_id, &version.name, &[&rules]) {
+            Ok(readable) => version.encode_full_value(state, readable),
             Err(_) => Ok(None),
         }
     });
-    let (final_value, payload) = read.await?.map(|shown| (shown.any, shown.payload)).unzip();
+    let (final_value, payload) = read
+        .await?
+        .map(|encoded| (encoded.any, encoded.payload))
+        .unzip();
     let response = StopOptimizationResponse {
         success: existed,
         final_value,

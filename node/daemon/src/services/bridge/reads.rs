@@ -19,14 +19,18 @@ pub(crate) async fn get_variable(
 ) -> Reply<GetVariableResponse> {
     let session_id = &request.session_id;
     let replica = &scope.node.replica;
-    let from_cache = replica.use_cache(&mut scope.context, session_id, request.bypass_cache);
-    let (identifier, allow_unsent) = (request.variable_identifier, request.allow_unsent);
+    let from_cache = replica.try_skip_barrier(&mut scope.context, session_id, request.bypass_cache);
+    let (identifier, may_omit_items) = (request.variable_identifier, request.allow_unsent);
     let read = scope.read_rows(session_id, move |rows, session, view| {
         let row = readable::find(rows, &session.id, &identifier)?;
-        let variable =
-            convert::whole_variable(view.readable(&session.id, &row)?, rows, &row, u64::MAX)?;
-        if !allow_unsent {
-            convert::check_sent(&variable, view)?;
+        let variable = convert::variable_with_full_value(
+            view.readable(&session.id, &row)?,
+            rows,
+            &row,
+            u64::MAX,
+        )?;
+        if !may_omit_items {
+            convert::require_inline_value(&variable, view)?;
         }
         Ok(variable)
     });
@@ -53,7 +57,7 @@ pub(crate) async fn get_variables(
         .with_limit("batch_variables_max")));
     }
     let session_id = request.session_id.clone();
-    replica.use_cache(&mut scope.context, &session_id, request.bypass_cache);
+    replica.try_skip_barrier(&mut scope.context, &session_id, request.bypass_cache);
     let read = scope.read_session(&session_id, move |state, _, view| {
         state.with_view(|state| read_batch(state, request, view))
     });
@@ -83,21 +87,22 @@ fn read_batch(
             response.missing_variables.push(identifier);
             continue;
         };
-        // A long list must leave enough of the budget to report the remaining variables as unsent.
+        // A long list must leave enough of the budget to report the remaining variables as omitted.
         let list_bytes_max = if request.allow_unsent {
-            budget.left() / 2
+            budget.remaining() / 2
         } else {
             u64::MAX
         };
         let readable = view.readable(session_id, &row)?;
-        let mut variable = convert::whole_variable(readable, state, &row, list_bytes_max)?;
+        let mut variable =
+            convert::variable_with_full_value(readable, state, &row, list_bytes_max)?;
         if !request.allow_unsent {
-            convert::check_sent(&variable, view)?;
+            convert::require_inline_value(&variable, view)?;
         }
         if !request.include_metadata {
-            variable = convert::bare(variable);
+            variable = convert::without_metadata(variable);
         }
-        if budget.take(&variable) {
+        if budget.try_add(&variable) {
             response.variables.insert(identifier, variable);
         } else if request.allow_unsent {
             response.unsent_variables.push(identifier);
@@ -130,18 +135,21 @@ pub(crate) async fn list_variables(
                     readable.note_read(row.version);
                     return Ok(Some((convert::without_value(&row, view.now_ms), 0)));
                 }
-                let variable = convert::whole_variable(readable, state, &row, u64::MAX)?;
+                let variable = convert::variable_with_full_value(readable, state, &row, u64::MAX)?;
                 let bytes = match row.value.list_span() {
                     Some(_) => variable.encoded_len() as u64,
                     None => row.value.size_bytes(),
                 };
                 Ok(Some((variable, bytes)))
             };
-            let found =
-                state.find_variables(&session.id, pages::pattern(&pattern), &request.page_token)?;
+            let found = state.find_variables(
+                &session.id,
+                pages::pattern_or_wildcard(&pattern),
+                &request.page_token,
+            )?;
             let encoded =
                 found.filter_map(|row| row.map_err(Failure::from).and_then(encode).transpose());
-            let (variables, is_full) = pages::fill(encoded, size, view)?;
+            let (variables, is_full) = pages::fill_page(encoded, size, view)?;
             let last = variables.last().filter(|_| is_full);
             Ok(ListVariablesResponse {
                 next_page_token: last.map(|last| last.name.clone()).unwrap_or_default(),

@@ -13,7 +13,7 @@ use snakepit_storage::StateView;
 use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::pages::ResponseBudget;
-use crate::messages::requests::{or_default, unsigned};
+use crate::messages::requests::{positive_or_default, require_non_negative};
 use crate::replica::is_sealed;
 use crate::services::{Reply, Scope};
 
@@ -66,7 +66,7 @@ pub(crate) async fn initialize_session(
         tools.insert(tool.name.clone(), tool);
     }
     let (count, mut budget) = (tools.len(), ResponseBudget::new(context.message_bytes_max));
-    tools.retain(|name, tool| budget.take_entry(name, tool));
+    tools.retain(|name, tool| budget.try_add_entry(name, tool));
     response.tools_left_out = (count - tools.len()) as u64;
     response.available_tools = tools;
     if !created {
@@ -78,7 +78,7 @@ pub(crate) async fn initialize_session(
     Ok((index, response))
 }
 
-/// The first variables that the caller may read, and the number that were left out.
+/// The first variables that the caller may read, and the number that were omitted.
 fn initial_variables(
     state: &StateView<'_>,
     session: &SessionRow,
@@ -93,8 +93,8 @@ fn initial_variables(
             return Ok((variables, left_out));
         }
         if let Ok(readable) = view.readable(&session.id, &row) {
-            let variable = convert::whole_variable(readable, state, &row, u64::MAX)?;
-            if !budget.take_entry(&row.name, &variable) {
+            let variable = convert::variable_with_full_value(readable, state, &row, u64::MAX)?;
+            if !budget.try_add_entry(&row.name, &variable) {
                 return Ok((variables, left_out));
             }
             variables.insert(row.name.clone(), variable);
@@ -108,7 +108,8 @@ const DEFAULT_CACHE_TTL_S: u64 = 5;
 
 pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionConfig, Failure> {
     let seconds = config.cache_ttl_seconds;
-    let cache_ttl_ms = or_default("cache_ttl_seconds", seconds, DEFAULT_CACHE_TTL_S)? * 1_000;
+    let cache_ttl_ms =
+        positive_or_default("cache_ttl_seconds", seconds, DEFAULT_CACHE_TTL_S)? * 1_000;
     Ok(SessionConfig {
         enable_caching: config.enable_caching,
         cache_ttl_ms,
@@ -118,7 +119,7 @@ pub(crate) fn session_config(config: &bridge::SessionConfig) -> Result<SessionCo
 
 pub(crate) fn ttl_ms(requested_s: i64, default_s: u64) -> Result<u64, Failure> {
     let hint = "use a positive number, or 0 for the default";
-    let seconds = match unsigned("ttl_seconds", requested_s, hint)? {
+    let seconds = match require_non_negative("ttl_seconds", requested_s, hint)? {
         0 => default_s,
         seconds => seconds,
     };
@@ -181,7 +182,7 @@ pub(crate) async fn cleanup_session(
     let resources = if existed { resources + 1 } else { 0 };
     let response = CleanupSessionResponse {
         success: true,
-        resources_cleaned: convert::version(resources),
+        resources_cleaned: convert::to_wire_int(resources),
     };
     Ok((index, response))
 }

@@ -31,8 +31,8 @@ pub(crate) async fn stream_telemetry<E: Send + 'static>(
                     }
                 }
                 event = events.recv() => match event {
-                    Some(event) if !filter.selects(&event) => {}
-                    event => break event.ok_or_else(stopping),
+                    Some(event) if !filter.should_send(&event) => {}
+                    event => break event.ok_or_else(stopping_error),
                 }
             }
         };
@@ -50,7 +50,7 @@ pub(crate) async fn stream_telemetry<E: Send + 'static>(
     Ok((0, Box::pin(responses)))
 }
 
-fn stopping() -> Failure {
+fn stopping_error() -> Failure {
     Failure::Unavailable(
         "this node is stopping; hint: connect to another node, or retry after the restart".into(),
     )
@@ -79,16 +79,16 @@ impl Filter {
             None => {}
             Some(Control::Toggle(toggle)) => self.disabled = !toggle.enabled,
             Some(Control::Filter(filter)) => {
-                check(&filter.allow)?;
-                check(&filter.deny)?;
+                check_patterns(&filter.allow)?;
+                check_patterns(&filter.deny)?;
                 (self.allow, self.deny) = (filter.allow, filter.deny);
             }
-            Some(Control::Sampling(sampling)) => self.sample(sampling)?,
+            Some(Control::Sampling(sampling)) => self.update_sampling(sampling)?,
         }
         Ok(())
     }
 
-    fn sample(&mut self, sampling: TelemetrySamplingUpdate) -> Result<(), Failure> {
+    fn update_sampling(&mut self, sampling: TelemetrySamplingUpdate) -> Result<(), Failure> {
         let (rate, mut patterns) = (sampling.sampling_rate, sampling.event_patterns);
         if !(0.0..=1.0).contains(&rate) {
             return Err(Failure::Invalid(format!(
@@ -103,7 +103,7 @@ impl Filter {
             rates.clone_from(&self.rates);
         }
         rates.retain(|(pattern, _)| !patterns.contains(pattern));
-        check(&patterns)?;
+        check_patterns(&patterns)?;
         rates.extend(patterns.into_iter().map(|pattern| (pattern, rate)));
         check_count(rates.len())?;
         self.rates = rates;
@@ -111,12 +111,12 @@ impl Filter {
     }
 
     /// Whether to send an event. Events with a rate between 0 and 1 are sampled at random.
-    fn selects(&self, event: &TelemetryEvent) -> bool {
-        let rate = self.rate_of(&event.event_parts.join("."));
+    fn should_send(&self, event: &TelemetryEvent) -> bool {
+        let rate = self.sampling_rate_for(&event.event_parts.join("."));
         rate >= 1.0 || (rate > 0.0 && rand::random::<f64>() < rate)
     }
 
-    fn rate_of(&self, event: &str) -> f64 {
+    fn sampling_rate_for(&self, event: &str) -> f64 {
         let is_in = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, event));
         let is_allowed = self.allow.is_empty() || is_in(&self.allow);
         if self.disabled || !is_allowed || is_in(&self.deny) {
@@ -134,7 +134,7 @@ fn matches(pattern: &str, event: &str) -> bool {
     glob::matches(short(pattern), short(event))
 }
 
-fn check(patterns: &[String]) -> Result<(), Failure> {
+fn check_patterns(patterns: &[String]) -> Result<(), Failure> {
     check_count(patterns.len())?;
     let check = |pattern: &String| check_length("a pattern", pattern, PATTERN_BYTES_MAX);
     patterns.iter().try_for_each(check)
@@ -187,7 +187,7 @@ mod tests {
         let mut rates = |control: Control| {
             apply(&mut filter, control).unwrap();
             ["pool.initialized", "pool.queue.timeout", "worker.crash"]
-                .map(|event| filter.rate_of(event))
+                .map(|event| filter.sampling_rate_for(event))
         };
         assert_eq!(rates(toggle(false)), [0.0, 0.0, 0.0]);
         assert_eq!(rates(toggle(true)), [1.0, 1.0, 1.0]);
@@ -205,7 +205,7 @@ mod tests {
         let mut filter = Filter::default();
         apply(&mut filter, sampling(0.5, &[])).unwrap();
         let event = TelemetryEvent::default();
-        let selected = (0..1_000).filter(|_| filter.selects(&event)).count();
+        let selected = (0..1_000).filter(|_| filter.should_send(&event)).count();
         assert!((300..700).contains(&selected), "{selected}");
     }
 

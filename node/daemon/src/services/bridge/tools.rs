@@ -81,7 +81,8 @@ pub(crate) async fn get_exposed_elixir_tools(
         scope.require_session(&request.session_id).await?;
     }
     let mut tools = scope.node.cluster_tools();
-    let tools_left_out = ResponseBudget::new(scope.context.message_bytes_max).shorten(&mut tools);
+    let tools_left_out =
+        ResponseBudget::new(scope.context.message_bytes_max).truncate_to_fit(&mut tools);
     let response = GetExposedElixirToolsResponse {
         tools,
         tools_left_out,
@@ -112,7 +113,7 @@ pub(crate) async fn register_tools(
             let problem = format!("duplicate_tool: the request contains {name} twice");
             return Ok((0, refused(problem)));
         }
-        tools.insert(name, spec(registration).encode_to_vec());
+        tools.insert(name, to_spec(registration).encode_to_vec());
     }
     let body = RegisterTools {
         session_id: request.session_id,
@@ -136,7 +137,7 @@ pub(crate) async fn register_tools(
     }
 }
 
-fn spec(registration: ToolRegistration) -> ToolSpec {
+fn to_spec(registration: ToolRegistration) -> ToolSpec {
     ToolSpec {
         name: registration.name,
         description: registration.description,

@@ -18,8 +18,8 @@ use crate::messages::decryptor::Decryptor;
 use crate::messages::pages;
 use crate::messages::pages::page_size;
 use crate::messages::readable::{self, Readable};
-use crate::messages::requests::{expected_version, unsigned};
-use crate::replica::last_rules::LastRules;
+use crate::messages::requests::{expected_version, require_non_negative};
+use crate::replica::last_rules::LatestAccessRules;
 use crate::replica::versions;
 use crate::replica::versions::Version;
 use crate::services::{Reply, Scope, list_commit};
@@ -33,7 +33,7 @@ pub(crate) async fn get_variable_history(
 ) -> Reply<GetVariableHistoryResponse> {
     let limit = page_size("limit", request.limit, PAGE_SIZE)?;
     let hint = "versions begin at 1; 0 starts with the newest";
-    let before = unsigned("before_version", request.before_version, hint)?;
+    let before = require_non_negative("before_version", request.before_version, hint)?;
     let from = before.checked_sub(1).unwrap_or(u64::MAX);
     let session_id = &request.session_id;
     let identifier = request.variable_identifier;
@@ -49,7 +49,7 @@ pub(crate) async fn get_variable_history(
             let bytes = version.value.size_bytes() + 64;
             Ok((history_entry(version, readable)?, bytes))
         });
-        let (entries, _) = pages::fill(entries, limit, view)?;
+        let (entries, _) = pages::fill_page(entries, limit, view)?;
         let next_before_version = match entries.last() {
             Some(last) if last.version > 1 => last.version,
             _ => 0,
@@ -77,14 +77,14 @@ fn history_entry(
             target_version,
             metadata,
             ..
-        }) => ("rollback", convert::version(target_version), metadata),
+        }) => ("rollback", convert::to_wire_int(target_version), metadata),
         Payload::VariableSet(stored::VariableSet { metadata, .. }) => ("value_change", 0, metadata),
         Payload::ListChanged(_) => ("list_change", 0, Default::default()),
         // A history contains no other kinds of event.
         _ => ("", 0, Default::default()),
     };
     Ok(VariableHistoryEntry {
-        version: convert::version(version.number),
+        version: convert::to_wire_int(version.number),
         value: Some(encoded.any),
         timestamp: Some(times::timestamp(version.event.time_ms)),
         changed_by: cause.principal.clone(),
@@ -102,7 +102,7 @@ fn history_entry(
 const VERSION_OVERHEAD_BYTES: u64 = 64;
 
 /// How to restore an earlier version.
-enum Restore {
+enum RollbackPlan {
     Value(Value),
     /// The target is a list that is too large for one value, so only the tail of the current list is replaced.
     ListTail(Box<Commit>),
@@ -143,19 +143,19 @@ pub(crate) async fn rollback_variable(
                     row: &row,
                     decryptor: &decryptor,
                 };
-                let restore =
-                    reader.restore(target_version, view.value_bytes_max, change_bytes_max)?;
+                let plan =
+                    reader.plan_rollback(target_version, view.value_bytes_max, change_bytes_max)?;
                 let seen = SeenVariable {
                     name: row.name.clone(),
                     id: row.id.clone(),
                     version: row.version,
                 };
-                Ok((seen, restore))
+                Ok((seen, plan))
             });
-            let (_, (seen, restore)) = read.await?;
+            let (_, (seen, plan)) = read.await?;
             let expected_version = expected_version(request.expected_version)?;
-            let body = match restore {
-                Restore::Value(value) => Body::RollbackVariable(RollbackVariable {
+            let body = match plan {
+                RollbackPlan::Value(value) => Body::RollbackVariable(RollbackVariable {
                     session_id: session_id.clone(),
                     id: seen.id,
                     target_version,
@@ -164,14 +164,14 @@ pub(crate) async fn rollback_variable(
                     expected_version,
                     metadata: request.metadata,
                 }),
-                Restore::ListTail(_) if !request.metadata.is_empty() => {
+                RollbackPlan::ListTail(_) if !request.metadata.is_empty() => {
                     return Err(Failure::Invalid(format!(
                         "version {target_version} of {} is a list above value_bytes_max, whose rollback cannot add metadata; hint: omit the metadata",
                         seen.name
                     )));
                 }
-                Restore::ListTail(commit) => {
-                    Body::Commit(if_unchanged(*commit, seen, expected_version)?)
+                RollbackPlan::ListTail(commit) => {
+                    Body::Commit(with_version_precondition(*commit, seen, expected_version)?)
                 }
             };
             scope.propose(body).await?
@@ -200,12 +200,12 @@ struct VersionReader<'a> {
 }
 
 impl VersionReader<'_> {
-    fn restore(
+    fn plan_rollback(
         &self,
         target_version: u64,
         value_bytes_max: u64,
         change_bytes_max: u64,
-    ) -> Result<Restore, Failure> {
+    ) -> Result<RollbackPlan, Failure> {
         let row = self.row;
         if target_version > row.version {
             return Err(Failure::Invalid(format!(
@@ -215,13 +215,15 @@ impl VersionReader<'_> {
         }
         let version = versions::find(self.state, row, target_version)?;
         let Some(mut end) = version.list_end() else {
-            return Ok(Restore::Value(version.value));
+            return Ok(RollbackPlan::Value(version.value));
         };
         if let Some(items) = self.items(end, value_bytes_max)? {
-            return Ok(Restore::Value(Value::List(readable::join_items(&items))));
+            return Ok(RollbackPlan::Value(Value::List(readable::join_items(
+                &items,
+            ))));
         }
         // Change at least one item, or there would be no new version.
-        let kept = self.unchanged_items(target_version, change_bytes_max)?;
+        let kept = self.unchanged_prefix_len(target_version, change_bytes_max)?;
         let length = row.value.list_span().map_or(u64::MAX, |span| span.length());
         let kept = kept.min(length.saturating_sub(1)).min(end.remaining);
         end.remaining -= kept;
@@ -234,19 +236,20 @@ impl VersionReader<'_> {
             .with_limit("change_bytes_max")
         })?;
         let commit = list_commit(self.session_id, &row.name, length - kept, json);
-        Ok(Restore::ListTail(Box::new(commit)))
+        Ok(RollbackPlan::ListTail(Box::new(commit)))
     }
 
     /// The decrypted items before a cursor, or `None` if they exceed `bytes_max`.
     fn items(&self, end: ListCursor, bytes_max: u64) -> Result<Option<Vec<String>>, Failure> {
         let items = self.state.list_items(end, bytes_max)?;
-        let decrypt = |items| (self.decryptor).open_items(self.session_id, &self.row.name, items);
+        let decrypt =
+            |items| (self.decryptor).decrypt_items(self.session_id, &self.row.name, items);
         items.map(decrypt).transpose()
     }
 
     /// The length of the list's prefix that no version after the target has touched. Returns 0 if those versions added
     /// more than one commit may remove, because clearing a whole list is free.
-    fn unchanged_items(&self, target_version: u64, bytes_max: u64) -> Result<u64, Failure> {
+    fn unchanged_prefix_len(&self, target_version: u64, bytes_max: u64) -> Result<u64, Failure> {
         let (mut unchanged, mut bytes) = (u64::MAX, 0);
         let mut version = Some(Version::read(self.state, self.row.position())?);
         while let Some(later) = version.take().filter(|it| it.number > target_version) {
@@ -266,7 +269,7 @@ impl VersionReader<'_> {
 }
 
 /// Makes a commit conditional on its list still being at the version that was read.
-fn if_unchanged(
+fn with_version_precondition(
     mut commit: Commit,
     seen: SeenVariable,
     expected_version: u64,
@@ -309,8 +312,10 @@ fn restored_variable(
     view: &ViewContext,
 ) -> Result<bridge::Variable, Failure> {
     let session_id = &version.event.session_id;
-    let rules = LastRules::new(session_id).of(state, version.variable())?;
-    let readable = view.readable_by(session_id, &version.name, &[&rules]).ok();
+    let rules = LatestAccessRules::new(session_id).lookup(state, version.variable())?;
+    let readable = view
+        .readable_under(session_id, &version.name, &[&rules])
+        .ok();
     let (event, position) = (&version.event, version.event.position);
     let metadata = match &event.payload {
         Payload::VariableRolledBack(body) => body.metadata.clone(),
@@ -319,7 +324,7 @@ fn restored_variable(
     };
     let by_tool = !event.cause.call_id.is_empty();
     let mut variable = bridge::Variable {
-        version: convert::version(version.number),
+        version: convert::to_wire_int(version.number),
         source: convert::source(&metadata, by_tool).into(),
         last_updated_at: Some(times::timestamp(event.time_ms)),
         access_control_json: version.access_json.clone(),
@@ -332,9 +337,9 @@ fn restored_variable(
     };
     match (readable, version.list_end()) {
         (None, _) => {}
-        (Some(_), Some(end)) => convert::put_unsent(&mut variable, end.remaining, position),
+        (Some(_), Some(end)) => convert::mark_items_omitted(&mut variable, end.remaining, position),
         (Some(readable), None) => {
-            convert::put_value(&mut variable, version.encode_value(readable)?);
+            convert::set_value(&mut variable, version.encode_value(readable)?);
         }
     }
     Ok(variable)

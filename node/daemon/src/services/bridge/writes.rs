@@ -50,7 +50,7 @@ pub(crate) async fn register_variable(
     let response = RegisterVariableResponse {
         success: true,
         variable_id: id,
-        version: convert::version(version),
+        version: convert::to_wire_int(version),
         ..Default::default()
     };
     Ok((index, response))
@@ -157,7 +157,7 @@ pub(crate) async fn set_variable(
     context.report_writes(|name| (name == identifier).then_some(*new_version));
     let response = SetVariableResponse {
         success: true,
-        new_version: convert::version(*new_version),
+        new_version: convert::to_wire_int(*new_version),
         ..Default::default()
     };
     Ok((index, response))
@@ -202,13 +202,13 @@ pub(crate) async fn set_variables(
         ..Default::default()
     };
     for (identifier, version) in versions {
-        let version = convert::version(version);
+        let version = convert::to_wire_int(version);
         response.new_versions.insert(identifier, version);
     }
     for (identifier, rejection) in refused {
         let kind = rejection.kind.name().to_owned();
         response.error_kinds.insert(identifier.clone(), kind);
-        let rejection = restored_rejection(&identifier, rejection);
+        let rejection = rejection_with_message(&identifier, rejection);
         let details = rejection.details();
         let details = ErrorDetails {
             reason: details.reason.map_or("", |it| it.name()).into(),
@@ -222,7 +222,7 @@ pub(crate) async fn set_variables(
 }
 
 /// Rebuilds the message of a rejection from a retried request, for which only the kind is stored.
-fn restored_rejection(identifier: &str, rejection: Rejection) -> Rejection {
+fn rejection_with_message(identifier: &str, rejection: Rejection) -> Rejection {
     match rejection.kind {
         _ if !rejection.message.is_empty() => rejection,
         RejectionKind::NotFound => Rejection::no_variable(identifier),

@@ -12,7 +12,7 @@ use crate::failure::{Failure, request_id_reused};
 use crate::messages::convert::{self, ViewContext};
 use crate::messages::pages;
 use crate::messages::pages::{PAGE_SIZE_MAX, page_size};
-use crate::messages::requests::{decode_value, expected_version, or_default};
+use crate::messages::requests::{decode_value, expected_version, positive_or_default};
 use crate::services::{Reply, Scope};
 
 /// The default TTL of a global program, counted from its last change, as in Snakepit for Elixir.
@@ -23,7 +23,9 @@ pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutPr
     let value = decode_value(request.value.as_ref(), &request.binary_value)?;
     let ttl_ms = match request.ttl_seconds {
         0 if !request.session_id.is_empty() => 0,
-        seconds => or_default("ttl_seconds", seconds, DEFAULT_TTL_S)?.saturating_mul(1_000),
+        seconds => {
+            positive_or_default("ttl_seconds", seconds, DEFAULT_TTL_S)?.saturating_mul(1_000)
+        }
     };
     let body = PutProgram {
         session_id: request.session_id,
@@ -39,7 +41,7 @@ pub(crate) async fn put(scope: Scope, request: PutProgramRequest) -> Reply<PutPr
     else {
         return Err(request_id_reused());
     };
-    let version = convert::version(version);
+    let version = convert::to_wire_int(version);
     Ok((index, PutProgramResponse { version }))
 }
 
@@ -76,12 +78,15 @@ pub(crate) async fn list(
             Ok((program, bytes))
         };
         let (programs, is_full) = state.with_view(|state| {
-            let found =
-                state.find_programs(&session_id, pages::pattern(&pattern), &request.page_token)?;
+            let found = state.find_programs(
+                &session_id,
+                pages::pattern_or_wildcard(&pattern),
+                &request.page_token,
+            )?;
             let alive = found.filter(
                 |row| !matches!(row, Ok(row) if row.deadline_ms(outage_end_ms) <= view.now_ms),
             );
-            pages::fill(alive.map(|row| encode(row?)), size, view)
+            pages::fill_page(alive.map(|row| encode(row?)), size, view)
         })?;
         let last = programs.last().filter(|_| is_full);
         Ok(ListProgramsResponse {
@@ -101,7 +106,9 @@ pub(crate) async fn delete(
         session_id: request.session_id,
         program_id: request.program_id,
     };
-    let (index, existed) = scope.propose_done(Body::DeleteProgram(body)).await?;
+    let (index, existed) = scope
+        .propose_and_check_existed(Body::DeleteProgram(body))
+        .await?;
     Ok((index, DeleteProgramResponse { existed }))
 }
 

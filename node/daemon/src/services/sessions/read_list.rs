@@ -12,7 +12,7 @@ use crate::messages::convert::{self, ViewContext};
 use crate::messages::pages::{PAGE_BYTES, PAGE_SIZE_MAX};
 use crate::messages::readable::{self, Readable};
 use crate::replica::events::event_at;
-use crate::replica::last_rules::LastRules;
+use crate::replica::last_rules::LatestAccessRules;
 use crate::replica::versions::Version;
 use crate::services::{Reply, Scope};
 
@@ -44,7 +44,9 @@ pub(crate) async fn read_list(scope: Scope, request: ReadListRequest) -> Reply<R
     let (replica, context) = (&scope.node.replica, &scope.context);
     let barrier = replica.barrier(context).await?;
     let subjects = &scope.node.subjects;
-    subjects.copy_past_keys(context, &session_id).await?;
+    subjects
+        .fetch_keys_for_history(context, &session_id)
+        .await?;
     let view = context.view(barrier.time_ms);
     let response = replica.read_blocking(move |state| read(state, &view));
     Ok((barrier.index, response.await?))
@@ -77,7 +79,7 @@ impl PageToken {
         }
     }
 
-    fn text(self) -> String {
+    fn encode(self) -> String {
         let ListCursor {
             position,
             skip,
@@ -151,8 +153,9 @@ impl<'a> ListReader<'a> {
         let view = self.view;
         let readable = match view.readable(session_id, &row) {
             Err(_) if position > 0 => {
-                match view.watchable_by(session_id, name, &[&row.access_json]) {
-                    // As in `read_events`. The version had the same rules.
+                match view.watchable_under(session_id, name, &[&row.access_json]) {
+                    // Permission to watch is enough (see `read_events`), provided that the rules haven't changed since
+                    // that version.
                     Ok(readable) if row.rules_position <= position => readable,
                     _ => return Ok(None),
                 }
@@ -169,7 +172,7 @@ impl<'a> ListReader<'a> {
             if !is_current {
                 return Ok(None);
             }
-            let page = self.page_of_value(readable, name, &row.value, position)?;
+            let page = self.page_from_inline_list(readable, name, &row.value, position)?;
             return page.response(readable, id, row.version).map(Some);
         };
         if self.token.is_some_and(|it| it.cursor.position != position) {
@@ -179,6 +182,7 @@ impl<'a> ListReader<'a> {
             return Ok(None);
         };
         let mut cursor = self.cursor(position, list.length);
+        // `skip_now` translates an offset in the earlier version to one in the current rows.
         let Some(skip) = is_current
             .then_some(cursor.skip)
             .or(list.skip_now(cursor.skip))
@@ -195,19 +199,22 @@ impl<'a> ListReader<'a> {
         page.response(readable, id, list.version).map(Some)
     }
 
-    /// Reads the page from events. As for a history, the variable's last rules apply.
+    /// Reads the page from events. Access is checked against the variable's most recent rules, as in a history request.
     fn read_events(&self, state: &StateStore, position: u64) -> Result<ReadListResponse, Failure> {
         let version = self.version_at(state, position)?;
         let session_id = &self.request.session_id;
-        let rules = LastRules::new(session_id).of(state, version.variable())?;
-        let readable = self.view.readable_by(session_id, &version.name, &[&rules]);
-        // Permission to watch is enough, because a watch would have sent this version if it were shorter.
+        let rules = LatestAccessRules::new(session_id).lookup(state, version.variable())?;
+        let readable = self
+            .view
+            .readable_under(session_id, &version.name, &[&rules]);
+        // Permission to watch is enough: a watch sends short lists inline, and refers its client here for long ones.
         let watchable =
             self.view
-                .watchable_by(session_id, &version.name, &[&rules, &version.access_json]);
+                .watchable_under(session_id, &version.name, &[&rules, &version.access_json]);
         let readable = readable.or_else(|refusal| watchable.map_err(|_| refusal))?;
         let Some(end) = version.list_end() else {
-            let page = self.page_of_value(readable, &version.name, &version.value, position)?;
+            let page =
+                self.page_from_inline_list(readable, &version.name, &version.value, position)?;
             return page.response(readable, &version.id, version.number);
         };
         let mut cursor = self.cursor(position, end.remaining);
@@ -231,7 +238,7 @@ impl<'a> ListReader<'a> {
         let exists = (1..=state.head().position).contains(&position);
         let event = exists.then(|| event_at(state, position)).transpose()?;
         let event = event.filter(|event| event.session_id == self.request.session_id);
-        let version = event.and_then(Version::of);
+        let version = event.and_then(Version::from_event);
         let version = version.filter(|version| [&version.id, &version.name].contains(&identifier));
         version.ok_or_else(|| {
             Failure::Invalid(format!(
@@ -242,7 +249,7 @@ impl<'a> ListReader<'a> {
     }
 
     /// A page of a list that is stored as a single value.
-    fn page_of_value(
+    fn page_from_inline_list(
         &self,
         readable: Readable<'_>,
         name: &str,
@@ -263,8 +270,8 @@ impl<'a> ListReader<'a> {
             items.reverse();
         }
         let mut cursor = self.cursor(position, length);
-        let mut items = items.split_off(index(cursor.skip));
-        let _ = items.split_off(index(self.limit));
+        let mut items = items.split_off(to_usize(cursor.skip));
+        let _ = items.split_off(to_usize(self.limit));
         cursor.advance(items.len() as u64);
         Ok(self.page(items, length, position, cursor))
     }
@@ -306,13 +313,13 @@ impl Page {
         Ok(ReadListResponse {
             items: readable.items(self.items)?,
             length: self.length,
-            version: convert::version(version),
+            version: convert::to_wire_int(version),
             variable_id: id.to_owned(),
-            next_page_token: self.next.map(PageToken::text).unwrap_or_default(),
+            next_page_token: self.next.map(PageToken::encode).unwrap_or_default(),
         })
     }
 }
 
-fn index(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -18,11 +18,11 @@ pub(crate) async fn commit(scope: Scope, request: CommitRequest) -> Reply<Commit
     let session_id = request.session_id.clone();
     let body = requests::commit(request)?;
     let (index, answer) = scope.node.replica.commit(&scope.context, body).await?;
-    Ok((index, respond(&scope, &session_id, answer)?))
+    Ok((index, commit_response(&scope, &session_id, answer)?))
 }
 
 /// Converts the state machine's answer to a commit into a response.
-pub(crate) fn respond(
+pub(crate) fn commit_response(
     scope: &Scope,
     session_id: &str,
     answer: Answer,
@@ -58,16 +58,16 @@ fn to_response(
         let (sum, list) = (sums.remove(&name), lists.remove(&name).unwrap_or_default());
         let mut change = Changed {
             variable_id: id,
-            version: convert::version(version),
+            version: convert::to_wire_int(version),
             length: list.length,
             ..Changed::default()
         };
         if sum.is_some() || !list.removed.is_empty() {
-            // This node already checked the commit against the rules in force. A variable that it doesn't have yet is
-            // new.
+            // This node has already validated the commit against the current rules. If it has no row yet, the variable
+            // is new and has no rules.
             let row = rows.variable_named(session_id, &name)?;
             let rules = row.as_ref().map_or("", |row| &row.access_json);
-            if let Ok(readable) = view.readable_by(session_id, &name, &[rules]) {
+            if let Ok(readable) = view.readable_under(session_id, &name, &[rules]) {
                 readable.note_read(version);
                 let sum = sum.map(|sum| readable.value(&sum, ANY)).transpose()?;
                 change.sum = sum.map(|encoded| encoded.any);
@@ -96,7 +96,9 @@ pub(crate) async fn set_access(
         identifier: request.variable_identifier,
         access_json: request.access_control_json,
     };
-    let (index, _) = scope.propose_done(Body::SetAccess(body)).await?;
+    let (index, _) = scope
+        .propose_and_check_existed(Body::SetAccess(body))
+        .await?;
     Ok((index, SetAccessResponse {}))
 }
 
@@ -109,6 +111,8 @@ pub(crate) async fn remove_dependency(
         from: request.from_variable,
         to: request.to_variable,
     };
-    let (index, existed) = scope.propose_done(Body::RemoveDependency(body)).await?;
+    let (index, existed) = scope
+        .propose_and_check_existed(Body::RemoveDependency(body))
+        .await?;
     Ok((index, RemoveDependencyResponse { existed }))
 }

@@ -18,7 +18,7 @@ use crate::messages::pages;
 use crate::messages::pages::ResponseBudget;
 use crate::messages::readable::{Readable, join_items};
 use crate::replica::events::{decode_event, event_at};
-use crate::replica::last_rules::{LastRules, PastVariable};
+use crate::replica::last_rules::{LatestAccessRules, PastVariable};
 use crate::services::{Reply, Scope};
 
 const PAGE_SIZE: usize = 50;
@@ -42,21 +42,23 @@ pub(crate) async fn view_session(scope: Scope, request: ViewSessionRequest) -> R
     let view = context.view(barrier.time_ms);
     // If a key is unavailable, the view reports the value as missing.
     let subjects = &scope.node.subjects;
-    let _ = subjects.copy_past_keys(context, &request.session_id).await;
+    let _ = subjects
+        .fetch_keys_for_history(context, &request.session_id)
+        .await;
     let read = replica.read_blocking(move |state| {
-        let viewer = Viewer {
+        let builder = SessionViewBuilder {
             state,
             request: &request,
             view: &view,
             size,
             events_unavailable: Cell::new(false),
         };
-        viewer.session()
+        builder.session()
     });
     Ok((barrier.index, read.await?))
 }
 
-struct Viewer<'a> {
+struct SessionViewBuilder<'a> {
     state: &'a StateStore,
     request: &'a ViewSessionRequest,
     view: &'a ViewContext,
@@ -65,7 +67,7 @@ struct Viewer<'a> {
     events_unavailable: Cell<bool>,
 }
 
-impl Viewer<'_> {
+impl SessionViewBuilder<'_> {
     fn session(&self) -> Result<SessionView, Failure> {
         let state = self.state;
         let (id, first_name) = (&self.request.session_id, &self.request.first_name);
@@ -74,7 +76,7 @@ impl Viewer<'_> {
             (0, time_ms) => state.position_at(time_ms)?,
             (position, _) => position,
         };
-        let last_position = match self.optional(|| state.last_session_event(id))? {
+        let last_position = match self.read_if_available(|| state.last_session_event(id))? {
             Some(last) => last.map_or(0, |event| event.position),
             // The session hasn't changed since that position.
             None => state.last_moved()?,
@@ -100,7 +102,7 @@ impl Viewer<'_> {
             (past.position, page)
         };
         let events = |read: &dyn Fn() -> io::Result<Vec<StoredEvent>>| {
-            let stored = self.optional(read)?.unwrap_or_default();
+            let stored = self.read_if_available(read)?.unwrap_or_default();
             stored
                 .iter()
                 .map(decode_event)
@@ -125,13 +127,13 @@ impl Viewer<'_> {
             first_position: first.as_ref().map_or(0, |first| first.position),
             last_position,
             creator: creation.map(Into::into),
-            changes: changes(&before.iter().rev().chain(&after).collect::<Vec<_>>()),
+            changes: change_positions(&before.iter().rev().chain(&after).collect::<Vec<_>>()),
             ..page
         })
     }
 
     /// Reads events that are only needed for authors and change positions. Returns `None` if they are unavailable.
-    fn optional<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<Option<T>> {
+    fn read_if_available<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<Option<T>> {
         if self.events_unavailable.get() {
             return Ok(None);
         }
@@ -163,16 +165,17 @@ impl Viewer<'_> {
             variable_count: session.variables,
             ..SessionView::default()
         };
-        let mut last_rules = LastRules::new(&session.id);
+        let mut latest_rules = LatestAccessRules::new(&session.id);
         let mut budget =
             ResponseBudget::new(self.view.message_bytes_max.saturating_sub(CHANGES_BYTES));
         let mut bytes = 0;
         for row in variables {
             let row = row?;
             if page.variables.len() < self.size && bytes < pages::PAGE_BYTES {
-                let rules = last_rules.of(self.state, PastVariable::of(&row, position))?;
+                let rules =
+                    latest_rules.lookup(self.state, PastVariable::from_row(&row, position))?;
                 let variable = self.variable(current, &row, &rules)?;
-                if budget.take(&variable) {
+                if budget.try_add(&variable) {
                     bytes += (variable.value_json.len() + variable.constraints_json.len()) as u64;
                     page.variables.push(variable);
                     continue;
@@ -184,22 +187,22 @@ impl Viewer<'_> {
         Ok(page)
     }
 
-    /// The caller must be allowed to read the variable under three sets of rules: those at the time, its last ones, and
-    /// those of the variable that has its name now.
+    /// The caller must be allowed to read the variable under three sets of rules: its rules at that time, its most
+    /// recent rules, and the rules of whichever variable has its name now.
     fn variable(
         &self,
         current: Option<&StateView<'_>>,
         row: &VariableRow,
-        last_rules: &str,
+        latest_rules: &str,
     ) -> Result<VariableView, Failure> {
         let id = &self.request.session_id;
         let now = self.state.rows().variable_named(id, &row.name)?;
         let rules = [
             now.as_ref().map_or("", |now| &now.access_json),
-            last_rules,
+            latest_rules,
             &row.access_json,
         ];
-        let readable = match self.view.readable_by(id, &row.name, &rules) {
+        let readable = match self.view.readable_under(id, &row.name, &rules) {
             Ok(readable) => readable,
             Err(refusal) => {
                 return Ok(VariableView {
@@ -213,7 +216,7 @@ impl Viewer<'_> {
         let read = || event_at(self.state, row.position());
         let written = match row.position() > self.state.last_moved()? {
             true => Some(read()?),
-            false => self.optional(read)?,
+            false => self.read_if_available(read)?,
         };
         let mut variable = VariableView {
             name: row.name.clone(),
@@ -267,7 +270,8 @@ impl Viewer<'_> {
                             .state
                             .list_items_back(&mut { end }, LAST_ITEMS, bytes_max)?,
                     };
-                    variable.value_json = list_tail(readable, last, span.length(), chars_max)?;
+                    variable.value_json =
+                        render_list_tail(readable, last, span.length(), chars_max)?;
                     variable.is_shortened = true;
                     return Ok(());
                 };
@@ -284,24 +288,24 @@ impl Viewer<'_> {
 }
 
 /// Renders the last items of a list that is too long to show in full.
-fn list_tail(
+fn render_list_tail(
     readable: Readable<'_>,
     items: ListItems,
     length: u64,
     chars_max: usize,
 ) -> Result<String, Failure> {
-    let (mut shown, mut chars) = (Vec::new(), 0);
+    let (mut rendered, mut chars) = (Vec::new(), 0);
     for item in readable.item_texts(items)? {
         chars += item.chars().count() + 1;
-        if chars > chars_max && !shown.is_empty() {
+        if chars > chars_max && !rendered.is_empty() {
             break;
         }
-        shown.insert(0, cut(&item, chars_max));
+        rendered.insert(0, cut(&item, chars_max));
     }
-    if (shown.len() as u64) < length {
-        shown.insert(0, "…".into());
+    if (rendered.len() as u64) < length {
+        rendered.insert(0, "…".into());
     }
-    Ok(join_items(&shown))
+    Ok(join_items(&rendered))
 }
 
 /// Whether an event changes what a view shows. Most other events only record that the session was used.
@@ -315,7 +319,7 @@ fn is_change(event: &Event) -> bool {
 
 /// The position of each request's last change. If there may be more events, the first and last are included too, so
 /// that the user can step past them.
-fn changes(events: &[&Event]) -> Vec<u64> {
+fn change_positions(events: &[&Event]) -> Vec<u64> {
     let is_edge =
         |index: usize| events.len() >= NEARBY_EVENTS && (index == 0 || index + 1 == events.len());
     let indexed = events.iter().enumerate();

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::messages::convert;
 use crate::messages::readable::Readable;
 use crate::replica::events::decode_event;
-use crate::replica::last_rules::{LastRules, PastVariable};
+use crate::replica::last_rules::{LatestAccessRules, PastVariable};
 use crate::replica::versions::new_items;
 
 /// An event that is relevant to its session's watches.
@@ -42,7 +42,7 @@ impl Change {
 pub(super) struct VariableChange {
     pub(super) id: String,
     pub(super) name: String,
-    /// The access rules in the event, and the variable's last rules. Both must allow the caller to watch.
+    /// The access rules in the event, and the variable's most recent rules. Both must allow the caller to watch.
     pub(super) rules: [String; 2],
     type_name: String,
     event: Event,
@@ -92,13 +92,13 @@ impl VariableChange {
         };
         match (items.as_ref().or(self.value.as_ref()), row) {
             (Some(value), _) => {
-                convert::put_value(&mut variable, readable.value(value, &self.type_name)?)
+                convert::set_value(&mut variable, readable.value(value, &self.type_name)?)
             }
             _ if !variable.free_type => variable.r#type.clone_from(&self.type_name),
             (None, Some(row)) => variable.r#type = readable.open(&row.value)?.type_name().into(),
             (None, None) => {}
         }
-        variable.version = convert::version(self.version);
+        variable.version = convert::to_wire_int(self.version);
         variable.source = source.into();
         variable.last_updated_at = Some(times::timestamp(self.event.time_ms));
         let update_source = match source {
@@ -140,12 +140,12 @@ fn update_metadata(payload: &Payload) -> BTreeMap<String, String> {
 }
 
 /// Decodes a stored event into its session and change. Returns `None` if the session isn't watched or the event is
-/// irrelevant to watches. `last_rules` caches rule lookups across calls, by session.
+/// irrelevant to watches. `latest_rules` caches rule lookups across calls, by session.
 pub(super) fn read(
     state: &StateStore,
     stored: &StoredEvent,
     is_watched: impl FnOnce(&str) -> bool,
-    last_rules: &mut BTreeMap<String, LastRules>,
+    latest_rules: &mut BTreeMap<String, LatestAccessRules>,
 ) -> Result<Option<(String, Change)>, Failure> {
     let event = decode_event(stored)?;
     if !is_watched(&event.session_id) {
@@ -176,10 +176,10 @@ pub(super) fn read(
                 rules: &rules,
                 position: event.position,
             };
-            let last_rules = last_rules.entry(session_id.clone());
-            last_rules
-                .or_insert_with(|| LastRules::new(&session_id))
-                .of(state, variable)?
+            let latest_rules = latest_rules.entry(session_id.clone());
+            latest_rules
+                .or_insert_with(|| LatestAccessRules::new(&session_id))
+                .lookup(state, variable)?
         }
         _ => String::new(),
     };

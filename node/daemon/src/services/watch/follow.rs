@@ -38,7 +38,7 @@ const READ_BYTES: usize = 4 << 20;
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A newly started watch.
-pub(crate) struct Started {
+pub(crate) struct StartedWatch {
     pub(crate) updates: mpsc::Receiver<Result<WatchUpdate, Status>>,
     /// How many of the updates carry initial values.
     pub(crate) initial_count: usize,
@@ -51,7 +51,7 @@ pub(crate) async fn watch(
     scope: Scope,
     request: WatchVariablesRequest,
     with_jobs: bool,
-) -> Reply<Started> {
+) -> Reply<StartedWatch> {
     if with_jobs {
         scope.context.check_may_wait()?;
     }
@@ -100,7 +100,7 @@ pub(crate) async fn watch(
         updates,
         jobs: jobs.map(|jobs| JobWatch::new(scope, jobs)),
     };
-    let started = Started {
+    let started = StartedWatch {
         updates: outgoing,
         initial_count: initial.0.len() + initial.1.len(),
         position,
@@ -198,10 +198,10 @@ struct Watch {
 }
 
 /// The variables and jobs that a watch sends first.
-type Initial = (Vec<InitialValue>, Vec<JobEntry>);
+type InitialState = (Vec<InitialValue>, Vec<JobEntry>);
 
 impl Watch {
-    async fn run(mut self, initial: Initial, log_end: u64, subscription: Subscription) {
+    async fn run(mut self, initial: InitialState, log_end: u64, subscription: Subscription) {
         if let Err(failure) = self.follow(initial, log_end, subscription).await {
             let status = self.node.replica.status(failure);
             let _ = self.updates.send(Err(status)).await;
@@ -211,7 +211,7 @@ impl Watch {
     /// Sends updates until the client disconnects or the watch fails. Changes up to `log_end` are read from the log.
     async fn follow(
         &mut self,
-        initial: Initial,
+        initial: InitialState,
         log_end: u64,
         mut subscription: Subscription,
     ) -> Result<(), Failure> {
@@ -222,7 +222,7 @@ impl Watch {
             let change = tokio::select! {
                 () = self.updates.closed() => return Ok(()),
                 _ = leader_check.tick() => {
-                    self.check_call()?;
+                    self.check_call_is_running()?;
                     if self.node.replica.leader_confirmed() {
                         self.send_queued_jobs().await?;
                         continue;
@@ -254,7 +254,7 @@ impl Watch {
     }
 
     /// Only the last initial update carries the position, because a client can resume there only once it has them all.
-    async fn send_initial(&mut self, (values, jobs): Initial) -> Result<(), Failure> {
+    async fn send_initial(&mut self, (values, jobs): InitialState) -> Result<(), Failure> {
         let (mut left, position) = (values.len() + jobs.len(), self.position);
         let mut next_position = || {
             left -= 1;
@@ -276,7 +276,7 @@ impl Watch {
     /// Sends the queued jobs whose state or reason has changed without an event.
     async fn send_queued_jobs(&mut self) -> Result<(), Failure> {
         if let Some(jobs) = &self.jobs {
-            for job in jobs.changed_in_queue(self.position).await? {
+            for job in jobs.changed_queued_jobs(self.position).await? {
                 self.send_job(jobs::update(self.position, &job), job)
                     .await?;
             }
@@ -286,7 +286,7 @@ impl Watch {
 
     async fn send_job(&mut self, update: VariableUpdate, job: JobEntry) -> Result<(), Failure> {
         if let Some(jobs) = &mut self.jobs {
-            let job = jobs.complete(job).await?;
+            let job = jobs.prepare_for_send(job).await?;
             self.send(update, Some(job)).await?;
         }
         Ok(())
@@ -294,7 +294,7 @@ impl Watch {
 
     /// Sends the changes in the log up to position `end`.
     async fn catch_up(&mut self, end: u64) -> Result<(), Failure> {
-        let mut last_rules = Default::default();
+        let mut latest_rules = Default::default();
         while self.position < end {
             let (session_id, from) = (self.session_id.clone(), self.position + 1);
             let read = self.node.replica.read_blocking(move |state| {
@@ -302,12 +302,12 @@ impl Watch {
                 let last = events.last().map(|event| event.position);
                 let mut changes = Vec::new();
                 for event in events.iter().filter(|event| event.position <= end) {
-                    changes.extend(change::read(state, event, |_| true, &mut last_rules)?);
+                    changes.extend(change::read(state, event, |_| true, &mut latest_rules)?);
                 }
-                Ok((last, changes, last_rules))
+                Ok((last, changes, latest_rules))
             });
             let (last, changes);
-            (last, changes, last_rules) = read.await?;
+            (last, changes, latest_rules) = read.await?;
             for (_, change) in changes {
                 self.process(&change).await?;
             }
@@ -324,7 +324,7 @@ impl Watch {
             Change::Ended(_) => Err(Rejection::no_session(&self.session_id).into()),
             Change::Job(position) => {
                 if let Some(jobs) = &self.jobs
-                    && let Some((update, job)) = jobs.after_event(*position).await?
+                    && let Some((update, job)) = jobs.job_after_event(*position).await?
                 {
                     self.send_job(update, job).await?;
                 }
@@ -348,7 +348,7 @@ impl Watch {
     async fn update(&self, change: &VariableChange) -> Result<Option<VariableUpdate>, Failure> {
         let rules = change.rules.each_ref().map(String::as_str);
         let (view, session_id) = (&self.view, &self.session_id);
-        let Ok(readable) = view.watchable_by(session_id, &change.name, &rules) else {
+        let Ok(readable) = view.watchable_under(session_id, &change.name, &rules) else {
             return Ok(None);
         };
         let update = change.update(readable)?;
@@ -358,13 +358,13 @@ impl Watch {
         let (session_id, view) = (session_id.clone(), view.clone());
         let rules = change.rules.clone();
         let read = self.node.replica.read_blocking(move |state| {
-            values::with_whole_list(state, &session_id, update, &rules, &view)
+            values::with_full_list(state, &session_id, update, &rules, &view)
         });
         read.await
     }
 
     /// A tool loses access when its call ends.
-    fn check_call(&self) -> Result<(), Failure> {
+    fn check_call_is_running(&self) -> Result<(), Failure> {
         if self.call_token.is_empty()
             || self.node.pools.context_of_token(&self.call_token).is_some()
         {
@@ -376,7 +376,7 @@ impl Watch {
     }
 
     async fn send(&self, update: VariableUpdate, job: Option<Job>) -> Result<(), Failure> {
-        self.check_call()?;
+        self.check_call_is_running()?;
         let (update, job) = (Some(update), job.map(Box::new));
         let sent = self.updates.send(Ok(WatchUpdate { update, job })).await;
         sent.map_err(|_| Failure::Refused("the client closed the watch".into()))

@@ -84,10 +84,10 @@ impl Hub {
 
 impl Subscriber for Hub {
     fn receive(&self, state: &StateStore, events: &[StoredEvent]) -> Result<(), Failure> {
-        let (mut changes, mut last_rules) = (Vec::new(), Default::default());
+        let (mut changes, mut latest_rules) = (Vec::new(), Default::default());
         let is_watched = |session_id: &str| self.inner.locked().feeds.contains_key(session_id);
         for event in events {
-            changes.extend(change::read(state, event, is_watched, &mut last_rules)?);
+            changes.extend(change::read(state, event, is_watched, &mut latest_rules)?);
         }
         let mut inner = self.inner.locked();
         for (session_id, change) in changes {

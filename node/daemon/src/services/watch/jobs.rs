@@ -12,7 +12,7 @@ use snakepit_proto::times;
 use snakepit_storage::{StateStore, StateView};
 
 use crate::failure::Failure;
-use crate::jobs::{explained_job, row_after_event};
+use crate::jobs::{job_with_reason, row_after_event};
 use crate::replica::events::event_at;
 use crate::services::Scope;
 
@@ -84,7 +84,7 @@ pub(super) fn start(
         )));
     }
     found.sort_by_key(|row| row.submitted);
-    let read = |row: Arc<JobRow>| explained_job(state, rows, &row).map(|job| (row, job));
+    let read = |row: Arc<JobRow>| job_with_reason(state, rows, &row).map(|job| (row, job));
     let jobs: Result<_, _> = found.into_iter().map(read).collect();
     Ok((watched, jobs?))
 }
@@ -97,7 +97,7 @@ impl JobWatch {
     }
 
     /// The job that an event belongs to, as it was right after that event.
-    pub(super) async fn after_event(
+    pub(super) async fn job_after_event(
         &self,
         position: u64,
     ) -> Result<Option<(VariableUpdate, JobEntry)>, Failure> {
@@ -110,7 +110,7 @@ impl JobWatch {
                     None => return Ok(None),
                 },
             };
-            let job = (row.clone(), explained_job(state, rows, &row)?);
+            let job = (row.clone(), job_with_reason(state, rows, &row)?);
             let update = VariableUpdate {
                 timestamp: Some(times::timestamp(event.time_ms)),
                 raft_index: event.raft_index,
@@ -123,7 +123,10 @@ impl JobWatch {
     }
 
     /// The queued jobs that have changed since they were last sent, except those with events after `position`.
-    pub(super) async fn changed_in_queue(&self, position: u64) -> Result<Vec<JobEntry>, Failure> {
+    pub(super) async fn changed_queued_jobs(
+        &self,
+        position: u64,
+    ) -> Result<Vec<JobEntry>, Failure> {
         let (node, queued) = (&self.scope.node, &self.watched.queued);
         if queued.is_empty() {
             return Ok(Vec::new());
@@ -136,7 +139,7 @@ impl JobWatch {
             for name in &names {
                 let row = rows.open_job(&id, name)?;
                 if let Some(row) = row.filter(|it| it.last_event <= position) {
-                    jobs.push(explained_job(state, rows, &row)?);
+                    jobs.push(job_with_reason(state, rows, &row)?);
                     found.push(row);
                 }
             }
@@ -152,7 +155,10 @@ impl JobWatch {
     }
 
     /// Prepares a job for sending: adds its reason, and the values that the caller may see.
-    pub(super) async fn complete(&mut self, (row, mut job): JobEntry) -> Result<Job, Failure> {
+    pub(super) async fn prepare_for_send(
+        &mut self,
+        (row, mut job): JobEntry,
+    ) -> Result<Job, Failure> {
         let (Scope { node, context }, watched) = (&self.scope, &mut self.watched);
         let jobs = std::slice::from_mut(&mut job);
         node.catalog.explain_ready_jobs(jobs).await?;
@@ -163,7 +169,7 @@ impl JobWatch {
             watched.queued.insert(row.submitted, entry);
         }
         let (jobs, subject) = (&node.jobs, &watched.subject);
-        let job = jobs.add_submit_and_result(context, subject, (row, job));
+        let job = jobs.add_arguments_and_result(context, subject, (row, job));
         let mut job = job.await?;
         if let Some(result) = job.result.take() {
             let dispatcher = &node.dispatcher;

@@ -18,7 +18,7 @@ use crate::replica::versions::Version;
 pub(super) struct InitialValue {
     update: VariableUpdate,
     /// The position of the value's event, if it is loaded lazily because a session's values may not all fit in memory.
-    unread: Option<u64>,
+    deferred_position: Option<u64>,
 }
 
 impl InitialValue {
@@ -28,19 +28,23 @@ impl InitialValue {
         session_id: &str,
         view: &ViewContext,
     ) -> Result<VariableUpdate, Failure> {
-        let Self { mut update, unread } = self;
-        let Some(position) = unread else {
+        let Self {
+            mut update,
+            deferred_position,
+        } = self;
+        let Some(position) = deferred_position else {
             return Ok(update);
         };
         let mut variable = update.variable.take().unwrap_or_default();
         let (session_id, view) = (session_id.to_owned(), view.clone());
         let read = move |state: &StateStore| {
             let (name, rules) = (variable.name.clone(), variable.access_control_json.clone());
-            let readable = view.watchable_by(&session_id, &name, &[&rules])?;
-            let is_in_rows = state
-                .with_view(|rows| put_from_rows(state, rows, readable, position, &mut variable))?;
+            let readable = view.watchable_under(&session_id, &name, &[&rules])?;
+            let is_in_rows = state.with_view(|rows| {
+                set_value_from_rows(state, rows, readable, position, &mut variable)
+            })?;
             if !is_in_rows {
-                put_version(state, readable, position, &mut variable)?;
+                set_value_from_event(state, readable, position, &mut variable)?;
             }
             Ok(variable)
         };
@@ -50,7 +54,8 @@ impl InitialValue {
 }
 
 /// Returns a new watch's initial values, and the position after which it sends changes. The caller must be allowed to
-/// watch every variable in `filter`. They must also exist, except with `with_jobs`, since a job may still create them.
+/// watch every variable in `filter`. Those variables must also exist, unless `with_jobs` is set, since a job may still
+/// create them.
 pub(super) fn start(
     state: &StateView<'_>,
     session_id: &str,
@@ -62,14 +67,17 @@ pub(super) fn start(
     let (position, _) = state.chain_head()?;
     let (mut values, mut bytes) = (Vec::new(), 0);
     let mut add = |readable: Readable<'_>, row: &VariableRow| {
-        let unread = (bytes >= PAGE_BYTES).then(|| row.position());
-        let variable = match unread {
-            None => convert::whole_variable(readable, state, row, u64::MAX)?,
+        let deferred_position = (bytes >= PAGE_BYTES).then(|| row.position());
+        let variable = match deferred_position {
+            None => convert::variable_with_full_value(readable, state, row, u64::MAX)?,
             Some(_) => convert::without_value(row, view.now_ms),
         };
         bytes += prost::Message::encoded_len(&variable) as u64;
         let update = initial_update(variable);
-        values.push(InitialValue { update, unread });
+        values.push(InitialValue {
+            update,
+            deferred_position,
+        });
         Ok::<_, Failure>(())
     };
     let mut names = BTreeSet::new();
@@ -80,7 +88,7 @@ pub(super) fn start(
             }
             row => row?,
         };
-        let readable = view.watchable_by(session_id, &row.name, &[&row.access_json])?;
+        let readable = view.watchable_under(session_id, &row.name, &[&row.access_json])?;
         if names.insert(row.name.clone()) && with_values {
             add(readable, &row)?;
         }
@@ -88,7 +96,7 @@ pub(super) fn start(
     if filter.is_empty() && with_values {
         for row in state.find_variables(session_id, "*", "")? {
             let row = row?;
-            if let Ok(readable) = view.watchable_by(session_id, &row.name, &[&row.access_json]) {
+            if let Ok(readable) = view.watchable_under(session_id, &row.name, &[&row.access_json]) {
                 add(readable, &row)?;
             }
         }
@@ -111,7 +119,7 @@ fn initial_update(variable: Variable) -> VariableUpdate {
 
 /// Replaces the new items in a list update with the whole current list, or with the list as of the change if the
 /// variable has been deleted since. Returns `None` if the caller may no longer watch it.
-pub(super) fn with_whole_list(
+pub(super) fn with_full_list(
     state: &StateStore,
     session_id: &str,
     mut update: VariableUpdate,
@@ -124,13 +132,16 @@ pub(super) fn with_whole_list(
         let row = rows.variable_named(session_id, &name)?;
         let row = row.filter(|row| row.id == update.variable_id);
         let current = row.as_ref().map_or("", |row| &row.access_json);
-        let Ok(readable) = view.watchable_by(session_id, &name, &[&rules[0], &rules[1], current])
+        let Ok(readable) =
+            view.watchable_under(session_id, &name, &[&rules[0], &rules[1], current])
         else {
             return Ok::<_, Failure>(false);
         };
         match &row {
-            Some(row) => variable = convert::whole_variable(readable, rows, row, u64::MAX)?,
-            None => put_version(state, readable, update.position, &mut variable)?,
+            Some(row) => {
+                variable = convert::variable_with_full_value(readable, rows, row, u64::MAX)?
+            }
+            None => set_value_from_event(state, readable, update.position, &mut variable)?,
         }
         Ok(true)
     })?;
@@ -140,9 +151,9 @@ pub(super) fn with_whole_list(
     Ok(is_allowed.then_some(update))
 }
 
-/// Like [`put_version`], but avoids reading the value's events, which may be years old. Returns false if the rows no
-/// longer hold that version.
-fn put_from_rows(
+/// Like [`set_value_from_event`], but avoids reading the value's events, which may be years old. Returns false if the
+/// rows no longer hold that version.
+fn set_value_from_rows(
     state: &StateStore,
     rows: &StateView<'_>,
     readable: Readable<'_>,
@@ -157,7 +168,8 @@ fn put_from_rows(
         (None, _) if row.position() == position => {
             (row.version, readable.value(&row.value, &row.type_name)?)
         }
-        // An earlier value that wasn't stored as items also appears as an empty list.
+        // An earlier value that wasn't stored as item rows also looks like an empty list, so only trust an empty list
+        // if it is current.
         (Some(span), Some(list))
             if list.is_kept() && (list.length > 0 || row.position() == position) =>
         {
@@ -165,7 +177,7 @@ fn put_from_rows(
             let key = ListKey { session_id, name };
             let items = key.items(rows, span, 0, list.length, bytes_max.saturating_add(1))?;
             if items.bytes() > bytes_max {
-                convert::put_unsent(variable, list.length, position);
+                convert::mark_items_omitted(variable, list.length, position);
                 return Ok(true);
             }
             let value = readable.list(items)?;
@@ -174,24 +186,24 @@ fn put_from_rows(
         _ => return Ok(false),
     };
     readable.note_read(version);
-    convert::put_value(variable, encoded);
+    convert::set_value(variable, encoded);
     Ok(true)
 }
 
 /// Sets a variable's value to the version that the event at `position` created.
-fn put_version(
+fn set_value_from_event(
     state: &StateStore,
     readable: Readable<'_>,
     position: u64,
     variable: &mut Variable,
 ) -> Result<(), Failure> {
     let version = Version::read(state, position)?;
-    match version.encode_whole_value(state, readable)? {
-        Some(encoded) => convert::put_value(variable, encoded),
+    match version.encode_full_value(state, readable)? {
+        Some(encoded) => convert::set_value(variable, encoded),
         None => {
             let length = version.list_end().map_or(0, |end| end.remaining);
             variable.value = None;
-            convert::put_unsent(variable, length, position);
+            convert::mark_items_omitted(variable, length, position);
         }
     }
     Ok(())

@@ -54,7 +54,10 @@ fn trace_parents_are_parsed_and_formatted() {
     ] {
         let mut headers = HeaderMap::new();
         headers.insert(TRACEPARENT, invalid.parse().unwrap());
-        assert_eq!(TraceContext::of(&headers), TraceContext::default());
+        assert_eq!(
+            TraceContext::from_headers(&headers),
+            TraceContext::default()
+        );
     }
 }
 
@@ -66,7 +69,7 @@ fn a_valid_trace_state_is_passed_on_with_its_trace() {
         for state in states {
             headers.append(TRACESTATE, state.parse().unwrap());
         }
-        let context = TraceContext::of(&headers);
+        let context = TraceContext::from_headers(&headers);
         (!context.parent.is_empty(), context.state)
     };
     assert_eq!(passed_on(PARENT, &[]), (true, String::new()));
@@ -97,7 +100,7 @@ async fn spans_are_no_ops_if_traces_are_off() {
         set(keys::TOOL, || -> String { panic!("the value is computed") });
     })
     .await;
-    assert_eq!(TraceContext::of(&headers).parent, PARENT);
+    assert_eq!(TraceContext::from_headers(&headers).parent, PARENT);
     span.end(Code::Ok);
     assert!(init_traces(&Settings::default()).unwrap().is_none());
 }

@@ -28,15 +28,15 @@ pub(crate) struct History {
 /// Where a call runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// `None`: this node.
+    /// `None` means this node.
     pub(crate) node: Option<u64>,
-    /// Empty: any pool that offers the tool.
+    /// Empty means any pool that has the tool.
     pub(crate) pool: String,
-    /// Empty: any worker.
+    /// Empty means any worker.
     pub(crate) worker: String,
-    /// See [`ToolCall::refuse_if_busy`].
+    /// Whether the node should bounce the call instead of queueing it. See [`ToolCall::refuse_if_busy`].
     pub(crate) refuse_if_busy: bool,
-    /// See [`ToolCall::may_move`].
+    /// Whether the balancer may move the call to another node while it is queued. See [`ToolCall::may_move`].
     pub(crate) may_move: bool,
     /// Whether this call created the session's binding, so the worker holds no state for the session yet.
     pub(crate) newly_bound: bool,
@@ -114,13 +114,13 @@ pub(crate) fn place(
         .unwrap_or_default();
     let target = match history.failed_nodes.contains(&own) {
         true => target,
-        false => keep_if_quick(directory, call, target, &loads),
+        false => prefer_local_if_quick(directory, call, target, &loads),
     };
     Placement::Run(allow_bounce(target, &loads, history))
 }
 
 /// Replaces a remote target with the same pool on this node, if that is faster. Never overrides a preferred worker.
-fn keep_if_quick(
+fn prefer_local_if_quick(
     directory: &impl WorkerDirectory,
     call: &ToolCall,
     target: Target,

@@ -13,7 +13,7 @@ use snakepit_report::{Error, Result, failed};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Preparation, open_jobs, point_at};
+use super::{Preparation, apply_release_to_settings, open_jobs};
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
@@ -82,7 +82,7 @@ impl Installer {
         let mut preparation = Preparation::new(release, pool.size as u32, Stage::Installing);
         let (this, release, stage) = (self.clone(), release.clone(), preparation.stage.clone());
         preparation.task = Some(AbortOnDropHandle::new(tasks::spawn(async move {
-            this.confirm(&pool.name, &release).await;
+            this.wait_until_live(&pool.name, &release).await;
             let result = this.start_candidate(&release, pool, &stage).await;
             this.finish(&release, &stage, result.unwrap_or_else(Stage::Failed));
         })));
@@ -96,7 +96,7 @@ impl Installer {
         stage: &Mutex<Stage>,
     ) -> Result<Stage, StartFailure> {
         let installed = self.install(release, &settings).await?;
-        point_at(&mut settings, release, &installed);
+        apply_release_to_settings(&mut settings, release, &installed);
         *stage.locked() = Stage::Starting { ready: 0 };
         let count = || {
             if let Stage::Starting { ready } = &mut *stage.locked() {
@@ -110,13 +110,13 @@ impl Installer {
         warnings.extend(env_warning);
         // Without --strict, the deploying client reports overlaps after the switch, for the whole cluster.
         if release.rollout.ends_with(STRICT_ROLLOUT) {
-            warnings.extend(self.overlaps(&pool, &standby));
+            warnings.extend(self.overlap_warnings(&pool, &standby));
         }
         Ok(Stage::Installed(installed, Some(standby), warnings))
     }
 
     /// A warning for each other pool that has one of a candidate's tools.
-    fn overlaps(&self, pool: &str, standby: &Standby) -> Vec<String> {
+    fn overlap_warnings(&self, pool: &str, standby: &Standby) -> Vec<String> {
         let pools = self.pools.tool_names().into_iter();
         let others = pools.filter(|(name, _)| name != pool);
         let overlaps = others.filter_map(|(other, tools)| {
@@ -128,11 +128,15 @@ impl Installer {
     }
 
     /// Installs the current release after a restart or a missed rollout, in the background. Retries until it succeeds.
-    pub(super) fn catch_up(self: &Arc<Self>, release: &Release, pool: PoolSettings) -> Preparation {
+    pub(super) fn install_current(
+        self: &Arc<Self>,
+        release: &Release,
+        pool: PoolSettings,
+    ) -> Preparation {
         let mut preparation = Preparation::new(release, pool.size as u32, Stage::Installing);
         let (this, release, stage) = (self.clone(), release.clone(), preparation.stage.clone());
         preparation.task = Some(AbortOnDropHandle::new(tasks::spawn(async move {
-            this.confirm(&pool.name, &release).await;
+            this.wait_until_live(&pool.name, &release).await;
             let installed = loop {
                 match this.install(&release, &pool).await {
                     Ok(installed) => break Stage::Installed(installed, None, Vec::new()),
@@ -156,7 +160,7 @@ impl Installer {
 
     /// Waits until a linearizable read confirms that a rollout is current or in progress. The rows of a node that was
     /// down may be stale.
-    async fn confirm(&self, pool: &str, release: &Release) {
+    async fn wait_until_live(&self, pool: &str, release: &Release) {
         while !self.is_live(pool, release).await {
             tokio::time::sleep(BARRIER_RETRY).await;
         }
@@ -207,7 +211,7 @@ impl Installer {
         self.cache.install(bundle, &runtime).await
     }
 
-    pub(super) async fn retain(self: &Arc<Self>, keep: Vec<Digest>) {
+    pub(super) async fn prune_cache(self: &Arc<Self>, keep: Vec<Digest>) {
         let this = self.clone();
         if let Ok(Err(error)) = tasks::spawn_blocking(move || this.cache.retain(&keep)).await {
             tracing::warn!("cannot clean the cache of releases: {}", error.message);

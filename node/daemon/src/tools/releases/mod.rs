@@ -138,7 +138,7 @@ impl Releases {
             let settings = wanted.iter_mut().find(|pool| pool.name == *name);
             match current.zip(settings) {
                 Some((release, settings)) => {
-                    let supply = self.run_current(local, release, settings);
+                    let supply = self.activate_current(local, release, settings);
                     supplies.extend(supply.map(|supply| (name.clone(), supply)));
                 }
                 None => local.current = None,
@@ -153,7 +153,7 @@ impl Releases {
     }
 
     /// Points the settings at the current release. The pool has no workers until that is installed.
-    fn run_current(
+    fn activate_current(
         &self,
         local: &mut Preparations,
         release: &Release,
@@ -164,10 +164,11 @@ impl Releases {
         let promoted = local.candidate.take_if(|it| is_for(it));
         let current = promoted.filter(is_ready);
         let current = current.or_else(|| local.current.take().filter(is_for));
-        let current = current.unwrap_or_else(|| self.installer.catch_up(release, settings.clone()));
+        let current =
+            current.unwrap_or_else(|| self.installer.install_current(release, settings.clone()));
         match &mut *local.current.insert(current).stage.locked() {
             Stage::Installed(installed, standby, _) => {
-                point_at(settings, release, installed);
+                apply_release_to_settings(settings, release, installed);
                 standby.take().map(Supply::Standby)
             }
             Stage::Failed(failure) => Some(Supply::Withheld(Some(format!(
@@ -202,7 +203,7 @@ impl Releases {
             let log = String::new();
             Preparation::new(release, 0, Stage::Failed(StartFailure { reason, log }))
         };
-        let is_foreign = releases.current.is_none() && self.pools.affinity(name).is_some();
+        let is_not_deployed = releases.current.is_none() && self.pools.affinity(name).is_some();
         local.candidate = match place(name, &release.definition_json) {
             _ if self.is_stopping.load(Ordering::Relaxed) => None,
             Err(problem) => Some(failed(problem)),
@@ -210,7 +211,7 @@ impl Releases {
                 local.not_placed.clone_from(&release.rollout);
                 None
             }
-            Ok(Some(_)) if is_foreign => Some(failed(format!(
+            Ok(Some(_)) if is_not_deployed => Some(failed(format!(
                 "pool {name} exists on this node, and was not deployed; hint: rename the project"
             ))),
             Ok(Some(settings)) => Some(self.installer.stage(release, settings)),
@@ -237,7 +238,7 @@ impl Releases {
             }
             cached.values().copied().collect()
         };
-        self.installer.retain(keep).await;
+        self.installer.prune_cache(keep).await;
     }
 
     /// This node's progress in a rollout.
@@ -258,7 +259,8 @@ impl Releases {
                 let is_current = local.and_then(|it| it.current.as_ref());
                 let is_current = is_current.is_some_and(|it| it.rollout == rollout);
                 let mut stage = preparation.stage.locked();
-                let state = self.describe(pool, rollout, &mut stage, is_current, &mut progress);
+                let state =
+                    self.describe_stage(pool, rollout, &mut stage, is_current, &mut progress);
                 if let Stage::Installed(_, _, warnings) = &*stage {
                     progress.warnings.clone_from(warnings);
                 }
@@ -277,7 +279,7 @@ impl Releases {
     }
 
     /// Adds the details of a stage to `progress`, and returns the name of its state.
-    fn describe(
+    fn describe_stage(
         &self,
         pool: &str,
         rollout: &str,
@@ -341,7 +343,11 @@ impl Releases {
 }
 
 /// Changes the settings so that workers run an installed release.
-fn point_at(settings: &mut PoolSettings, release: &Release, installed: &Installed) {
+fn apply_release_to_settings(
+    settings: &mut PoolSettings,
+    release: &Release,
+    installed: &Installed,
+) {
     settings.venv = installed.venv.display().to_string();
     settings.cwd = installed.source.join(&settings.cwd).display().to_string();
     // Inheriting the node's PYTHONPATH would shadow the locked dependencies.

@@ -25,10 +25,10 @@ pub(super) async fn warnings(
 ) -> Vec<String> {
     let narrowed = tools.iter().filter_map(|spec| {
         let counts = replica.state.rows().tool_jobs(&spec.name).ok()?;
-        let new = Parameters::of(spec).filter(|_| counts != ToolJobsRow::default())?;
-        let read = |provider: Provider<'_>| Parameters::of(provider.spec?);
+        let new = Parameters::from_spec(spec).filter(|_| counts != ToolJobsRow::default())?;
+        let read = |provider: Provider<'_>| Parameters::from_spec(provider.spec?);
         let old = pools.providers(&spec.name, pool, read).pop().flatten();
-        (!old.is_some_and(|old| new.include(&old))).then_some((spec.name.as_str(), new))
+        (!old.is_some_and(|old| new.is_compatible_with(&old))).then_some((spec.name.as_str(), new))
     });
     let mut narrowed: BTreeMap<_, _> = narrowed.collect();
     let (mut found, mut last) = (Vec::new(), None);
@@ -41,8 +41,9 @@ pub(super) async fn warnings(
             if will_start
                 && ["", pool].contains(&job.pool.as_str())
                 && let Some(parameters) = narrowed.get(job.tool.as_str())
-                && let Ok(arguments) = jobs.arguments_of(job).await
-                && let Some((problem, _)) = parameters.problem(&arguments, !job.without_session)
+                && let Ok(arguments) = jobs.load_arguments(job).await
+                && let Some((problem, _)) =
+                    parameters.find_mismatch(&arguments, !job.without_session)
             {
                 let (tool, id) = (job.tool.as_str(), job.id());
                 found.push(format!(

@@ -20,7 +20,7 @@ use super::{Releases, RolloutState};
 /// How often to poll while a rollout is in progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A member that has been silent for this long is considered down, and catches up later.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An upload that receives no new part for this long is considered abandoned.
 const UPLOAD_IDLE_MAX_MS: u64 = 30_000;
 /// The timeout for a rollout after its upload, on top of the pool's `start_timeout_ms`.
@@ -68,7 +68,8 @@ impl Releases {
                 (term, leading_since) = (status.term, Instant::now());
             }
             for (pool, candidate) in candidates.iter().filter(|_| status.role == Role::Leader) {
-                self.check(pool, candidate, leading_since.elapsed()).await;
+                self.end_rollout_if_decided(pool, candidate, leading_since.elapsed())
+                    .await;
             }
             if candidates.is_empty() && applied.changed().await.is_err() {
                 return;
@@ -77,14 +78,14 @@ impl Releases {
     }
 
     /// Ends a rollout if its outcome is clear. Silence from before this node became the leader doesn't count.
-    async fn check(&self, pool: &str, candidate: &Release, leading_for: Duration) {
+    async fn end_rollout_if_decided(&self, pool: &str, candidate: &Release, leading_for: Duration) {
         let mut nodes = self.cluster_progress(pool, &candidate.rollout).await;
         let mut absent: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
         // Don't wait for a member that is down, or is still copying the cluster's data.
         for member in self.replica.group.status().members {
             let is_silent = member
                 .silence
-                .is_some_and(|time| time.min(leading_for) > SILENCE_MAX);
+                .is_some_and(|time| time.min(leading_for) > UNREACHABLE_TIMEOUT);
             if is_silent || !(member.voter || member.change.is_empty()) {
                 let lagging = [RolloutState::Unreachable, RolloutState::Waiting];
                 nodes.retain(|node| node.node_id != member.id || !is_in(node, &lagging));
@@ -108,8 +109,8 @@ impl Releases {
             reason,
         });
         // If this fails, the next check tries again.
-        let nobody = Principal::default();
-        let _ = self.replica.propose_for(&nobody, "", end).await;
+        let no_principal = Principal::default();
+        let _ = self.replica.propose_for(&no_principal, "", end).await;
     }
 }
 

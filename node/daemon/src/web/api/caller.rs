@@ -8,7 +8,7 @@ use prost::Message;
 use snakepit_machine::ID_BYTES_MAX;
 use snakepit_proto::headers;
 
-use super::etag::Etags;
+use super::etag::EtagCodec;
 use super::problem::Problem;
 use super::{Api, Result, request_id};
 use crate::failure::{ErrorKind, Failure, check_length};
@@ -16,7 +16,7 @@ use crate::services::{Method, Reply, Scope};
 use crate::web::client::WebClient;
 use crate::web::random_id;
 
-pub(super) const KEY: &str = "Idempotency-Key";
+pub(super) const IDEMPOTENCY_KEY_HEADER: &str = "Idempotency-Key";
 pub(super) const IF_MATCH: &str = "If-Match";
 pub(super) const IF_NONE_MATCH: &str = "If-None-Match";
 pub(super) const LAST_EVENT_ID: &str = "Last-Event-ID";
@@ -33,7 +33,7 @@ pub(super) struct Caller {
     pub(super) client: WebClient,
 
     pub(super) method: Method,
-    pub(super) etags: Etags,
+    pub(super) etags: EtagCodec,
     request_headers: HeaderMap,
     key: Option<IdempotencyKey>,
 }
@@ -75,14 +75,14 @@ impl Caller {
         }
         client.stop = Some(api.stop.clone());
         let mut caller = Self {
-            etags: Etags::of(&api.node.replica.state),
+            etags: EtagCodec::from_store(&api.node.replica.state),
             api,
             client,
             method,
             request_headers: head.headers,
             key: None,
         };
-        let Some(text) = caller.header(KEY)? else {
+        let Some(text) = caller.header(IDEMPOTENCY_KEY_HEADER)? else {
             return Ok(caller);
         };
         // The standard requires quotes around the key, but most clients omit them.
@@ -90,10 +90,10 @@ impl Caller {
             .strip_prefix('"')
             .and_then(|text| text.strip_suffix('"'))
             .unwrap_or(text);
-        check_length(KEY, text, ID_BYTES_MAX)?;
+        check_length(IDEMPOTENCY_KEY_HEADER, text, ID_BYTES_MAX)?;
         if text.is_empty() {
             return Err(Problem::invalid(format!(
-                "{KEY} is empty; hint: send a random string"
+                "{IDEMPOTENCY_KEY_HEADER} is empty; hint: send a random string"
             )));
         }
         let user = caller.client.user().map_or("", |user| &user.name);
@@ -136,7 +136,7 @@ impl Caller {
     }
 
     /// Requests arrays in raw form, which keeps the element type that JSON can lose.
-    pub(super) fn ask_for_raw_arrays(&mut self) {
+    pub(super) fn request_raw_arrays(&mut self) {
         let raw = HeaderValue::from_static("raw");
         self.client.headers.insert(headers::ARRAYS, raw);
     }
@@ -158,11 +158,11 @@ impl Caller {
         message: M,
         handle: impl Fn(Scope, M) -> F,
     ) -> Result<T> {
-        self.attempt(session_id, message, handle).await
+        self.try_write(session_id, message, handle).await
     }
 
     /// Like [`Self::write`], but keeps the caller so that it can try another write if this one is rejected.
-    pub(super) async fn attempt<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
+    pub(super) async fn try_write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         &mut self,
         session_id: &str,
         message: M,
@@ -172,16 +172,15 @@ impl Caller {
         let (prefix, handle) = (&format!("http:{}", self.unique_name()), &handle);
         let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
         let content = |_| {
-            let of = |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
-            let by_value = request_id::by_value(&message, value_bytes_max);
-            [of(&message), of(&by_value)]
+            let digest_of =
+                |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+            let by_value = request_id::with_hashed_values(&message, value_bytes_max);
+            [digest_of(&message), digest_of(&by_value)]
         };
         let content = &self.key.as_ref().map(content);
         let checked = move |mut scope: Scope, message| async move {
             let id = match content {
-                Some(content) => {
-                    request_id::with_content(&scope, session_id, prefix, content).await?
-                }
+                Some(content) => request_id::derive(&scope, session_id, prefix, content).await?,
                 None => prefix.clone(),
             };
             Arc::make_mut(&mut scope.context.origin).request_id = id;

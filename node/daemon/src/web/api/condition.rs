@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use snakepit_machine::{RowsExt as _, variable_id};
 use snakepit_proto::headers;
-use snakepit_proto::session::Seen;
+use snakepit_proto::session::Seen as ExpectedVersion;
 
 use super::Result;
 use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, is_precondition_failure};
@@ -17,45 +17,45 @@ use crate::services::{Reply, Scope};
 pub(super) enum Condition {
     None,
     /// The variable must have one specific version, or must not exist. The state machine checks this itself.
-    Exact(Seen),
-    Choice(Choice),
+    Exact(ExpectedVersion),
+    Etags(EtagCondition),
 }
 
-/// A condition that more than one version can satisfy.
-pub(super) struct Choice {
+/// An `If-Match` or `If-None-Match` condition that more than one version can satisfy, such as `*` or a list of ETags.
+pub(super) struct EtagCondition {
     name: String,
-    one_of: Option<String>,
-    none_of: Option<String>,
+    if_match: Option<String>,
+    if_none_match: Option<String>,
 }
 
 impl Condition {
-    pub(super) fn of(caller: &Caller, name: &str) -> Result<Self> {
-        let (one_of, none_of) = (caller.header(IF_MATCH)?, caller.header(IF_NONE_MATCH)?);
-        // Foreign ETags in a list simply don't match, but a list without any of ours is a mistake.
-        let lists = one_of.into_iter().chain(none_of);
+    pub(super) fn from_headers(caller: &Caller, name: &str) -> Result<Self> {
+        let (if_match, if_none_match) = (caller.header(IF_MATCH)?, caller.header(IF_NONE_MATCH)?);
+        // ETags in another format simply don't match, but a list with no valid ETag at all is a client error.
+        let lists = if_match.into_iter().chain(if_none_match);
         for list in lists.filter(|list| *list != "*") {
-            let check = |tag| caller.etags.seen(name, Some(tag));
+            let check = |tag| caller.etags.precondition(name, Some(tag));
             if !list.split(',').any(|tag| check(tag).is_ok()) {
                 check(list)?;
             }
         }
-        Ok(match (one_of, none_of) {
+        Ok(match (if_match, if_none_match) {
             (None, None) => Self::None,
-            (None, Some("*")) => Self::Exact(caller.etags.seen(name, None)?),
+            (None, Some("*")) => Self::Exact(caller.etags.precondition(name, None)?),
             (Some(tag), None) if tag != "*" && !tag.contains(',') => {
-                Self::Exact(caller.etags.seen(name, one_of)?)
+                Self::Exact(caller.etags.precondition(name, if_match)?)
             }
-            _ => Self::Choice(Choice {
+            _ => Self::Etags(EtagCondition {
                 name: name.to_owned(),
-                one_of: one_of.map(str::to_owned),
-                none_of: none_of.map(str::to_owned),
+                if_match: if_match.map(str::to_owned),
+                if_none_match: if_none_match.map(str::to_owned),
             }),
         })
     }
 }
 
 /// Whether a request may only create its object. Routes that call this support no other condition.
-pub(super) fn only_creates(caller: &Caller) -> Result<bool> {
+pub(super) fn is_create_only(caller: &Caller) -> Result<bool> {
     match caller.header(IF_NONE_MATCH)? {
         None => Ok(false),
         Some("*") => Ok(true),
@@ -65,7 +65,7 @@ pub(super) fn only_creates(caller: &Caller) -> Result<bool> {
     }
 }
 
-impl Choice {
+impl EtagCondition {
     /// Like [`Caller::write`], but passes `handle` the version that satisfied the condition. If another writer replaces
     /// that version first, the condition is evaluated again.
     pub(super) async fn write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
@@ -73,7 +73,7 @@ impl Choice {
         mut caller: Caller,
         session_id: &str,
         message: M,
-        handle: impl Fn(Scope, M, Seen) -> F,
+        handle: impl Fn(Scope, M, ExpectedVersion) -> F,
     ) -> Result<T> {
         caller.client.headers.remove(headers::CONSISTENCY);
         let limits = &caller.api.node.replica.settings.limits;
@@ -84,17 +84,18 @@ impl Choice {
                 .then(|| caller.etags.etag(&current.variable_id, current.version));
             let is_met = self.is_met(tag.as_deref());
             // Send the write even if the condition fails, because a retry with an idempotency key must get the original
-            // response. No variable has number 0, so it can't apply.
-            let seen = match is_met {
+            // response. In that case, expect a variable id that can't exist (number 0), so that a new write is always
+            // rejected.
+            let expected = match is_met {
                 true => current,
-                false => Seen {
+                false => ExpectedVersion {
                     variable_id: variable_id(&self.name, 0),
                     version: 1,
                     ..current
                 },
             };
-            let handle = |scope, message| handle(scope, message, seen.clone());
-            match caller.attempt(session_id, message.clone(), handle).await {
+            let handle = |scope, message| handle(scope, message, expected.clone());
+            match caller.try_write(session_id, message.clone(), handle).await {
                 Err(problem)
                     if is_met && is_precondition_failure(&problem) && Instant::now() < deadline => {
                 }
@@ -105,18 +106,18 @@ impl Choice {
 
     fn is_met(&self, tag: Option<&str>) -> bool {
         let has = |list: &str| tag.is_some_and(|tag| matches_any(tag, list));
-        self.one_of.as_deref().is_none_or(has) && !self.none_of.as_deref().is_some_and(has)
+        self.if_match.as_deref().is_none_or(has) && !self.if_none_match.as_deref().is_some_and(has)
     }
 
-    async fn current(&self, caller: &Caller, session_id: &str) -> Result<Seen> {
+    async fn current(&self, caller: &Caller, session_id: &str) -> Result<ExpectedVersion> {
         let read = |scope: Scope, name: String| async move {
             let read = scope.read_rows(session_id, move |rows, session, _| {
                 let row = rows.variable_named(&session.id, &name)?;
-                Ok(Seen {
+                Ok(ExpectedVersion {
                     name: name.clone(),
                     variable_id: row.as_ref().map(|row| row.id.clone()).unwrap_or_default(),
-                    version: row.map_or(0, |row| convert::version(row.version)),
-                    ..Seen::default()
+                    version: row.map_or(0, |row| convert::to_wire_int(row.version)),
+                    ..ExpectedVersion::default()
                 })
             });
             read.await

@@ -2,7 +2,7 @@
 //! again at version 1.
 
 use snakepit_machine::{variable_id, variable_number};
-use snakepit_proto::session::Seen;
+use snakepit_proto::session::Seen as ExpectedVersion;
 use snakepit_storage::StateStore;
 
 use super::Result;
@@ -11,10 +11,10 @@ use super::problem::Problem;
 /// Creates and parses ETags. After a restore, the same position and version can hold a different value, so positions
 /// are offset by the random log index at which the restored history starts.
 #[derive(Clone, Copy)]
-pub(super) struct Etags(u64);
+pub(super) struct EtagCodec(u64);
 
-impl Etags {
-    pub(super) fn of(state: &StateStore) -> Self {
+impl EtagCodec {
+    pub(super) fn from_store(state: &StateStore) -> Self {
         let history = state.history().ok().flatten();
         let restore = history.and_then(|history| history.beginnings.get(1..)?.last());
         Self(restore.map_or(0, |first| first.index))
@@ -26,10 +26,10 @@ impl Etags {
     }
 
     /// The precondition that a variable has this ETag or, without one, that it doesn't exist.
-    pub(super) fn seen(self, name: &str, tag: Option<&str>) -> Result<Seen> {
-        let mut seen = Seen {
+    pub(super) fn precondition(self, name: &str, tag: Option<&str>) -> Result<ExpectedVersion> {
+        let mut expected = ExpectedVersion {
             name: name.to_owned(),
-            ..Seen::default()
+            ..ExpectedVersion::default()
         };
         if let Some(tag) = tag {
             let parts = normalize(tag).split_once('.');
@@ -40,12 +40,12 @@ impl Etags {
                     "{tag} is not a valid variable ETag; hint: send the `etag` of one version, such as \"17.3\""
                 )));
             };
-            (seen.variable_id, seen.version) = (
+            (expected.variable_id, expected.version) = (
                 variable_id(name, u64::wrapping_sub(number, self.0)),
                 version,
             );
         }
-        Ok(seen)
+        Ok(expected)
     }
 }
 
@@ -71,9 +71,9 @@ mod tests {
 
         #[test]
         fn an_etag_identifies_its_version(name in "[a_1./]{1,6}", number: u64, version in 1..=i32::MAX) {
-            let (id, tags) = (variable_id(&name, number), Etags(1 << 62));
-            let seen = tags.seen(&name, Some(&format!("W/{}", tags.etag(&id, version)))).unwrap();
-            prop_assert_eq!((seen.variable_id, seen.version), (id, version));
+            let (id, tags) = (variable_id(&name, number), EtagCodec(1 << 62));
+            let expected = tags.precondition(&name, Some(&format!("W/{}", tags.etag(&id, version)))).unwrap();
+            prop_assert_eq!((expected.variable_id, expected.version), (id, version));
         }
     }
 }

@@ -16,12 +16,12 @@ use super::Result;
 use super::problem::Problem;
 
 /// The most fields and items in a body, not counting those inside values. Each takes up to 300 bytes of memory.
-const PARTS_MAX: usize = 100_000;
+const ELEMENTS_MAX: usize = 100_000;
 /// The size limit for strings outside values and metadata. No valid name comes close, even with escapes.
 const NAME_BYTES_MAX: usize = 4 << 10;
 /// Fields whose value is kept as raw text, and fields whose items are.
-const VALUE_FIELDS: [&str; 5] = ["value", "set", "add", "constraints", "access"];
-const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
+const RAW_VALUE_FIELDS: [&str; 5] = ["value", "set", "add", "constraints", "access"];
+const RAW_COLLECTION_FIELDS: [&str; 3] = ["items", "append", "arguments"];
 
 /// A query without parameters.
 #[derive(Deserialize, JsonSchema)]
@@ -29,10 +29,10 @@ const VALUES_FIELDS: [&str; 3] = ["items", "append", "arguments"];
 pub(super) struct Nothing {}
 
 /// A query's optional parameters, and whether each is a boolean.
-pub(super) struct Options(BTreeMap<String, bool>);
+pub(super) struct OptionalParams(BTreeMap<String, bool>);
 
-impl Options {
-    pub(super) fn of<T: JsonSchema>() -> Self {
+impl OptionalParams {
+    pub(super) fn from_schema<T: JsonSchema>() -> Self {
         let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
         let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
         let properties = schema["properties"].as_object().into_iter().flatten();
@@ -119,7 +119,7 @@ pub(super) struct Body<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
     fn read(body: Bytes) -> Result<Self> {
-        let text = object(&body)?;
+        let text = parse_object(&body)?;
         check_limits(text)?;
         let mut parser = serde_json::Deserializer::from_str(text.as_str());
         serde_path_to_error::deserialize(&mut parser)
@@ -133,9 +133,11 @@ impl<T: DeserializeOwned + JsonSchema> Input for Body<T> {
 }
 
 fn check_limits(text: Text<'_>) -> Result<()> {
-    let message = if count_parts(text, 4) > PARTS_MAX {
-        format!("the body has more than {PARTS_MAX} fields and items; hint: send several requests")
-    } else if let Some(name) = long_name(text, 4) {
+    let message = if count_elements(text, 4) > ELEMENTS_MAX {
+        format!(
+            "the body has more than {ELEMENTS_MAX} fields and items; hint: send several requests"
+        )
+    } else if let Some(name) = find_overlong_name(text, 4) {
         let (name, bytes) = (name.as_str(), name.as_str().len() - 2);
         format!("the name {name:.20}…\" has {bytes} bytes, which is too long; hint: shorten it")
     } else {
@@ -151,7 +153,7 @@ impl Input for Object {
     fn read(body: Bytes) -> Result<Self> {
         // Generated Java clients send `null` for an omitted body.
         let given = if *body == *b"null" { &[][..] } else { &body };
-        Ok(Self(match object(given)?.as_str() {
+        Ok(Self(match parse_object(given)?.as_str() {
             "{}" => Bytes::from_static(b"{}"),
             text => body.slice_ref(text.as_bytes()),
         }))
@@ -164,7 +166,7 @@ impl Input for Object {
 
 /// Validates a body as a JSON object; an empty body counts as `{}`. `Content-Type` is ignored, because `curl -d` sets
 /// the wrong one.
-fn object(body: &[u8]) -> Result<Text<'_>> {
+fn parse_object(body: &[u8]) -> Result<Text<'_>> {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     if body.trim_ascii().is_empty() {
         return Ok(Text::trusted("{}"));
@@ -173,7 +175,7 @@ fn object(body: &[u8]) -> Result<Text<'_>> {
         "is a multipart form; hint: send JSON, with file contents as Base64 strings".to_owned()
     } else if std::str::from_utf8(body).is_err() || body.iter().take(2).any(|byte| *byte == 0) {
         "is not UTF-8; hint: send JSON in UTF-8, without compression".to_owned()
-    } else if depth(body) > DEPTH_MAX {
+    } else if max_depth(body) > DEPTH_MAX {
         format!("is nested more than {DEPTH_MAX} levels deep; hint: flatten it")
     } else {
         match Text::parse(body) {
@@ -210,7 +212,7 @@ fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
 }
 
 /// The deepest nesting of brackets outside strings.
-fn depth(text: &[u8]) -> usize {
+fn max_depth(text: &[u8]) -> usize {
     let (mut bytes, mut is_string, mut level, mut deepest) = (text.iter(), false, 0_usize, 0);
     while let Some(byte) = bytes.next() {
         match (byte, is_string) {
@@ -228,36 +230,38 @@ fn depth(text: &[u8]) -> usize {
 }
 
 /// Counts the fields and items in the top `levels` levels. No request has fields below the fourth.
-fn count_parts(text: Text<'_>, levels: usize) -> usize {
+fn count_elements(text: Text<'_>, levels: usize) -> usize {
     let Some(below) = levels.checked_sub(1) else {
         return 0;
     };
     let fields = text.members().map(|(key, value)| match &*key.name() {
-        name if VALUE_FIELDS.contains(&name) => (value, 0),
-        name if VALUES_FIELDS.contains(&name) => (value, 1),
+        name if RAW_VALUE_FIELDS.contains(&name) => (value, 0),
+        name if RAW_COLLECTION_FIELDS.contains(&name) => (value, 1),
         _ => (value, below),
     });
     let parts = fields
         .chain(text.items().map(|item| (item, below)))
-        .take(PARTS_MAX + 1);
+        .take(ELEMENTS_MAX + 1);
     parts
-        .map(|(part, levels)| 1 + count_parts(part, levels.min(below)))
+        .map(|(part, levels)| 1 + count_elements(part, levels.min(below)))
         .sum()
 }
 
 /// Finds a key, or a string outside values and metadata, that is too long for any field. Later checks would copy it
 /// many times.
-fn long_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
+fn find_overlong_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
     if text.kind() == JsonType::String {
         return (text.as_str().len() > NAME_BYTES_MAX).then_some(text);
     }
     let below = levels.checked_sub(1)?;
     let is_data = |name: &str| {
-        name == "metadata" || VALUE_FIELDS.contains(&name) || VALUES_FIELDS.contains(&name)
+        name == "metadata"
+            || RAW_VALUE_FIELDS.contains(&name)
+            || RAW_COLLECTION_FIELDS.contains(&name)
     };
     let fields = text.members().filter(|(key, _)| !is_data(&key.name()));
     let mut parts = fields.flat_map(<[_; 2]>::from).chain(text.items());
-    parts.find_map(|part| long_name(part, below))
+    parts.find_map(|part| find_overlong_name(part, below))
 }
 
 #[cfg(test)]
@@ -281,7 +285,7 @@ mod tests {
             (r#"{"a": "b}"#, "too early"),
             ("{'a': 1}", "double quotes"),
         ] {
-            let problem = serde_json::to_value(object(body.as_bytes()).unwrap_err()).unwrap();
+            let problem = serde_json::to_value(parse_object(body.as_bytes()).unwrap_err()).unwrap();
             assert!(problem["hint"].to_string().contains(hint), "{problem}");
         }
     }
@@ -293,8 +297,8 @@ mod tests {
         fn brackets_in_strings_do_not_nest(text in r#"[\[\]{}"\\aé]{0,12}"#, levels in 0_usize..200) {
             let string = serde_json::json!(text);
             let body = format!("{}{string}{}", format!("{{{string}:").repeat(levels), "}".repeat(levels));
-            prop_assert_eq!(depth(body.as_bytes()), levels);
-            prop_assert_eq!(object(body.as_bytes()).is_ok(), (1..=DEPTH_MAX).contains(&levels));
+            prop_assert_eq!(max_depth(body.as_bytes()), levels);
+            prop_assert_eq!(parse_object(body.as_bytes()).is_ok(), (1..=DEPTH_MAX).contains(&levels));
         }
 
         #[test]

@@ -34,7 +34,7 @@ use self::caller::Caller;
 use self::problem::Problem;
 use self::routes::ROUTES;
 use self::sse::EventSource;
-use crate::gate::{HistoryGate, WebGate};
+use crate::gate::{LineageCheckLayer, WebGate};
 use crate::services::Node;
 use crate::web::client::WebClient;
 
@@ -57,28 +57,28 @@ impl Api {
             .route("/v1/{*rest}", api)
     }
 
-    /// Serves a request. Headers that belong on error responses too go into `added`.
+    /// Serves a request. Headers that belong on error responses too go into `extra_headers`.
     async fn handle(
         self: Arc<Self>,
         mut head: Parts,
         body: Body,
-        added: &mut HeaderMap,
+        extra_headers: &mut HeaderMap,
     ) -> Result<Response> {
         if let Some(origin) = self.gate.check_origin(&mut head)? {
-            added.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            extra_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
             // A proxy in front of the node may require cookies.
             let allow = HeaderValue::from_static("true");
-            added.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allow);
+            extra_headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allow);
             if head.method == Method::OPTIONS {
                 return Ok(preflight(&head.headers));
             }
         }
         let sender = self.gate.check(&mut head).await?;
         let replica = &self.node.replica;
-        if let Some(history) = HistoryGate(replica.state.clone()).check(&head.headers)? {
-            added.insert(headers::HISTORY, history);
+        if let Some(history) = LineageCheckLayer(replica.state.clone()).check(&head.headers)? {
+            extra_headers.insert(headers::HISTORY, history);
         }
-        let (route, query) = route::find(&ROUTES, &head, added)?;
+        let (route, query) = route::find(&ROUTES, &head, extra_headers)?;
         let user = sender.name().to_owned();
         let mut client = WebClient::new(self.node.clone(), sender, &head.headers);
         let revocation = client.admit(route.method).await?;
@@ -92,14 +92,14 @@ impl Api {
 }
 
 async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
-    let ((head, body), mut added) = (request.into_parts(), HeaderMap::new());
-    let source = EventSource::of(&head);
-    let mut response = match (api.handle(head, body, &mut added).await, source) {
-        (Err(problem), Some(source)) => source.refusal(problem),
+    let ((head, body), mut extra_headers) = (request.into_parts(), HeaderMap::new());
+    let source = EventSource::from_request(&head);
+    let mut response = match (api.handle(head, body, &mut extra_headers).await, source) {
+        (Err(problem), Some(source)) => source.error_response(problem),
         (handle, _) => handle.into_response(),
     };
     let headers = response.headers_mut();
-    headers.extend(added);
+    headers.extend(extra_headers);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     let nosniff = HeaderValue::from_static("nosniff");
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
@@ -113,8 +113,8 @@ async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
 }
 
 /// Answers a CORS preflight request, which carries no token.
-fn preflight(sent: &HeaderMap) -> Response {
-    let requested = sent.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
+fn preflight(request_headers: &HeaderMap) -> Response {
+    let requested = request_headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS);
     let requested = requested.map(|names| [(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone())]);
     let methods = "*, PUT, PATCH, DELETE";
     let fixed = [

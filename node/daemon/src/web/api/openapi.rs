@@ -7,13 +7,13 @@ use serde_json::{Map, Value, json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
 use snakepit_proto::tools::ANY_TOOL;
 
-use super::caller::{IF_MATCH, IF_NONE_MATCH, KEY};
+use super::caller::{IDEMPOTENCY_KEY_HEADER, IF_MATCH, IF_NONE_MATCH};
 use super::problem::{self, Problem};
 use super::route::{CALL, Route, STREAM, SUBMIT};
-use super::tool_schema::{Models, Source, identifier};
+use super::tool_schema::{Models, SchemaSource, identifier};
 
 /// The characters to percent-encode in a URL component.
-pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
+pub(super) const URL_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
 
 pub(super) fn describe(routes: &[Route], tools: impl Iterator<Item = ToolSpec>) -> Value {
     let settings = SchemaSettings::draft2020_12()
@@ -106,7 +106,9 @@ fn parameter(name: &str, mut schema: Value, is_required: bool) -> Value {
 
 fn header(name: &str) -> Value {
     let description = match name {
-        KEY => "A unique random string. Retries with the same key take effect only once.",
+        IDEMPOTENCY_KEY_HEADER => {
+            "A unique random string. Retries with the same key take effect only once."
+        }
         IF_MATCH => "Write only if the variable has this ETag.",
         IF_NONE_MATCH => {
             "For a read, the ETag of your cached copy. For a write, `*` to require that the variable does not exist."
@@ -125,7 +127,7 @@ fn add_tools(
 ) -> Map<String, Value> {
     let untyped = schemas.get("CallResult").cloned().unwrap_or_default();
     let sources = |root: fn(&ToolSpec) -> Value, is_result| {
-        Vec::from_iter(tools.iter().map(|tool| Source {
+        Vec::from_iter(tools.iter().map(|tool| SchemaSource {
             tool: &tool.name,
             root: root(tool),
             is_result,
@@ -192,6 +194,7 @@ fn add_operations(
                 session["required"] = (tool.session_use() == SessionUse::Required).into();
             }
         }
-        paths[format!("{path}/{}", utf8_percent_encode(&tool.name, RESERVED))]["post"] = operation;
+        paths[format!("{path}/{}", utf8_percent_encode(&tool.name, URL_ESCAPES))]["post"] =
+            operation;
     }
 }

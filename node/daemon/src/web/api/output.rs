@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Result;
-use super::value::some;
+use super::value::non_default;
 use crate::gate::Revocation;
 
 pub(super) trait Output {
@@ -58,13 +58,13 @@ impl<T: Serialize + JsonSchema> Output for Accepted<T> {
 }
 
 /// A response about one version of a variable, with its ETag.
-pub(super) struct Tagged<T> {
+pub(super) struct WithEtag<T> {
     pub(super) etag: Option<String>,
     /// `None` if the client already has this version.
     pub(super) body: Option<T>,
 }
 
-impl<T: Serialize + JsonSchema> Output for Tagged<T> {
+impl<T: Serialize + JsonSchema> Output for WithEtag<T> {
     fn respond(self, _: Revocation) -> Response {
         let body = self.body.map(Json).ok_or(StatusCode::NOT_MODIFIED);
         (self.etag.map(|etag| [(header::ETAG, etag)]), body).into_response()
@@ -93,7 +93,7 @@ pub(super) fn page<T>(items: impl IntoIterator<Item = Result<T>>, next_page: Str
     let items = items.into_iter().collect::<Result<_>>()?;
     Ok(Json(Page {
         items,
-        next_page: some(next_page),
+        next_page: non_default(next_page),
     }))
 }
 

@@ -78,7 +78,7 @@ impl Problem {
     }
 
     /// The problem for an exception that a tool raised.
-    pub(super) fn raised(mut response: ExecuteToolResponse) -> Self {
+    pub(super) fn from_tool_exception(mut response: ExecuteToolResponse) -> Self {
         let error = response.error.unwrap_or_default();
         let fields = Fields {
             kind: ErrorKind::Tool.as_str(),
@@ -121,7 +121,7 @@ impl Problem {
     pub(super) fn maybe_done_if(mut self, condition: bool) -> Self {
         self.0.maybe_done |= condition;
         // Libraries and proxies retry on these statuses without looking at the body.
-        match self.0.maybe_done && self.asks_for_retry() {
+        match self.0.maybe_done && self.is_retry_status() {
             true => self.with_status(StatusCode::BAD_GATEWAY),
             false => self,
         }
@@ -135,7 +135,7 @@ impl Problem {
         self
     }
 
-    fn asks_for_retry(&self) -> bool {
+    fn is_retry_status(&self) -> bool {
         matches!(self.0.status, 429 | 503)
     }
 }
@@ -213,7 +213,7 @@ impl IntoResponse for Problem {
         let status = StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::BAD_GATEWAY);
         let seconds = self.0.retry_after_ms.map_or(1, |ms| ms.div_ceil(1_000));
         let retry = self
-            .asks_for_retry()
+            .is_retry_status()
             .then_some([(header::RETRY_AFTER, seconds)]);
         // Under RFC 6750, a request without a token gets no error code.
         let challenge = match self.0.reason == Some(Reason::InvalidToken.name()) {
@@ -230,13 +230,13 @@ impl IntoResponse for Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::{after_lost_attempt, unavailable};
+    use crate::failure::{status_after_lost_attempt, unavailable};
 
     #[test]
     fn retryable_statuses_are_only_for_requests_without_effect() {
         let refused = unavailable("no leader");
         for (status, expected) in [
-            (after_lost_attempt(&refused), (502, true)),
+            (status_after_lost_attempt(&refused), (502, true)),
             (Status::unavailable("the connection broke"), (502, true)),
             (refused, (503, false)),
         ] {

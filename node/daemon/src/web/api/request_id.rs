@@ -10,15 +10,15 @@ use snakepit_proto::session::CommitRequest;
 use snakepit_proto::session::change::Change;
 
 use crate::failure::Failure;
-use crate::replica::{is_sealed, stores_value_digests};
+use crate::replica::{is_sealed, supports_value_digests};
 use crate::services::Scope;
 
 /// These methods carry no values, and their session exists only before or only after them.
-const WITHOUT_VALUES: [&str; 2] = ["InitializeSession", "CleanupSession"];
+const METHODS_WITHOUT_VALUES: [&str; 2] = ["InitializeSession", "CleanupSession"];
 
 /// A copy of a write with each value replaced by the hash of its canonical JSON. The log stores this copy's digest, so
 /// it must never change between releases.
-pub(super) fn by_value<M: Clone + 'static>(message: &M, value_bytes_max: u64) -> M {
+pub(super) fn with_hashed_values<M: Clone + 'static>(message: &M, value_bytes_max: u64) -> M {
     let mut copy = message.clone();
     let message: &mut dyn std::any::Any = &mut copy;
     // A much larger value is rejected anyway, and sorting its keys would take a lot of memory.
@@ -61,8 +61,8 @@ pub(super) fn by_value<M: Clone + 'static>(message: &M, value_bytes_max: u64) ->
 }
 
 /// Returns the request id. `prefix` identifies the key and its sender, and `contents` are the digests of the write as
-/// sent and of its [`by_value`] form. Fails if the session has seen this prefix only with other contents.
-pub(super) async fn with_content(
+/// sent and of its [`with_hashed_values`] form. Fails if the session has seen this prefix only with other contents.
+pub(super) async fn derive(
     scope: &Scope,
     session_id: &str,
     prefix: &str,
@@ -73,7 +73,7 @@ pub(super) async fn with_content(
     let mut ids = contents
         .each_ref()
         .map(|content| format!("{prefix}:{content}"));
-    if is_sealed(session_id) && !WITHOUT_VALUES.contains(&context.name) {
+    if is_sealed(session_id) && !METHODS_WITHOUT_VALUES.contains(&context.name) {
         // The log keeps the id forever, and an unkeyed digest would let anyone brute-force the values.
         context.check_session(session_id)?;
         let key = replica.session_key(context, session_id).await?;
@@ -99,7 +99,7 @@ pub(super) async fn with_content(
         return Ok(by_value);
     }
     if known.is_empty() {
-        let is_by_value = by_text != by_value && stores_value_digests(replica, context).await;
+        let is_by_value = by_text != by_value && supports_value_digests(replica, context).await;
         return Ok(if is_by_value { by_value } else { by_text });
     }
     Err(Failure::key_reused(

@@ -13,8 +13,8 @@ use snakepit_proto::headers;
 use tonic::Status;
 
 use super::Result;
-use super::caller::{Caller, IF_MATCH, IF_NONE_MATCH, KEY};
-use super::input::{self, Input, Options};
+use super::caller::{Caller, IDEMPOTENCY_KEY_HEADER, IF_MATCH, IF_NONE_MATCH};
+use super::input::{self, Input, OptionalParams};
 use super::output::Output;
 use super::problem::Problem;
 use crate::gate::Revocation;
@@ -24,9 +24,9 @@ use crate::services::Method;
 pub(super) const CALL: &str = "/v1/call";
 pub(super) const STREAM: &str = "/v1/stream";
 pub(super) const SUBMIT: &str = "/v1/submit";
-/// Headers that a client relies on. A write that can't honor one rejects the request rather than ignore it.
-const BINDING_HEADERS: [&str; 6] = [
-    KEY,
+/// Headers that must never be silently ignored. A write that can't honor one rejects the request.
+const MANDATORY_HEADERS: [&str; 6] = [
+    IDEMPOTENCY_KEY_HEADER,
     IF_MATCH,
     IF_NONE_MATCH,
     headers::REQUEST_ID,
@@ -36,8 +36,8 @@ const BINDING_HEADERS: [&str; 6] = [
 
 /// A handler's output with its type erased, so that [`Route::serve`] is compiled only once.
 type Respond = Box<dyn FnOnce(Revocation) -> Response + Send>;
-type Handled = Result<BoxFuture<'static, Result<Respond>>>;
-type Handler = dyn Fn(Caller, &str, Bytes) -> Handled + Send + Sync;
+type HandlerResult = Result<BoxFuture<'static, Result<Respond>>>;
+type Handler = dyn Fn(Caller, &str, Bytes) -> HandlerResult + Send + Sync;
 
 pub(super) struct Route {
     pub(super) verb: &'static str,
@@ -52,7 +52,7 @@ pub(super) struct Route {
     pub(super) body: fn(&mut SchemaGenerator) -> Option<Schema>,
     pub(super) needs_body: bool,
     pub(super) responses: fn(&mut SchemaGenerator) -> serde_json::Value,
-    options: Options,
+    options: OptionalParams,
     handler: Box<Handler>,
 }
 
@@ -70,7 +70,7 @@ impl Route {
         O: Output + Send + 'static,
         F: Future<Output = Result<O>> + Send + 'static,
     {
-        let handler = move |caller, query: &str, body| -> Handled {
+        let handler = move |caller, query: &str, body| -> HandlerResult {
             let output = handle(caller, input::query(query)?, B::read(body)?);
             let erase = |output: O| Box::new(|revocation| output.respond(revocation)) as Respond;
             Ok(Box::pin(output.map_ok(erase)))
@@ -86,7 +86,7 @@ impl Route {
             body: B::schema,
             needs_body: B::read(Bytes::new()).is_err(),
             responses: O::describe,
-            options: Options::of::<Q>(),
+            options: OptionalParams::from_schema::<Q>(),
             handler: Box::new(handler),
         }
     }
@@ -107,9 +107,10 @@ impl Route {
         }
     }
 
-    pub(super) fn check_headers(&self, sent: &HeaderMap) -> Result<()> {
-        let is_ignored = |name: &&str| !self.headers.contains(name) && sent.contains_key(*name);
-        let ignored = BINDING_HEADERS.into_iter().find(is_ignored);
+    pub(super) fn check_headers(&self, request_headers: &HeaderMap) -> Result<()> {
+        let is_ignored =
+            |name: &&str| !self.headers.contains(name) && request_headers.contains_key(*name);
+        let ignored = MANDATORY_HEADERS.into_iter().find(is_ignored);
         match ignored.filter(|_| self.verb != "GET") {
             None => Ok(()),
             Some(name) => Err(Problem::invalid(format!(
@@ -122,11 +123,11 @@ impl Route {
     }
 }
 
-/// Finds a request's route and query. Headers for an error response go into `added`.
+/// Finds a request's route and query. Headers for an error response go into `extra_headers`.
 pub(super) fn find<'a>(
     routes: &'a [Route],
     head: &Parts,
-    added: &mut HeaderMap,
+    extra_headers: &mut HeaderMap,
 ) -> Result<(&'a Route, String)> {
     let (mut path, mut query) = (head.uri.path(), head.uri.query().unwrap_or("").to_owned());
     for prefix in [CALL, STREAM, SUBMIT] {
@@ -153,7 +154,7 @@ pub(super) fn find<'a>(
         )).into());
     }
     let allowed = HeaderValue::try_from(verbs.replace("GET", "GET, HEAD"));
-    added.extend(allowed.map(|verbs| (header::ALLOW, verbs)));
+    extra_headers.extend(allowed.map(|verbs| (header::ALLOW, verbs)));
     let problem = Problem::invalid(format!("{path} does not support {verb}; hint: use {verbs}"));
     Err(problem.with_status(StatusCode::METHOD_NOT_ALLOWED))
 }

@@ -69,10 +69,10 @@ impl<T: Serialize> Event<T> {
 type EventStream<T> = BoxStream<'static, Result<Event<T>>>;
 
 /// A streaming response, and how to end it.
-pub(super) struct Events<T>(EventStream<T>, Mode);
+pub(super) struct Events<T>(EventStream<T>, StreamMode);
 
 #[derive(Clone, Copy, PartialEq)]
-enum Mode {
+enum StreamMode {
     /// The request may have taken effect once its stream has started.
     Call,
     Read,
@@ -82,13 +82,13 @@ enum Mode {
 
 impl<T> Events<T> {
     pub(super) fn for_call(events: EventStream<T>) -> Self {
-        Self(events, Mode::Call)
+        Self(events, StreamMode::Call)
     }
 
     pub(super) fn for_read(events: EventStream<T>, is_event_source: bool) -> Self {
         match is_event_source {
-            true => Self(events, Mode::EventSource),
-            false => Self(events, Mode::Read),
+            true => Self(events, StreamMode::EventSource),
+            false => Self(events, StreamMode::Read),
         }
     }
 }
@@ -100,7 +100,7 @@ pub(super) struct EventSource {
 }
 
 impl EventSource {
-    pub(super) fn of(head: &Parts) -> Option<Self> {
+    pub(super) fn from_request(head: &Parts) -> Option<Self> {
         let query = head.uri.query().filter(|_| head.method == Method::GET)?;
         let mut pairs = query.split('&');
         let value = pairs.find_map(|pair| pair.strip_prefix("event_source="))?;
@@ -110,7 +110,7 @@ impl EventSource {
     }
 
     /// The response for an error that occurs before the stream starts.
-    pub(super) fn refusal(self, problem: Problem) -> Response {
+    pub(super) fn error_response(self, problem: Problem) -> Response {
         // No route accepts this id, so a reconnect after `end` always arrives here.
         if self.last_id.as_deref() == Some(END_ID) {
             return StatusCode::NO_CONTENT.into_response();
@@ -131,7 +131,11 @@ impl EventSource {
 }
 
 /// Sends frames until one ends the stream, an error occurs, or the caller's token is revoked.
-fn send(frames: BoxStream<'static, Result<Frame>>, mode: Mode, revocation: Revocation) -> Response {
+fn send(
+    frames: BoxStream<'static, Result<Frame>>,
+    mode: StreamMode,
+    revocation: Revocation,
+) -> Response {
     let events = stream::unfold(Some((frames, revocation, None)), move |state| async move {
         let (mut frames, mut revocation, mut last_id) = state?;
         let next = tokio::select! {
@@ -145,12 +149,12 @@ fn send(frames: BoxStream<'static, Result<Frame>>, mode: Mode, revocation: Revoc
                 let transient = [ErrorKind::Unavailable, ErrorKind::FellBehind];
                 let hint = "reconnect to another node, and send the last id as Last-Event-ID";
                 let problem = problem.with_hint_for(&transient, hint);
-                let problem = problem.maybe_done_if(mode == Mode::Call);
+                let problem = problem.maybe_done_if(mode == StreamMode::Call);
                 Frame::new(Some("problem"), last_id.take(), &problem)
             }
             None => Frame::new(Some("end"), None, &json!({})),
         };
-        if mode == Mode::EventSource {
+        if mode == StreamMode::EventSource {
             if frame.name == Some("end") {
                 frame.id = Some(END_ID.into());
             }
@@ -204,10 +208,10 @@ mod tests {
     async fn an_event_source_keeps_its_id_through_a_temporary_error() {
         let source = |query| {
             let request = Request::get(format!("/?{query}")).header(LAST_EVENT_ID, "7.9");
-            EventSource::of(&request.body(()).unwrap().into_parts().0)
+            EventSource::from_request(&request.body(()).unwrap().into_parts().0)
         };
         assert!(source("name=event_source=true&event_source=false").is_none());
-        let refusal = |problem| source("event_source=true").unwrap().refusal(problem);
+        let refusal = |problem| source("event_source=true").unwrap().error_response(problem);
         assert_eq!(refusal(Problem::invalid("wrong")).status(), 400);
         let response = refusal(unavailable("no leader").into());
         assert_eq!(response.status(), 200);

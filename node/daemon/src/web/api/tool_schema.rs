@@ -8,11 +8,11 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
 /// Keywords whose keys are user-defined names, and keywords whose content is data rather than a schema.
-const MAPS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
-const DATA: [&str; 4] = ["default", "const", "enum", "examples"];
+const MAP_KEYWORDS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
+const DATA_KEYWORDS: [&str; 4] = ["default", "const", "enum", "examples"];
 /// These would change the meaning of references, or point at targets that have moved. Code generators would also prefer
 /// a title to our name.
-const REMOVED: [&str; 7] = [
+const REMOVED_KEYWORDS: [&str; 7] = [
     "$id",
     "$schema",
     "$defs",
@@ -44,7 +44,7 @@ pub(super) fn identifier(text: &str) -> String {
 }
 
 /// The schema of a tool's arguments or result.
-pub(super) struct Source<'a> {
+pub(super) struct SchemaSource<'a> {
     pub(super) tool: &'a str,
     pub(super) root: Value,
     pub(super) is_result: bool,
@@ -53,22 +53,22 @@ pub(super) struct Source<'a> {
 /// The components of an OpenAPI document.
 pub(super) struct Models<'a> {
     schemas: Map<String, Value>,
-    /// The names in use, normalized by [`folded`].
+    /// The names in use, normalized by [`fold_name`].
     taken: HashSet<String>,
     /// The distinct models for each title, with their names.
-    variants: HashMap<String, Vec<(&'a Source<'a>, &'a Value, String)>>,
+    variants: HashMap<String, Vec<(&'a SchemaSource<'a>, &'a Value, String)>>,
     /// The name assigned to each subschema so far.
     names: HashMap<*const Value, String>,
     /// Models that have a name but no component yet.
-    pending: Vec<(&'a Source<'a>, &'a Value, String)>,
+    pending: Vec<(&'a SchemaSource<'a>, &'a Value, String)>,
 }
 
 impl<'a> Models<'a> {
     /// `schemas` are the API's own components, which keep their names.
     pub(super) fn new(mut schemas: Map<String, Value>) -> Self {
-        let mut taken: HashSet<_> = RESERVED_NAMES.split(' ').map(folded).collect();
+        let mut taken: HashSet<_> = RESERVED_NAMES.split(' ').map(fold_name).collect();
         for (name, schema) in &mut schemas {
-            taken.insert(folded(name));
+            taken.insert(fold_name(name));
             taken.extend(inner_classes(name, schema).map(|(class, ..)| class));
         }
         Self {
@@ -82,13 +82,13 @@ impl<'a> Models<'a> {
 
     /// Returns a source's schema with its models replaced by references. The first model with a given title gets that
     /// title as its name.
-    pub(super) fn add(&mut self, source: &'a Source<'a>) -> Value {
+    pub(super) fn add(&mut self, source: &'a SchemaSource<'a>) -> Value {
         let copy = match source.is_result {
-            true => self.copy(source, &source.root),
-            false => self.keywords(source, &source.root, |_| true),
+            true => self.convert_schema(source, &source.root),
+            false => self.convert_keywords(source, &source.root, |_| true),
         };
         while let Some((source, model, name)) = self.pending.pop() {
-            let schema = self.keywords(source, model, |key| !USAGE_KEYWORDS.contains(&key));
+            let schema = self.convert_keywords(source, model, |key| !USAGE_KEYWORDS.contains(&key));
             self.schemas.insert(name, schema);
         }
         copy
@@ -96,14 +96,14 @@ impl<'a> Models<'a> {
 
     /// Adds a component with a name derived from `name`, and returns a reference to it.
     pub(super) fn insert(&mut self, name: &str, schema: Value) -> Value {
-        let name = self.take_name(&class_name(name), None, 0);
+        let name = self.reserve_name(&class_name(name), None, 0);
         let reference = json!({"$ref": component_ref(&name)});
         self.schemas.insert(name, schema);
         reference
     }
 
     pub(super) fn into_schemas(mut self) -> Map<String, Value> {
-        let components: HashSet<_> = self.schemas.keys().map(|name| folded(name)).collect();
+        let components: HashSet<_> = self.schemas.keys().map(|name| fold_name(name)).collect();
         for (name, schema) in &mut self.schemas {
             for (class, property, inner) in inner_classes(name, schema) {
                 if components.contains(&class) {
@@ -114,21 +114,24 @@ impl<'a> Models<'a> {
         self.schemas
     }
 
-    fn copy(&mut self, source: &'a Source<'a>, schema: &'a Value) -> Value {
+    fn convert_schema(&mut self, source: &'a SchemaSource<'a>, schema: &'a Value) -> Value {
         if let Some(items) = schema.as_array() {
-            return items.iter().map(|item| self.copy(source, item)).collect();
+            return items
+                .iter()
+                .map(|item| self.convert_schema(source, item))
+                .collect();
         }
-        let Some(title) = title_of_model(schema) else {
-            return self.keywords(source, schema, |_| true);
+        let Some(title) = model_title(schema) else {
+            return self.convert_keywords(source, schema, |_| true);
         };
-        let mut copy = self.keywords(source, schema, |key| USAGE_KEYWORDS.contains(&key));
-        copy["$ref"] = self.ref_of(source, schema, title).into();
+        let mut copy = self.convert_keywords(source, schema, |key| USAGE_KEYWORDS.contains(&key));
+        copy["$ref"] = self.model_ref(source, schema, title).into();
         copy
     }
 
-    fn keywords(
+    fn convert_keywords(
         &mut self,
-        source: &'a Source<'a>,
+        source: &'a SchemaSource<'a>,
         schema: &'a Value,
         is_wanted: fn(&str) -> bool,
     ) -> Value {
@@ -137,39 +140,46 @@ impl<'a> Models<'a> {
         };
         let wanted = keywords.iter().filter(|(key, _)| is_wanted(key));
         wanted
-            .filter_map(|(key, value)| Some((key.clone(), self.keyword(source, key, value)?)))
+            .filter_map(|(key, value)| {
+                Some((key.clone(), self.convert_keyword(source, key, value)?))
+            })
             .collect()
     }
 
-    fn keyword(&mut self, source: &'a Source<'a>, key: &str, value: &'a Value) -> Option<Value> {
+    fn convert_keyword(
+        &mut self,
+        source: &'a SchemaSource<'a>,
+        key: &str,
+        value: &'a Value,
+    ) -> Option<Value> {
         match key {
             "$ref" => {
                 let text = value.as_str()?;
-                let model = target(source, text)?;
-                let title = title_of_model(model).or(text.rsplit('/').next())?;
-                Some(self.ref_of(source, model, title).into())
+                let model = resolve_ref(source, text)?;
+                let title = model_title(model).or(text.rsplit('/').next())?;
+                Some(self.model_ref(source, model, title).into())
             }
-            _ if REMOVED.contains(&key) => None,
-            _ if DATA.contains(&key) => Some(value.clone()),
-            _ if MAPS.contains(&key) => {
+            _ if REMOVED_KEYWORDS.contains(&key) => None,
+            _ if DATA_KEYWORDS.contains(&key) => Some(value.clone()),
+            _ if MAP_KEYWORDS.contains(&key) => {
                 let members = value.as_object()?.iter();
-                let copies =
-                    members.map(|(name, schema)| (name.clone(), self.copy(source, schema)));
+                let copies = members
+                    .map(|(name, schema)| (name.clone(), self.convert_schema(source, schema)));
                 Some(copies.collect())
             }
-            _ => Some(self.copy(source, value)),
+            _ => Some(self.convert_schema(source, value)),
         }
     }
 
     /// The reference to a model's component. Equal models with the same title share one.
-    fn ref_of(&mut self, source: &'a Source<'a>, model: &'a Value, title: &str) -> String {
+    fn model_ref(&mut self, source: &'a SchemaSource<'a>, model: &'a Value, title: &str) -> String {
         if let Some(name) = self.names.get(&ptr::from_ref(model)) {
             return component_ref(name);
         }
         let class = class_name(title);
         let variants = self.variants.get(&class).map_or(&[][..], Vec::as_slice);
         let (count, mut latest) = (variants.len(), variants.iter().rev().take(VARIANTS_MAX));
-        let equal = latest.find(|other| is_same((source, model), (other.0, other.1)));
+        let equal = latest.find(|other| are_models_equal((source, model), (other.0, other.1)));
         let shared = equal.map(|other| other.2.clone());
         let name = shared.unwrap_or_else(|| {
             let suffix = match count {
@@ -177,7 +187,7 @@ impl<'a> Models<'a> {
                 _ if source.is_result => "Output".to_owned(),
                 _ => format!("Of{}", class_name(source.tool)),
             };
-            let name = self.take_name(&class, Some(suffix), count);
+            let name = self.reserve_name(&class, Some(suffix), count);
             let variant = (source, model, name.clone());
             self.pending.push(variant.clone());
             self.variants.entry(class).or_default().push(variant);
@@ -189,12 +199,12 @@ impl<'a> Models<'a> {
     }
 
     /// Takes the first free name: `class` alone, then with `suffix`, then with a number above `count`.
-    fn take_name(&mut self, class: &str, suffix: Option<String>, count: usize) -> String {
+    fn reserve_name(&mut self, class: &str, suffix: Option<String>, count: usize) -> String {
         let numbers = (count.max(1) + 1..).map(|number| number.to_string());
         let suffixes = [String::new()].into_iter().chain(suffix).chain(numbers);
         let mut names = suffixes.map(|suffix| format!("{class}{suffix}"));
         names
-            .find(|name| self.taken.insert(folded(name)))
+            .find(|name| self.taken.insert(fold_name(name)))
             .unwrap_or_default()
     }
 }
@@ -204,23 +214,26 @@ fn component_ref(name: &str) -> String {
 }
 
 /// A model's title. Third-party workers also put titles on single fields, which aren't models.
-fn title_of_model(schema: &Value) -> Option<&str> {
+fn model_title(schema: &Value) -> Option<&str> {
     let is_model = schema["properties"].is_object() || schema["enum"].is_array();
     schema["title"].as_str().filter(|_| is_model)
 }
 
 /// Resolves a reference within its own schema. Any other reference would make a code generator fail for all tools, or
 /// fetch an external URL.
-fn target<'a>(source: &'a Source<'_>, reference: &str) -> Option<&'a Value> {
+fn resolve_ref<'a>(source: &'a SchemaSource<'_>, reference: &str) -> Option<&'a Value> {
     let pointer = percent_decode_str(reference.strip_prefix('#')?).decode_utf8();
     let target = source.root.pointer(&pointer.ok()?);
     target.filter(|target| target.is_object())
 }
 
 /// Whether two models are equal, regardless of which parts are inlined and which are referenced.
-fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Value)) -> bool {
+fn are_models_equal<'a>(
+    one: (&'a SchemaSource<'_>, &'a Value),
+    other: (&'a SchemaSource<'_>, &'a Value),
+) -> bool {
     let own_keywords = |schema: &'a Value| {
-        let is_model = title_of_model(schema).is_some();
+        let is_model = model_title(schema).is_some();
         let keywords = schema.as_object().into_iter().flatten();
         keywords.filter(move |(key, _)| {
             !is_model || !(USAGE_KEYWORDS.contains(&key.as_str()) || *key == "$defs")
@@ -231,10 +244,12 @@ fn is_same<'a>(one: (&'a Source<'_>, &'a Value), other: (&'a Source<'_>, &'a Val
         if !seen.insert((ptr::from_ref(left), ptr::from_ref(right))) {
             continue;
         }
-        let left_target = left["$ref"].as_str().and_then(|text| target(one.0, text));
+        let left_target = left["$ref"]
+            .as_str()
+            .and_then(|text| resolve_ref(one.0, text));
         let right_target = right["$ref"]
             .as_str()
-            .and_then(|text| target(other.0, text));
+            .and_then(|text| resolve_ref(other.0, text));
         match (left, right) {
             _ if left_target.is_some() || right_target.is_some() => {
                 pending.push((left_target.unwrap_or(left), right_target.unwrap_or(right)));
@@ -276,7 +291,7 @@ fn class_name(text: &str) -> String {
 }
 
 /// Normalizes a name for comparison. Code generators change case and separators, so those don't distinguish names.
-fn folded(name: &str) -> String {
+fn fold_name(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "")
         .to_ascii_lowercase()
 }
@@ -291,7 +306,7 @@ fn inner_classes<'a>(
     let properties = properties.into_iter().flatten();
     properties
         .filter(|(_, inner)| inner["enum"].is_array() || inner["type"] == "object")
-        .map(move |(property, inner)| (folded(&format!("{name}{property}")), property, inner))
+        .map(move |(property, inner)| (fold_name(&format!("{name}{property}")), property, inner))
 }
 
 #[cfg(test)]

@@ -27,43 +27,54 @@ use crate::failure::{ErrorKind, Failure};
 pub(super) struct Value(Box<RawValue>);
 
 impl Value {
-    pub(super) fn of_text(text: String) -> Result<Self> {
-        RawValue::from_string(text).map(Self).map_err(unreadable)
+    pub(super) fn from_json_text(text: String) -> Result<Self> {
+        RawValue::from_string(text)
+            .map(Self)
+            .map_err(unrepresentable_value)
     }
 
     /// A variable's value. It keeps its type markers, so it can be written back unchanged.
-    pub(super) fn stored(value: Option<&Any>, payload: &[u8]) -> Result<Self> {
-        Self::of_text(value_text(value, payload).map_err(unreadable)?.into_owned())
+    pub(super) fn from_stored(value: Option<&Any>, payload: &[u8]) -> Result<Self> {
+        Self::from_json_text(
+            value_text(value, payload)
+                .map_err(unrepresentable_value)?
+                .into_owned(),
+        )
     }
 
-    /// Like [`Self::stored`], plus the element type if the value is a raw array.
+    /// Like [`Self::from_stored`], plus the element type if the value is a raw array.
     pub(super) fn with_dtype(value: &Any, payload: &[u8]) -> Result<(Self, Option<String>)> {
         if !is_raw(value) {
-            return Ok((Self::stored(Some(value), payload)?, None));
+            return Ok((Self::from_stored(Some(value), payload)?, None));
         }
-        let dtype = Text::parse(&value.value).map_err(unreadable)?.get("dtype");
-        let (json, _) = without_raw(value, payload).map_err(unreadable)?;
-        let json = String::from_utf8(json.value).map_err(unreadable)?;
-        Ok((Self::of_text(json)?, dtype.map(|name| name.name().into())))
+        let dtype = Text::parse(&value.value)
+            .map_err(unrepresentable_value)?
+            .get("dtype");
+        let (json, _) = without_raw(value, payload).map_err(unrepresentable_value)?;
+        let json = String::from_utf8(json.value).map_err(unrepresentable_value)?;
+        Ok((
+            Self::from_json_text(json)?,
+            dtype.map(|name| name.name().into()),
+        ))
     }
 
     pub(super) fn items(items: &[Any]) -> Result<Vec<Self>> {
-        let stored = |item| Self::stored(Some(item), &[]);
+        let stored = |item| Self::from_stored(Some(item), &[]);
         items.iter().map(stored).collect()
     }
 
     /// A value from a tool, without type markers.
-    pub(super) fn of_tool(value: Option<&Any>, payload: &[u8]) -> Result<Self> {
-        Self::plain(&value_text(value, payload).map_err(unreadable)?)
+    pub(super) fn from_tool_value(value: Option<&Any>, payload: &[u8]) -> Result<Self> {
+        Self::from_json_without_markers(&value_text(value, payload).map_err(unrepresentable_value)?)
     }
 
-    pub(super) fn plain(json: &str) -> Result<Self> {
-        Self::of_text(without_markers(Text::trusted(json)))
+    pub(super) fn from_json_without_markers(json: &str) -> Result<Self> {
+        Self::from_json_text(without_markers(Text::trusted(json)))
     }
 
-    /// Returns `None` for an empty string.
-    pub(super) fn document(json: String) -> Result<Option<Self>> {
-        some(json).map(Self::of_text).transpose()
+    /// Wraps JSON text. Returns `None` for an empty string.
+    pub(super) fn from_optional_json(json: String) -> Result<Option<Self>> {
+        non_default(json).map(Self::from_json_text).transpose()
     }
 
     pub(super) fn text(&self) -> &str {
@@ -71,13 +82,13 @@ impl Value {
     }
 
     /// The value in protobuf form, and its binary payload.
-    pub(super) fn message(&self) -> (Any, Bytes) {
+    pub(super) fn to_proto(&self) -> (Any, Bytes) {
         parameter(Text::trusted(self.text()))
     }
 
-    /// Like [`Self::message`], using the type and element type that a read returned. JSON alone can't tell `"NaN"` from
-    /// a string, or an array from a map or list. For `bytes_left`, see [`array::raw`].
-    pub(super) fn typed(
+    /// Like [`Self::to_proto`], using the type and element type that a read returned. JSON alone can't tell `"NaN"`
+    /// from a string, or an array from a map or list. For `bytes_left`, see [`array::raw`].
+    pub(super) fn to_typed_proto(
         &self,
         name: Option<&str>,
         dtype: Option<&str>,
@@ -89,7 +100,7 @@ impl Value {
             Ok((Any { type_url, value }, Bytes::new()))
         };
         match (name, text.kind(), dtype) {
-            ("any", _, None) | ("choice" | "module", JsonType::String, None) => Ok(self.message()),
+            ("any", _, None) | ("choice" | "module", JsonType::String, None) => Ok(self.to_proto()),
             ("float", JsonType::String, None) if special_number(&text.name()).is_some() => {
                 as_named()
             }
@@ -98,7 +109,7 @@ impl Value {
                 Ok(array::raw(text, dtype, bytes_left).map_err(Failure::from)?)
             }
             _ => {
-                let (any, payload) = self.message();
+                let (any, payload) = self.to_proto();
                 if dtype.is_none() && any.type_url.strip_prefix(TYPE_URL_PREFIX) == Some(name) {
                     return Ok((any, payload));
                 }
@@ -112,8 +123,8 @@ impl Value {
     }
 
     /// The value in protobuf form, for a field without a separate payload.
-    pub(super) fn item(&self) -> Any {
-        let (mut any, payload) = self.message();
+    pub(super) fn to_inline_proto(&self) -> Any {
+        let (mut any, payload) = self.to_proto();
         any.value.extend(payload);
         any
     }
@@ -124,7 +135,7 @@ impl Value {
     }
 }
 
-fn unreadable(error: impl std::fmt::Display) -> Problem {
+fn unrepresentable_value(error: impl std::fmt::Display) -> Problem {
     let message = format!(
         "a value in the response cannot be represented as JSON: {error}; hint: read it with the Python client"
     );
@@ -148,17 +159,18 @@ pub(super) struct Time(String);
 
 impl Time {
     /// Returns `None` for 0.
-    pub(super) fn of_ms(ms: u64) -> Option<Self> {
-        let time = jiff::Timestamp::from_millisecond(some(ms)?.try_into().unwrap_or(i64::MAX));
+    pub(super) fn from_ms(ms: u64) -> Option<Self> {
+        let time =
+            jiff::Timestamp::from_millisecond(non_default(ms)?.try_into().unwrap_or(i64::MAX));
         Some(Self(format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))))
     }
 
-    pub(super) fn of(time: Option<Timestamp>) -> Option<Self> {
-        Self::of_ms(times::millis(time))
+    pub(super) fn from_timestamp(time: Option<Timestamp>) -> Option<Self> {
+        Self::from_ms(times::millis(time))
     }
 
     /// Milliseconds since the Unix epoch. Only a missing time gives 0.
-    pub(super) fn ms(time: Option<Self>) -> Result<u64> {
+    pub(super) fn parse_ms(time: Option<Self>) -> Result<u64> {
         let Some(Self(text)) = time else {
             return Ok(0);
         };
@@ -173,7 +185,7 @@ impl Time {
 }
 
 /// Maps protobuf's default values, such as 0 and the empty string, to JSON's null.
-pub(super) fn some<T: Default + PartialEq>(value: T) -> Option<T> {
+pub(super) fn non_default<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
@@ -249,7 +261,7 @@ mod tests {
             let (value, dtype) = Value::with_dtype(&any, &payload).unwrap();
             let (json, _) = encode(&stored, name, Arrays::Json);
             prop_assert!(name == "bytes" || value.text().as_bytes() == json.value);
-            let (any, payload) = value.typed(Some(name), dtype.as_deref(), &mut 64).unwrap();
+            let (any, payload) = value.to_typed_proto(Some(name), dtype.as_deref(), &mut 64).unwrap();
             let written = types::by_name(declared).unwrap().coerce(decode(&any, &payload).unwrap());
             prop_assert_eq!(written, Ok(stored));
         }
@@ -267,8 +279,11 @@ mod tests {
             ("{}", Some("tensor"), Some("int8")),
             (tensor, Some("tensor"), Some("float32")),
         ] {
-            let value = Value::of_text(json.into()).unwrap();
-            assert!(value.typed(name, dtype, &mut 64).is_err(), "{json}");
+            let value = Value::from_json_text(json.into()).unwrap();
+            assert!(
+                value.to_typed_proto(name, dtype, &mut 64).is_err(),
+                "{json}"
+            );
         }
     }
 }

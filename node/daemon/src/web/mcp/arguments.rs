@@ -31,8 +31,8 @@ pub(super) async fn request(
             tool_name: spec.name.clone(),
             ..request
         }),
-        Ok(Err(Refusal::Header(name))) => return Err(RpcError::header(&name)),
-        Ok(Err(Refusal::Arguments(problems))) => Err(Status::invalid_argument(format!(
+        Ok(Err(ValidationError::Header(name))) => return Err(RpcError::header_mismatch(&name)),
+        Ok(Err(ValidationError::Arguments(problems))) => Err(Status::invalid_argument(format!(
             "the tool did not run: {problems}"
         ))),
         Err(status) => Err(status),
@@ -40,13 +40,13 @@ pub(super) async fn request(
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Refusal {
+enum ValidationError {
     Arguments(String),
     /// This header doesn't match the argument that it mirrors.
     Header(String),
 }
 
-impl From<String> for Refusal {
+impl From<String> for ValidationError {
     fn from(problems: String) -> Self {
         Self::Arguments(problems)
     }
@@ -57,7 +57,8 @@ fn convert(
     session: SessionUse,
     mut arguments: Arguments,
     mirrors: &MirroredHeaders,
-) -> Result<ExecuteToolRequest, Refusal> {
+) -> Result<ExecuteToolRequest, ValidationError> {
+    // `tidy` normalizes the JSON, and reports whether it contains type markers.
     let mut has_markers = arguments.tidy()?;
     let mut problems = Vec::new();
     let session_id = take_session(checker, session, &mut arguments).unwrap_or_else(|| {
@@ -83,7 +84,7 @@ fn convert(
         return Err(problems.join("; ").into());
     }
     let mirrored = mirrors.check(&checker.mirrored, arguments.text());
-    mirrored.map_err(Refusal::Header)?;
+    mirrored.map_err(ValidationError::Header)?;
     Ok(ExecuteToolRequest {
         session_id,
         ..arguments.into_request(checker, has_markers)?
@@ -128,7 +129,7 @@ mod tests {
             {"type":"object","properties":{"a":{"type":"integer"},"b":{"type":"boolean"}},"required":["a"]},
             {"type":"object","properties":{"a":{"type":"string"},"c":{"type":"number"}},"required":["c"]}]}}]}}}"#;
 
-    fn call_with(session: SessionUse, arguments: &str) -> Result<String, Refusal> {
+    fn call_with(session: SessionUse, arguments: &str) -> Result<String, ValidationError> {
         let checker = Checker::new(&serde_json::from_str(SCHEMA).unwrap()).unwrap();
         let arguments = Arguments(format!("{{{arguments}}}").into());
         let (waiting, bytes) = (Arc::new(()), arguments.0.len());
@@ -145,7 +146,7 @@ mod tests {
         Ok(request.session_id.clone() + &values.chain(payloads).collect::<String>())
     }
 
-    fn call(arguments: &str) -> Result<String, Refusal> {
+    fn call(arguments: &str) -> Result<String, ValidationError> {
         call_with(SessionUse::Required, arguments)
     }
 

@@ -17,14 +17,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::cancellation::Cancellation;
-use super::content::{Chunks, Content};
+use super::content::{ChunkCollector, Content};
 use super::message::Params;
 use super::mirrors::MirroredHeaders;
 use super::response::{
-    Envelope, JSON_WAIT_MAX, KEEP_ALIVE_INTERVAL, RpcError, RunningCall, Update,
+    Envelope, FIRST_BYTE_TIMEOUT, KEEP_ALIVE_INTERVAL, RpcError, RunningCall, Update,
 };
 use super::tasks::{self, Task};
-use super::{Answer, Endpoint, arguments, sessions, tools};
+use super::{Endpoint, MessageOutcome, arguments, sessions, tools};
 use crate::services::Method;
 use crate::services::bridge::tools::{execute_streaming_tool, execute_tool};
 use crate::web::client::{WebClient, bridge_method};
@@ -55,7 +55,7 @@ enum CallMode {
 }
 
 /// The request for a tool, or an error to show to the model.
-type Prepared = Result<(ExecuteToolRequest, CallMode), Status>;
+type PreparedCall = Result<(ExecuteToolRequest, CallMode), Status>;
 
 /// Authorizes a call, validates its arguments, and starts it.
 pub(super) async fn start(
@@ -64,7 +64,7 @@ pub(super) async fn start(
     (params, mirrors): (Params, MirroredHeaders),
     envelope: Envelope,
     cancellation: Cancellation,
-) -> Result<Answer, RpcError> {
+) -> Result<MessageOutcome, RpcError> {
     let name = params.name.unwrap_or_default();
     let method = match name.as_str() {
         CREATE_SESSION => sessions::CREATE,
@@ -79,10 +79,10 @@ pub(super) async fn start(
     let prepared = match prepared {
         Ok((request, CallMode::Job)) if params.meta.supports_tasks => {
             let message = match Task::submit(&client, request).await {
-                Ok(task) => envelope.typed_message(&task.created(), "task"),
-                Err(status) => envelope.message(&Content::of_status(&with_session_hint(status))),
+                Ok(task) => envelope.typed_message(&task.creation_result(), "task"),
+                Err(status) => envelope.message(&Content::from_status(&with_session_hint(status))),
             };
-            return Ok(Answer::Message(message));
+            return Ok(MessageOutcome::Message(message));
         }
         other => other,
     };
@@ -103,12 +103,12 @@ pub(super) async fn start(
             status = revocation => Err(status),
             result = call.run(prepared) => result,
         };
-        let content = result.unwrap_or_else(|status| Content::of_status(&status));
+        let content = result.unwrap_or_else(|status| Content::from_status(&status));
         let _ = call.updates.send(Update::Result(content)).await;
     });
     let run = stream::once(run).filter_map(|()| ready(None));
     let updates = stream::select(run, ReceiverStream::new(received));
-    Ok(Answer::Call(RunningCall {
+    Ok(MessageOutcome::Call(RunningCall {
         envelope,
         updates: updates.fuse().boxed(),
         has_progress,
@@ -120,7 +120,7 @@ async fn prepare(
     name: &str,
     arguments: Bytes,
     mirrors: MirroredHeaders,
-) -> Result<Prepared, RpcError> {
+) -> Result<PreparedCall, RpcError> {
     let mut found = tools::find(&endpoint.node, name).await;
     // A pool that is still starting may have a tool with this name, so the built-in one is tried last.
     let is_waiter = name == tasks::WAIT_FOR_JOB && matches!(found, Ok(None));
@@ -131,7 +131,7 @@ async fn prepare(
         Ok(Some(spec)) => spec,
         Ok(None) => {
             let reason = format!("there is no tool {name:.100}; hint: tools/list shows all tools");
-            return Err(RpcError::params(StatusCode::OK, reason));
+            return Err(RpcError::invalid_params(StatusCode::OK, reason));
         }
         Err(status) => return Ok(Err(status)),
     };
@@ -146,7 +146,7 @@ async fn prepare(
 }
 
 impl Call {
-    async fn run(&self, prepared: Prepared) -> Result<Content, Status> {
+    async fn run(&self, prepared: PreparedCall) -> Result<Content, Status> {
         let (request, mode) = prepared?;
 
         let result = match request.tool_name.as_str() {
@@ -179,8 +179,8 @@ impl Call {
         let started = Instant::now();
         let mut response = pin!(self.client.call(EXECUTE, request, execute_tool));
         loop {
-            if let Ok(response) = timeout(JSON_WAIT_MAX, &mut response).await {
-                return response.map(Content::of_response);
+            if let Ok(response) = timeout(FIRST_BYTE_TIMEOUT, &mut response).await {
+                return response.map(Content::from_response);
             }
             let seconds = started.elapsed().as_secs();
             self.heartbeat(seconds as f64, &format!("running for {seconds} s"));
@@ -191,7 +191,7 @@ impl Call {
         request.with_result = true;
         let call = self.client.call(STREAM, request, execute_streaming_tool);
         let mut stream = call.await?;
-        let (mut chunks, mut pauses) = (Chunks::default(), 0.0);
+        let (mut chunks, mut pauses) = (ChunkCollector::default(), 0.0);
         loop {
             match timeout(KEEP_ALIVE_INTERVAL, stream.next()).await {
                 Ok(None) => return Ok(chunks.into_content()),

@@ -35,30 +35,30 @@ pub(super) struct Content {
 }
 
 /// A value that a tool returned or yielded.
-enum Value {
+enum ToolOutput {
     /// JSON without type markers, and the blocks that were extracted from it.
     Plain(String, Vec<String>),
     /// A value that consists of content blocks.
     Blocks(Content),
 }
 
-impl Value {
-    fn of(value: Text<'_>) -> Self {
+impl ToolOutput {
+    fn from_json(value: Text<'_>) -> Self {
         if !blocks::may_be_special(value.as_str()) {
             return Self::Plain(value.as_str().to_owned(), Vec::new());
         }
-        Self::of_special(value).unwrap_or_else(|problem| {
+        Self::from_special(value).unwrap_or_else(|problem| {
             Self::Blocks(Content::error(&format!(
                 "the tool has run, but its result is not valid: {problem}; hint: make blocks with Content.image, Content.audio, Content.file or Content.resource"
             )))
         })
     }
 
-    fn of_response(response: ExecuteToolResponse) -> Self {
+    fn from_response(response: ExecuteToolResponse) -> Self {
         let error = match response.error {
             _ if response.success => {
                 match value_text(response.result.as_ref(), &response.binary_result) {
-                    Ok(text) => return Self::of(Text::trusted(&text)),
+                    Ok(text) => return Self::from_json(Text::trusted(&text)),
                     Err(error) => {
                         format!("the tool has run, but its result cannot be read: {error}")
                     }
@@ -76,11 +76,11 @@ impl Value {
     fn into_content(self) -> Content {
         match self {
             Self::Blocks(content) => content,
-            Self::Plain(text, attached) => Content::of_plain(text, attached),
+            Self::Plain(text, attached) => Content::from_plain(text, attached),
         }
     }
 
-    fn of_special(value: Text<'_>) -> Result<Self, String> {
+    fn from_special(value: Text<'_>) -> Result<Self, String> {
         let mut content = Content::default();
         if let Some(result) = SdkResult::of(value) {
             let converted = result.blocks.items().map(blocks::block);
@@ -97,14 +97,14 @@ impl Value {
                 match blocks_of(item) {
                     Some(blocks) => content.blocks.extend(blocks?),
                     None => {
-                        let (text, attached) = plain(item)?;
+                        let (text, attached) = extract_blocks(item)?;
                         content.blocks.push(block_of(Text::trusted(&text)));
                         content.blocks.extend(attached);
                     }
                 }
             }
         } else {
-            return plain(value).map(|(text, attached)| Self::Plain(text, attached));
+            return extract_blocks(value).map(|(text, attached)| Self::Plain(text, attached));
         }
         Ok(Self::Blocks(content))
     }
@@ -123,7 +123,7 @@ impl Value {
     }
 }
 
-fn plain(value: Text<'_>) -> Result<(String, Vec<String>), String> {
+fn extract_blocks(value: Text<'_>) -> Result<(String, Vec<String>), String> {
     let mut attached = Vec::new();
     let text = Plain::of(value, Some(&mut attached))?;
     Ok((text.unwrap_or_else(|| value.as_str().to_owned()), attached))
@@ -131,11 +131,11 @@ fn plain(value: Text<'_>) -> Result<(String, Vec<String>), String> {
 
 impl Content {
     /// The result for a value. `text` must be valid JSON.
-    pub(super) fn of_json(text: &str) -> Self {
-        Value::of(Text::trusted(text)).into_content()
+    pub(super) fn from_json(text: &str) -> Self {
+        ToolOutput::from_json(Text::trusted(text)).into_content()
     }
 
-    fn of_plain(text: String, mut blocks: Vec<String>) -> Self {
+    fn from_plain(text: String, mut blocks: Vec<String>) -> Self {
         let kind = Text::trusted(&text).kind();
         blocks.insert(0, block_of(Text::trusted(&text)));
         Self {
@@ -166,17 +166,17 @@ impl Content {
         }
     }
 
-    pub(super) fn of_status(status: &Status) -> Self {
+    pub(super) fn from_status(status: &Status) -> Self {
         Self::error(status.message())
     }
 
-    pub(super) fn of_response(response: ExecuteToolResponse) -> Self {
-        Value::of_response(response).into_content()
+    pub(super) fn from_response(response: ExecuteToolResponse) -> Self {
+        ToolOutput::from_response(response).into_content()
     }
 
     /// Appends a generator's return value after its chunks.
-    fn add_returned(&mut self, returned: Value) {
-        if let Value::Plain(text, _) = &returned {
+    fn add_returned(&mut self, returned: ToolOutput) {
+        if let ToolOutput::Plain(text, _) = &returned {
             let mut structured = self.structured.take().unwrap_or(r#"{"result":[]}"#.into());
             structured.pop();
             self.structured = Some(format!(r#"{structured},"returned":{text}}}"#));
@@ -204,22 +204,22 @@ impl fmt::Display for Content {
 /// Collects a stream's chunks for its result. If they are too large, the oldest are dropped, because the last one
 /// usually holds the outcome.
 #[derive(Default)]
-pub(super) struct Chunks {
+pub(super) struct ChunkCollector {
     /// The values and their sizes.
-    kept: VecDeque<(Value, usize)>,
+    kept: VecDeque<(ToolOutput, usize)>,
     bytes: usize,
     count: usize,
-    returned: Option<Value>,
+    returned: Option<ToolOutput>,
 }
 
-impl Chunks {
+impl ChunkCollector {
     /// Adds a chunk and returns a short summary of it, or `None` if it only marks the end.
     pub(super) fn push(&mut self, mut chunk: ToolChunk) -> Option<String> {
         if let Some(result) = chunk.result.take() {
-            self.returned = Some(Value::of_response(*result));
+            self.returned = Some(ToolOutput::from_response(*result));
         }
         let text = chunk_text(&chunk)?;
-        let (bytes, value) = (text.len(), Value::of(Text::trusted(&text)));
+        let (bytes, value) = (text.len(), ToolOutput::from_json(Text::trusted(&text)));
         let message = value.summary();
         self.count += 1;
         self.bytes += bytes;
@@ -239,7 +239,7 @@ impl Chunks {
 
     /// The result of a failed stream. Its chunks show what the tool did before the error.
     pub(super) fn into_failure(self, status: &Status) -> Content {
-        let mut content = Content::of_status(status);
+        let mut content = Content::from_status(status);
         if self.count > 0 {
             let heading = text_block("Output from the tool before this error:");
             content.blocks.push(heading);
@@ -249,15 +249,15 @@ impl Chunks {
     }
 
     pub(super) fn into_content(self) -> Content {
-        let left_out = self.count - self.kept.len();
+        let omitted = self.count - self.kept.len();
         let (mut values, mut blocks, mut is_error) = (Vec::new(), Vec::new(), false);
         for (value, _) in self.kept {
             match value {
-                Value::Plain(text, attached) => {
+                ToolOutput::Plain(text, attached) => {
                     values.push(text);
                     blocks.extend(attached);
                 }
-                Value::Blocks(content) => {
+                ToolOutput::Blocks(content) => {
                     blocks.extend(content.blocks);
                     is_error |= content.is_error;
                 }
@@ -265,17 +265,16 @@ impl Chunks {
         }
         let mut content = match values.is_empty() && !blocks.is_empty() {
             true => Content::default(),
-            false => Content::of_plain(format!("[{}]", values.join(",")), Vec::new()),
+            false => Content::from_plain(format!("[{}]", values.join(",")), Vec::new()),
         };
         content.blocks.extend(blocks);
         content.is_error = is_error;
         if let Some(returned) = self.returned {
             content.add_returned(returned);
         }
-        if left_out > 0 {
-            let note = format!(
-                "The first {left_out} chunks were omitted because the result is too large."
-            );
+        if omitted > 0 {
+            let note =
+                format!("The first {omitted} chunks were omitted because the result is too large.");
             content.blocks.insert(0, text_block(&note));
         }
         content
@@ -301,10 +300,10 @@ mod tests {
             let expected = format!(
                 r#"{{"content":[{block}],"structuredContent":{structured},"isError":false}}"#
             );
-            assert_eq!(Content::of_json(value).to_string(), expected);
+            assert_eq!(Content::from_json(value).to_string(), expected);
         }
         let image = r#"{"type":"image","data":"aGk=","mimeType":"image/png"}"#;
-        let blocks = Content::of_json(&format!(r#"{{"__snakepit_content__":[{image}]}}"#));
+        let blocks = Content::from_json(&format!(r#"{{"__snakepit_content__":[{image}]}}"#));
         assert_eq!(
             blocks.to_string(),
             format!(r#"{{"content":[{image}],"isError":false}}"#)
@@ -321,7 +320,7 @@ mod tests {
             (text(2 << 20), true),
             (list, true),
         ] {
-            let mut content = Content::of_json(&value);
+            let mut content = Content::from_json(&value);
             content.fit_into_event();
             assert_eq!(content.structured.is_some(), keeps, "{}", value.len());
         }
@@ -329,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_truncated_stream_reports_its_omitted_chunks() {
-        let mut chunks = Chunks::default();
+        let mut chunks = ChunkCollector::default();
         let large = json!("x".repeat(CHUNKS_BYTES_MAX)).to_string();
         let messages = ["1", &large, "2", "not JSON"].map(|data| {
             let chunk = ToolChunk {

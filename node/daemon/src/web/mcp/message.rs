@@ -104,11 +104,11 @@ impl Messages {
 
 fn invalid_request(reason: &str) -> RpcError {
     let reason = format!("the body is not a JSON-RPC request: {reason}");
-    RpcError::request(StatusCode::BAD_REQUEST, reason)
+    RpcError::invalid_request(StatusCode::BAD_REQUEST, reason)
 }
 
 /// The values of the given keys, treating null as absent. Other keys are ignored.
-fn fields<'a, const N: usize>(
+fn extract_fields<'a, const N: usize>(
     (location, map): (&str, Option<Text<'a>>),
     names: [&str; N],
 ) -> Result<[Option<Text<'a>>; N], String> {
@@ -133,7 +133,7 @@ fn fields<'a, const N: usize>(
     Ok(values.map(|value| value.filter(|value| !value.is_null())))
 }
 
-fn short_text(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> {
+fn parse_short_string(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> {
     let read = |value: Text<'_>| {
         let text = (value.as_str().len() <= FIELD_BYTES_MAX).then(|| value.string());
         let text = text.flatten().map(String::from);
@@ -142,7 +142,7 @@ fn short_text(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, Str
     value.map(read).transpose()
 }
 
-fn id_of(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> {
+fn parse_id(name: &str, value: Option<Text<'_>>) -> Result<Option<String>, String> {
     let read = |value: Text<'_>| match value.kind() {
         JsonType::Number | JsonType::String if value.as_str().len() <= ID_BYTES_MAX => {
             Ok(value.as_str().to_owned())
@@ -163,7 +163,7 @@ impl Params {
             "_meta",
         ];
         let [version, name, arguments, request_id, task_id, meta] =
-            fields(("params", params), names)?;
+            extract_fields(("params", params), names)?;
         let names = [
             VERSION_KEY,
             CAPABILITIES_KEY,
@@ -172,10 +172,10 @@ impl Params {
             TRACESTATE,
         ];
         let [meta_version, capabilities, token, parent, state] =
-            fields(("params._meta", meta), names)?;
+            extract_fields(("params._meta", meta), names)?;
         Ok(Self {
-            protocol_version: short_text("params.protocolVersion", version)?,
-            name: short_text("params.name", name)?,
+            protocol_version: parse_short_string("params.protocolVersion", version)?,
+            name: parse_short_string("params.name", name)?,
             arguments: match arguments {
                 None => Bytes::from_static(b"{}"),
                 Some(map) if map.kind() == JsonType::Object => {
@@ -184,17 +184,17 @@ impl Params {
                 Some(_) => return Err("params.arguments is not an object".into()),
             },
             // An invalid id cancels nothing, and an invalid trace context is ignored.
-            request_id: id_of("", request_id).unwrap_or_default(),
-            task_id: short_text("", task_id).unwrap_or_default(),
+            request_id: parse_id("", request_id).unwrap_or_default(),
+            task_id: parse_short_string("", task_id).unwrap_or_default(),
             meta: Meta {
-                version: short_text(VERSION_KEY, meta_version)?,
+                version: parse_short_string(VERSION_KEY, meta_version)?,
                 has_capabilities: capabilities.is_some(),
                 supports_tasks: capabilities
                     .and_then(|all| all.get("extensions")?.get(TASKS_EXTENSION))
                     .is_some_and(|settings| !settings.is_null()),
-                progress_token: id_of("progressToken", token)?,
-                traceparent: short_text("", parent).unwrap_or_default(),
-                tracestate: short_text("", state).unwrap_or_default(),
+                progress_token: parse_id("progressToken", token)?,
+                traceparent: parse_short_string("", parent).unwrap_or_default(),
+                tracestate: parse_short_string("", state).unwrap_or_default(),
             },
         })
     }
@@ -204,16 +204,17 @@ impl Message {
     fn read(text: Text<'_>, body: &Bytes) -> Result<Self, RpcError> {
         let invalid = |reason: String| invalid_request(&reason);
         let names = ["jsonrpc", "id", "method", "params"];
-        let [version, id, method, params] = fields(("it", Some(text)), names).map_err(invalid)?;
-        let id = id_of("an id", id).map_err(invalid)?;
+        let [version, id, method, params] =
+            extract_fields(("it", Some(text)), names).map_err(invalid)?;
+        let id = parse_id("an id", id).map_err(invalid)?;
         let read = || {
             if version.is_none_or(|version| version.name() != "2.0") {
                 return Err(invalid_request("jsonrpc is not \"2.0\""));
             }
-            let method = short_text("method", method).map_err(invalid)?;
+            let method = parse_short_string("method", method).map_err(invalid)?;
             let method = method.ok_or_else(|| invalid_request("it has no method"))?;
             let params = Params::read(params, body);
-            let invalid_params = |reason| RpcError::params(StatusCode::BAD_REQUEST, reason);
+            let invalid_params = |reason| RpcError::invalid_params(StatusCode::BAD_REQUEST, reason);
             Ok((method, params.map_err(invalid_params)?))
         };
         match read() {
@@ -234,7 +235,7 @@ impl Message {
         };
         let incomplete = || {
             let reason = format!("params._meta lacks {VERSION_KEY} or {CAPABILITIES_KEY}");
-            RpcError::params(StatusCode::BAD_REQUEST, reason)
+            RpcError::invalid_params(StatusCode::BAD_REQUEST, reason)
         };
         let version = match (meta.version.as_deref(), in_header.as_deref()) {
             (None, None) => return Ok(false),
@@ -251,7 +252,7 @@ impl Message {
             }
             (Some(_), _) if !meta.has_capabilities => return Err(incomplete()),
             (Some(version), sent) if sent != Some(version) => {
-                return Err(RpcError::header(VERSION_HEADER));
+                return Err(RpcError::header_mismatch(VERSION_HEADER));
             }
             (Some(version), _) => version,
         };
@@ -259,7 +260,7 @@ impl Message {
             return Err(unknown(version));
         }
         if header_text(headers, "Mcp-Method").as_ref() != Some(&self.method) {
-            return Err(RpcError::header("Mcp-Method"));
+            return Err(RpcError::header_mismatch("Mcp-Method"));
         }
         let name = match self.method.as_str() {
             "tools/call" => &self.params.name,
@@ -267,7 +268,7 @@ impl Message {
             _ => return Ok(true),
         };
         if header_text(headers, "Mcp-Name") != *name {
-            return Err(RpcError::header("Mcp-Name"));
+            return Err(RpcError::header_mismatch("Mcp-Name"));
         }
         Ok(true)
     }

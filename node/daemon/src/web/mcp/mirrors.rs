@@ -20,9 +20,9 @@ pub(super) struct MirroredHeaders {
 }
 
 impl MirroredHeaders {
-    pub(super) fn new(sent: &HeaderMap, are_required: bool) -> Self {
+    pub(super) fn new(request_headers: &HeaderMap, are_required: bool) -> Self {
         let is_mirror = |(name, _): &(&HeaderName, _)| name.as_str().starts_with(PREFIX);
-        let mirrors = sent.iter().filter(is_mirror);
+        let mirrors = request_headers.iter().filter(is_mirror);
         let mirrors = mirrors.map(|(name, value)| (name.clone(), value.clone()));
         Self {
             headers: mirrors.collect(),
@@ -38,7 +38,7 @@ impl MirroredHeaders {
             match self.headers.get_all(header).iter().count() {
                 0 => value.is_none() || !self.are_required,
                 1 => (value.zip(header_text(&self.headers, header)))
-                    .is_some_and(|(value, text)| is_same(value, &text)),
+                    .is_some_and(|(value, text)| matches_header(value, &text)),
                 _ => false,
             }
         };
@@ -47,7 +47,7 @@ impl MirroredHeaders {
     }
 }
 
-fn is_same(value: Text<'_>, header: &str) -> bool {
+fn matches_header(value: Text<'_>, header: &str) -> bool {
     match value.kind() {
         JsonType::String => value.name() == header,
         JsonType::Number => header

@@ -35,8 +35,8 @@ use self::message::{
 };
 use self::mirrors::MirroredHeaders;
 use self::response::{
-    Accepted, Envelope, JSON_WAIT_MAX, RpcError, RunningCall, deferred_json, json_response,
-    server_info,
+    AcceptedFormats, Envelope, FIRST_BYTE_TIMEOUT, RpcError, RunningCall, deferred_json,
+    json_response, server_info,
 };
 pub(crate) use self::routes::add_routes;
 use crate::gate::{WebCaller, WebGate};
@@ -66,8 +66,8 @@ pub(crate) struct Endpoint {
 }
 
 /// The outcome of one message.
-enum Answer {
-    Nothing,
+enum MessageOutcome {
+    NoResponse,
     Message(String),
     /// The response to `initialize`.
     Initialized(String),
@@ -92,23 +92,27 @@ impl Endpoint {
         if !content_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
             // Pages from other origins can send other content types without a CORS preflight.
             let reason = "the body is not declared as JSON; hint: send the header `Content-Type: application/json`";
-            return Err(RpcError::request(StatusCode::FORBIDDEN, reason));
+            return Err(RpcError::invalid_request(StatusCode::FORBIDDEN, reason));
         }
         let limits = &self.node.replica.settings.limits;
         let body = self.gate.read_body(body, user, limits).await;
-        body.map_err(|(code, status)| RpcError::request(code, status.message()))
+        body.map_err(|(code, status)| RpcError::invalid_request(code, status.message()))
     }
 }
 
 /// One authenticated HTTP request, which carries a single message or a batch.
-struct Exchange {
+struct HttpExchange {
     endpoint: Arc<Endpoint>,
     headers: HeaderMap,
     sender: WebCaller,
 }
 
-impl Exchange {
-    async fn answer(&self, message: Message, accepted: Accepted) -> Result<Answer, RpcError> {
+impl HttpExchange {
+    async fn answer(
+        &self,
+        message: Message,
+        accepted: AcceptedFormats,
+    ) -> Result<MessageOutcome, RpcError> {
         let Some(id) = message.id.clone() else {
             if message.method == "notifications/cancelled"
                 && let Some(session) = self.headers.get(SESSION_HEADER)
@@ -116,7 +120,7 @@ impl Exchange {
             {
                 self.endpoint.cancellations.cancel(session, id);
             }
-            return Ok(Answer::Nothing);
+            return Ok(MessageOutcome::NoResponse);
         };
         let answer = self.request(id.clone(), message, accepted);
         answer.await.map_err(|error| error.with_id(Some(id)))
@@ -126,8 +130,8 @@ impl Exchange {
         &self,
         id: String,
         mut message: Message,
-        accepted: Accepted,
-    ) -> Result<Answer, RpcError> {
+        accepted: AcceptedFormats,
+    ) -> Result<MessageOutcome, RpcError> {
         let (endpoint, headers) = (&*self.endpoint, &self.headers);
         let is_modern = message.check_revision(headers)?;
         let envelope = Envelope { id, is_modern };
@@ -136,7 +140,7 @@ impl Exchange {
         // The message's trace context is more specific than the HTTP request's.
         client.set_trace(meta.traceparent.as_deref(), meta.tracestate.as_deref());
         Ok(match (message.method.as_str(), is_modern) {
-            ("server/discover", true) => Answer::Message(envelope.message(&json!({
+            ("server/discover", true) => MessageOutcome::Message(envelope.message(&json!({
                 "supportedVersions": supported_versions(),
                 "capabilities": {"tools": {}, "extensions": {TASKS_EXTENSION: {}}},
                 "instructions": INSTRUCTIONS,
@@ -146,17 +150,17 @@ impl Exchange {
             ("initialize", false) => {
                 let requested = message.params.protocol_version.as_deref();
                 let version = requested.filter(|requested| LEGACY_VERSIONS.contains(requested));
-                Answer::Initialized(envelope.message(&json!({
+                MessageOutcome::Initialized(envelope.message(&json!({
                     "protocolVersion": version.unwrap_or(LEGACY_VERSIONS[0]),
                     "capabilities": {"tools": {}},
                     "serverInfo": server_info(),
                     "instructions": INSTRUCTIONS,
                 })))
             }
-            ("ping", false) => Answer::Message(envelope.message(&json!({}))),
+            ("ping", false) => MessageOutcome::Message(envelope.message(&json!({}))),
             ("tools/list", _) => {
                 let list = tools::list(endpoint, client, is_modern).await?;
-                Answer::Message(envelope.message(&list))
+                MessageOutcome::Message(envelope.message(&list))
             }
             ("tools/call", _) => {
                 let session = headers.get(SESSION_HEADER);
@@ -168,25 +172,27 @@ impl Exchange {
                 call::start(endpoint, client, call, envelope, cancellation).await?
             }
             (method @ ("tasks/get" | "tasks/update" | "tasks/cancel"), true) => {
-                Answer::Message(tasks::serve(client, method, &message.params, &envelope).await?)
+                MessageOutcome::Message(
+                    tasks::serve(client, method, &message.params, &envelope).await?,
+                )
             }
             (method, _) => return Err(RpcError::unknown_method(method, is_modern)),
         })
     }
 
     async fn serve_one(&self, message: Message) -> Response {
-        let accepted = Accepted::of(&self.headers);
+        let accepted = AcceptedFormats::from_headers(&self.headers);
         match self.answer(message, accepted).await {
-            Ok(Answer::Nothing) => StatusCode::ACCEPTED.into_response(),
-            Ok(Answer::Message(message)) => json_response(StatusCode::OK, message),
-            Ok(Answer::Initialized(message)) => {
+            Ok(MessageOutcome::NoResponse) => StatusCode::ACCEPTED.into_response(),
+            Ok(MessageOutcome::Message(message)) => json_response(StatusCode::OK, message),
+            Ok(MessageOutcome::Initialized(message)) => {
                 let mut response = json_response(StatusCode::OK, message);
                 // The id only serves to tell different clients' requests apart when one is cancelled.
                 let session = HeaderValue::from_str(&random_id());
                 (response.headers_mut()).extend(session.map(|id| (SESSION_HEADER, id)));
                 response
             }
-            Ok(Answer::Call(running)) => running.response(accepted).await,
+            Ok(MessageOutcome::Call(running)) => running.response(accepted).await,
             Err(error) => error.response(),
         }
     }
@@ -198,7 +204,7 @@ impl Exchange {
             let answers: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
             format!("[{}]", answers.join(","))
         });
-        match tokio::time::timeout(JSON_WAIT_MAX, &mut all).await {
+        match tokio::time::timeout(FIRST_BYTE_TIMEOUT, &mut all).await {
             Ok(answers) if answers == "[]" => StatusCode::ACCEPTED.into_response(),
             Ok(answers) => json_response(StatusCode::OK, answers),
             Err(_) => deferred_json(all),
@@ -206,10 +212,12 @@ impl Exchange {
     }
 
     async fn answer_in_batch(&self, message: Message) -> Option<String> {
-        match self.answer(message, Accepted::default()).await {
-            Ok(Answer::Nothing) => None,
-            Ok(Answer::Message(message) | Answer::Initialized(message)) => Some(message),
-            Ok(Answer::Call(running)) => running.result().await,
+        match self.answer(message, AcceptedFormats::default()).await {
+            Ok(MessageOutcome::NoResponse) => None,
+            Ok(MessageOutcome::Message(message) | MessageOutcome::Initialized(message)) => {
+                Some(message)
+            }
+            Ok(MessageOutcome::Call(running)) => running.result().await,
             Err(error) => Some(error.message()),
         }
     }
@@ -226,7 +234,7 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
     let sender = match endpoint.gate.check(&mut head).await {
         Ok(sender) => sender,
         Err(status) => {
-            return match unauthenticated_poll(&head.headers, body, &status).await {
+            return match answer_unverified_poll(&head.headers, body, &status).await {
                 Some(message) => json_response(StatusCode::OK, message),
                 None => RpcError::from(status).response(),
             };
@@ -234,7 +242,7 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
     };
     let received = endpoint.receive(&head, body, sender.name()).await;
     let messages = received.and_then(|body| Messages::parse(&body, &head.headers));
-    let exchange = Exchange {
+    let exchange = HttpExchange {
         endpoint,
         headers: head.headers,
         sender,
@@ -247,11 +255,18 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
 }
 
 /// Answers a `tasks/get` whose token can't be verified because this node has been without a leader for too long.
-async fn unauthenticated_poll(headers: &HeaderMap, body: Body, status: &Status) -> Option<String> {
+async fn answer_unverified_poll(
+    headers: &HeaderMap,
+    body: Body,
+    status: &Status,
+) -> Option<String> {
     if status.code() != Code::Unavailable || headers.get("Mcp-Method")? != "tasks/get" {
         return None;
     }
-    let body = tokio::time::timeout(JSON_WAIT_MAX, axum::body::to_bytes(body, POLL_BYTES_MAX));
+    let body = tokio::time::timeout(
+        FIRST_BYTE_TIMEOUT,
+        axum::body::to_bytes(body, POLL_BYTES_MAX),
+    );
     let Messages::One(message) = Messages::parse(&body.await.ok()?.ok()?, headers).ok()? else {
         return None;
     };

@@ -16,7 +16,7 @@ use super::content::Content;
 use crate::web::event_stream;
 
 /// If a call takes longer than this, its response starts early, because clients and proxies close idle connections.
-pub(super) const JSON_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest that a stream stays silent.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -65,13 +65,13 @@ pub(super) enum Update {
 
 /// The response formats that a client accepts.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Accepted {
+pub(super) struct AcceptedFormats {
     json: bool,
     pub(super) events: bool,
 }
 
-impl Accepted {
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+impl AcceptedFormats {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let has = |name: &str| {
             let mut values = headers.get_all(header::ACCEPT).iter();
             values.any(|value| value.to_str().is_ok_and(|types| types.contains(name)))
@@ -103,9 +103,9 @@ impl RunningCall {
 
     /// Responds with an event stream if there is progress to report, otherwise with JSON. Dropping the response cancels
     /// the call.
-    pub(super) async fn response(mut self, accepted: Accepted) -> Response {
+    pub(super) async fn response(mut self, accepted: AcceptedFormats) -> Response {
         let first = match accepted.events {
-            true => tokio::time::timeout(JSON_WAIT_MAX, self.updates.next()).await,
+            true => tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.updates.next()).await,
             false => Ok(self.updates.next().await),
         };
         let first = match first {
@@ -193,16 +193,16 @@ impl RpcError {
     }
 
     /// JSON-RPC's "invalid request".
-    pub(super) fn request(status: StatusCode, message: impl Into<String>) -> Self {
+    pub(super) fn invalid_request(status: StatusCode, message: impl Into<String>) -> Self {
         Self::new(status, -32600, message)
     }
 
     /// JSON-RPC's "invalid params".
-    pub(super) fn params(status: StatusCode, message: impl Into<String>) -> Self {
+    pub(super) fn invalid_params(status: StatusCode, message: impl Into<String>) -> Self {
         Self::new(status, -32602, message)
     }
 
-    pub(super) fn header(name: &str) -> Self {
+    pub(super) fn header_mismatch(name: &str) -> Self {
         let message = format!("the header {name} is missing, or differs from the body");
         Self::new(StatusCode::BAD_REQUEST, -32020, message)
     }
@@ -262,8 +262,12 @@ impl RpcError {
 impl From<Status> for RpcError {
     fn from(status: Status) -> Self {
         match status.code() {
-            Code::Unauthenticated => Self::request(StatusCode::UNAUTHORIZED, status.message()),
-            Code::PermissionDenied => Self::request(StatusCode::FORBIDDEN, status.message()),
+            Code::Unauthenticated => {
+                Self::invalid_request(StatusCode::UNAUTHORIZED, status.message())
+            }
+            Code::PermissionDenied => {
+                Self::invalid_request(StatusCode::FORBIDDEN, status.message())
+            }
             _ => Self::new(StatusCode::SERVICE_UNAVAILABLE, -32603, status.message()),
         }
     }

@@ -26,7 +26,7 @@ pub(crate) fn add_routes(router: Router, endpoint: Arc<Endpoint>) -> Router {
 
 fn wrong_path(status: StatusCode) -> Response {
     let reason = "this is not the MCP endpoint; hint: use /mcp with the Streamable HTTP transport";
-    RpcError::request(status, reason).response()
+    RpcError::invalid_request(status, reason).response()
 }
 
 /// After a 401, clients try OAuth client registration, and show their users only the error from that attempt.

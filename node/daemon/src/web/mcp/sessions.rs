@@ -23,7 +23,7 @@ const DAY_S: u64 = 24 * 3_600;
 const TTL_S: u64 = 30 * DAY_S;
 
 /// The minimum, default and maximum TTL on this node, in seconds.
-fn ttls_s(node: &Node) -> [u64; 3] {
+fn ttl_bounds_s(node: &Node) -> [u64; 3] {
     let limits = &node.replica.settings.limits;
     let (min, max) = (limits.ttl_min_ms.div_ceil(1_000), limits.ttl_max_ms / 1_000);
     let default = TTL_S.max(node.replica.settings.session.default_ttl_s);
@@ -32,7 +32,7 @@ fn ttls_s(node: &Node) -> [u64; 3] {
 
 /// The specs of both tools.
 pub(super) fn specs(node: &Node) -> [ToolSpec; 2] {
-    let [min, default, max] = ttls_s(node);
+    let [min, default, max] = ttl_bounds_s(node);
     let lifetime = match default {
         TTL_S => format!("{} days", TTL_S / DAY_S),
         seconds => format!("{seconds} seconds"),
@@ -85,7 +85,7 @@ pub(super) async fn create(
     // The schema guarantees an integer in a safe range.
     let ttl_s = ttl_s
         .as_f64()
-        .map_or(ttls_s(&client.node)[1] as i64, |ttl_s| ttl_s as i64);
+        .map_or(ttl_bounds_s(&client.node)[1] as i64, |ttl_s| ttl_s as i64);
     // A model must not get to choose the data subject.
     let owner = user.filter(|_| is_sealed(&session_id));
     let request = InitializeSessionRequest {
@@ -99,7 +99,7 @@ pub(super) async fn create(
     };
     client.request(CREATE, request, initialize_session).await?;
     let result = json!({"session_id": session_id});
-    Ok(Content::of_json(&result.to_string()))
+    Ok(Content::from_json(&result.to_string()))
 }
 
 /// Builds an id that contains `unique` and matches one of the user's session patterns. Without patterns, any id
@@ -121,7 +121,7 @@ pub(super) async fn end(client: &WebClient, call: &ExecuteToolRequest) -> Result
     };
     let response = client.request(END, request, cleanup_session);
     let ended = response.await?.resources_cleaned > 0;
-    Ok(Content::of_json(&json!({"ended": ended}).to_string()))
+    Ok(Content::from_json(&json!({"ended": ended}).to_string()))
 }
 
 #[cfg(test)]

@@ -19,9 +19,9 @@ use tonic::{Code, Status};
 
 use super::content::Content;
 use super::message::{Params, TASKS_EXTENSION};
-use super::response::{Envelope, JSON_WAIT_MAX, RpcError};
+use super::response::{Envelope, FIRST_BYTE_TIMEOUT, RpcError};
 use super::{ANNOTATIONS, random_id};
-use crate::jobs::{JobExt as _, get_job_request, response_of, split_job_id, submit_of};
+use crate::jobs::{JobExt as _, call_to_submit, get_job_request, job_to_response, parse_job_id};
 use crate::messages::convert::expires_ms;
 use crate::services::{Method, Node, jobs};
 use crate::web::client::{WebClient, jobs_method};
@@ -81,7 +81,7 @@ impl<'a> Task<'a> {
         let name = random_id();
         let request = CommitRequest {
             session_id: call.session_id.clone(),
-            submits: vec![submit_of(call, name.clone())],
+            submits: vec![call_to_submit(call, name.clone())],
             ..CommitRequest::default()
         };
         let response = client.request(COMMIT, request, jobs::commit_jobs).await;
@@ -91,7 +91,7 @@ impl<'a> Task<'a> {
     }
 
     fn with_id(client: &'a WebClient, id: &str) -> Result<Self, Status> {
-        match split_job_id(id) {
+        match parse_job_id(id) {
             Some(id) if !id.name.is_empty() && !id.session.is_empty() => Ok(Self { client, id }),
             _ => Err(Status::not_found(format!(
                 "there is no job {id:.100}; hint: pass the whole id, which has the form NAME@SESSION"
@@ -132,39 +132,39 @@ impl<'a> Task<'a> {
         let started = Instant::now();
         loop {
             let left = limit.saturating_sub(started.elapsed());
-            let job = match self.get(left.min(JSON_WAIT_MAX)).await {
+            let job = match self.get(left.min(FIRST_BYTE_TIMEOUT)).await {
                 Ok(job) if !job.is_open() => return Ok(self.result(job)),
                 Ok(job) => job,
                 // After a plain error, the model would call the tool again.
                 Err(status) if is_transient(&status) => {
-                    return Ok(self.unfinished("unknown", status.message()));
+                    return Ok(self.unfinished_result("unknown", status.message()));
                 }
                 Err(status) => return Err(status),
             };
             if started.elapsed() >= limit {
-                return Ok(self.unfinished(&job.state, &status_message(&job)));
+                return Ok(self.unfinished_result(&job.state, &status_message(&job)));
             }
             report(started.elapsed().as_secs_f64(), &status_message(&job));
         }
     }
 
-    fn unfinished(&self, state: &str, status: &str) -> Content {
-        let next = how_to_wait(&self.client.node);
+    fn unfinished_result(&self, state: &str, status: &str) -> Content {
+        let next = wait_instructions(&self.client.node);
         let message = format!("The tool has not finished. Do not call it again. {next}");
         let value = json!({"job_id": self.id.to_string(), "state": state, "status": status, "message": message});
-        Content::of_json(&value.to_string())
+        Content::from_json(&value.to_string())
     }
 
     fn result(&self, job: Job) -> Content {
-        match response_of(job) {
-            Ok(response) => Content::of_response(response),
-            Err(failure) => Content::of_status(&self.client.node.replica.status(failure)),
+        match job_to_response(job) {
+            Ok(response) => Content::from_response(response),
+            Err(failure) => Content::from_status(&self.client.node.replica.status(failure)),
         }
     }
 
     /// Describes a job that was just submitted. This can't fail, because an error would leave the client without the
     /// id.
-    pub(super) fn created(&self) -> Json {
+    pub(super) fn creation_result(&self) -> Json {
         let now_ms = wall_clock_ms();
         let mut task = describe(&self.id.to_string(), "working", now_ms, now_ms);
         task["ttlMs"] = self.ttl_ms(now_ms, None).into();
@@ -246,7 +246,7 @@ pub(super) async fn serve(
     match result.await {
         Ok(result) => Ok(envelope.message(&result)),
         Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
-            Err(RpcError::params(StatusCode::OK, status.message()))
+            Err(RpcError::invalid_params(StatusCode::OK, status.message()))
         }
         Err(status) if method == "tasks/get" && is_transient(&status) => {
             Ok(envelope.message(&unknown_state(id, &status)))
@@ -277,7 +277,7 @@ fn describe(id: &str, status: &str, created_ms: u64, updated_ms: u64) -> Json {
     })
 }
 
-fn how_to_wait(node: &Node) -> String {
+fn wait_instructions(node: &Node) -> String {
     match wait_spec(node) {
         Some(_) => format!("Call {WAIT_FOR_JOB} with this job_id to get its result."),
         None => "Run `snakepit job wait` with this job_id to get its result.".into(),
@@ -289,7 +289,7 @@ fn with_job_hint(node: &Node, status: Status) -> Status {
     let Ok(Some(id)) = headers::text(status.metadata().as_ref(), headers::JOB) else {
         return status;
     };
-    let (reason, next) = (without_hint(status.message()), how_to_wait(node));
+    let (reason, next) = (without_hint(status.message()), wait_instructions(node));
     Status::unknown(format!(
         "{reason}; hint: The tool may be running with the job_id {id}. {next} Call the tool again only if there is no such job."
     ))

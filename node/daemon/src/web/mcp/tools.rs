@@ -45,7 +45,7 @@ pub(super) async fn list(
     let mut specs = sessions::specs(&client.node).to_vec();
     for spec in listed.await?.into_iter().map(|tool| tool.spec) {
         match spec.mcp_problem() {
-            Some(problem) => report(endpoint, spec.name, problem),
+            Some(problem) => report_hidden_tool(endpoint, spec.name, problem),
             None if spec.name == ANY_TOOL => {}
             None => specs.push(spec),
         }
@@ -62,7 +62,7 @@ pub(super) async fn list(
     Ok(format!(r#"{{"tools":[{}]{cache}}}"#, tools.join(",")))
 }
 
-fn report(endpoint: &Endpoint, tool: String, problem: &str) {
+fn report_hidden_tool(endpoint: &Endpoint, tool: String, problem: &str) {
     let mut reported = endpoint.reported.locked();
     if reported.len() < REPORTED_MAX && reported.insert(tool.clone()) {
         tracing::warn!(tool, "this tool is hidden from MCP clients: {problem}");

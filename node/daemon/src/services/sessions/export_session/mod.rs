@@ -213,7 +213,7 @@ pub(crate) async fn export_parts(
             Err(failure) => Err(replica.status(replica.explain_expiry(failure).await)),
         };
         if let (Ok(_), Some(reads)) = (&last, &scope.context.response_reads) {
-            reads.count_as_read();
+            reads.commit_to_call();
         }
         let _ = messages.send(last).await;
     });

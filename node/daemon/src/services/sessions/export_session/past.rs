@@ -13,7 +13,7 @@ use snakepit_storage::state_store::{ListCursor, PastSession};
 use super::{ExportBuilder, PartSink};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
-use crate::replica::last_rules::{LastRules, PastVariable};
+use crate::replica::last_rules::{LatestAccessRules, PastVariable};
 use crate::services::{Reply, Scope};
 
 pub(super) async fn read(
@@ -30,7 +30,7 @@ pub(super) async fn read(
     let barrier = replica.barrier(context).await?;
     let view = context.view(barrier.time_ms);
     let (subjects, session_id) = (&scope.node.subjects, &request.session_id);
-    subjects.copy_past_keys(context, session_id).await?;
+    subjects.fetch_keys_for_history(context, session_id).await?;
     let read = replica.read_blocking(move |state| export(state, &request, &view, parts));
     Ok((barrier.index, read.await?))
 }
@@ -69,7 +69,7 @@ fn export(
 }
 
 /// Adds the past session's variables and programs. The caller must be allowed to read each variable under three sets of
-/// rules: those at the time, its last ones, and those of the variable that has its name now.
+/// rules: its rules at that time, its most recent rules, and the rules of whichever variable has its name now.
 fn add_rows(
     state: &StateStore,
     past: PastSession,
@@ -78,19 +78,20 @@ fn add_rows(
 ) -> Result<(), Failure> {
     let current_rows = state.rows();
     let id = builder.export.session_id.clone();
-    let mut last_rules = LastRules::new(&id);
+    let mut latest_rules = LatestAccessRules::new(&id);
     for (_, row) in past.rows.iter() {
         match row {
             Row::Variable(row) => {
                 let now = current_rows.variable_named(&id, &row.name)?;
-                let last = last_rules.of(state, PastVariable::of(row, past.position))?;
+                let last =
+                    latest_rules.lookup(state, PastVariable::from_row(row, past.position))?;
                 let rules = [
                     row.access_json.as_str(),
                     last.as_str(),
                     now.as_ref().map_or("", |now| &now.access_json),
                 ];
-                let readable = view.readable_by(&id, &row.name, &rules)?;
-                let mut items = PastItems::new(state, row, builder.parts.bytes_max / 4)?;
+                let readable = view.readable_under(&id, &row.name, &rules)?;
+                let mut items = PastListReader::new(state, row, builder.parts.bytes_max / 4)?;
                 builder.add_variable(readable, row, |_, bytes_max| Ok(items.next(bytes_max)?))?;
             }
             Row::Program(program) => builder.add_program(ProgramRow::clone(program), view)?,
@@ -105,13 +106,13 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads a past version of a list from front to back. Events only link backwards, so a first pass records the page
 /// boundaries, and only those stay in memory.
-struct PastItems<'a> {
+struct PastListReader<'a> {
     state: &'a StateStore,
     /// The end and item count of each page that is still to be returned, oldest last.
     pages: Vec<(ListCursor, u64)>,
 }
 
-impl<'a> PastItems<'a> {
+impl<'a> PastListReader<'a> {
     /// Prepares to read a variable's items. Yields none unless it is a list that is stored as rows.
     fn new(state: &'a StateStore, row: &VariableRow, page_bytes: u64) -> io::Result<Self> {
         let length = row.value.list_span().map_or(0, |span| span.length());

@@ -73,9 +73,9 @@ pub(crate) async fn import_session(
         subjects.subject_key(&scope.context, &subject).await?;
     }
     let has_any = export.variables.iter().any(|variable| variable.free_type);
-    let keeps_any = has_any && scope.supports_any_type(&session_id).await;
+    let supports_any_type = has_any && scope.supports_any_type(&session_id).await;
     let value_bytes_max = replica.settings.limits.value_bytes_max;
-    let contents = Contents::new(&export, keeps_any, value_bytes_max)?;
+    let contents = Contents::new(&export, supports_any_type, value_bytes_max)?;
     let config = export.config.unwrap_or_default();
     let default_ttl_s = replica.settings.session.default_ttl_s;
     let body = ImportSession {
@@ -92,8 +92,8 @@ pub(crate) async fn import_session(
     let (index, import_id) = steps::import(&mut scope, body, contents.lists, part).await?;
     let response = ImportSessionResponse {
         session_id,
-        variables: convert::version(variables),
-        programs: convert::version(programs),
+        variables: convert::to_wire_int(variables),
+        programs: convert::to_wire_int(programs),
         import_id: if part.is_last { 0 } else { import_id },
     };
     Ok((index, response))

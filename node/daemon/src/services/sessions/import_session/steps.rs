@@ -12,7 +12,7 @@ use crate::failure::{Failure, request_id_reused};
 use crate::services::{Scope, list_commit};
 
 /// The provenance recorded for an export without a session id. Only sessions with a provenance can be incomplete.
-const UNNAMED: &str = "an export without an id";
+const UNKNOWN_SOURCE: &str = "an export without an id";
 
 /// A request's position within a multi-part import.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ pub(super) async fn import(
             (Some(first), rest)
         }
         false => {
-            import_id = started_import(scope, &body, part).await?;
+            import_id = find_import_in_progress(scope, &body, part).await?;
             let body = ImportPart {
                 session_id: body.session_id,
                 variables: body.variables,
@@ -50,7 +50,7 @@ pub(super) async fn import(
             (None, body.split(&limits)?)
         }
     };
-    let end = Body::SetTtl(SetTtl {
+    let finalize = Body::SetTtl(SetTtl {
         session_id: session_id.clone(),
         ttl_ms,
     });
@@ -60,19 +60,19 @@ pub(super) async fn import(
             steps.push(Body::Commit(list_commit(&session_id, &name, 0, batch)));
         }
     }
-    let is_whole = part.is_first && part.is_last && steps.is_empty();
-    let can_end = !is_whole
+    let fits_one_command = part.is_first && part.is_last && steps.is_empty();
+    let supports_finalize = !fits_one_command
         && replica
-            .supports(&scope.context, &session_id, end.since())
+            .supports(&scope.context, &session_id, finalize.since())
             .await;
     let mut index = 0;
     if let Some(mut first) = first {
-        if can_end {
+        if supports_finalize {
             let is_anonymous = !part.is_last && part.import_id == 0;
             import_id = incomplete::new_id(ttl_ms, stable_random(scope), is_anonymous, &limits);
             first.ttl_ms = import_id.unwrap_or(ttl_ms);
             if first.imported_from.is_empty() {
-                first.imported_from = UNNAMED.into();
+                first.imported_from = UNKNOWN_SOURCE.into();
             }
         }
         let (created, answer) = scope.propose(Body::ImportSession(first)).await?;
@@ -81,8 +81,8 @@ pub(super) async fn import(
         };
         index = created;
     }
-    if can_end && part.is_last {
-        steps.push(end);
+    if supports_finalize && part.is_last {
+        steps.push(finalize);
     }
     if let Some(id) = import_id {
         Arc::make_mut(&mut scope.context.origin).optimization_id = incomplete::lock(id);
@@ -121,7 +121,7 @@ fn item_bytes(item: &str) -> u64 {
 }
 
 /// Checks that an earlier part of the same export created the session, and returns that import's id.
-async fn started_import(
+async fn find_import_in_progress(
     scope: &Scope,
     body: &ImportSession,
     part: Part,
@@ -130,7 +130,7 @@ async fn started_import(
     replica.barrier(&scope.context).await?;
     let session = replica.state.rows().session(id)?;
     let session = session.ok_or_else(|| Rejection::no_session(id))?;
-    let is_unnamed = body.imported_from.is_empty() && session.imported_from == UNNAMED;
+    let is_unnamed = body.imported_from.is_empty() && session.imported_from == UNKNOWN_SOURCE;
     if session.imported_from != body.imported_from && !is_unnamed {
         return Err(match part.import_id {
             0 => Failure::Refused(format!(
@@ -143,7 +143,7 @@ async fn started_import(
     if part.import_id > 0 {
         return Ok(Some(part.import_id));
     }
-    // No import has id 0, so a part that uses it can only get the stored answers of its first attempt.
+    // Fall back to id 0, which no import has. New writes are then rejected, but a retry still gets its stored answers.
     let has_ids =
         incomplete::new_id(0, 0, true, &replica.settings.limits.machine_limits()).is_some();
     let id = incomplete::import_id(&session).filter(|id| incomplete::is_anonymous(*id));

@@ -10,7 +10,7 @@ use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse};
 use snakepit_proto::cluster::ListCallsRequest;
 
 use super::tools::Target;
-use super::{Caller, Problem, Result, Value, some};
+use super::{Caller, Problem, Result, Value, non_default};
 use crate::services::bridge::tools::execute_tool;
 use crate::services::cluster::list_calls;
 use crate::web::api::input::Object;
@@ -91,16 +91,16 @@ impl TryFrom<ExecuteToolResponse> for CallResult {
 
     fn try_from(mut response: ExecuteToolResponse) -> Result<Self> {
         if !response.success {
-            return Err(Problem::raised(response));
+            return Err(Problem::from_tool_exception(response));
         }
         Ok(Self {
-            result: Value::of_tool(response.result.as_ref(), &response.binary_result)?,
+            result: Value::from_tool_value(response.result.as_ref(), &response.binary_result)?,
             call_id: response.call_id,
             node: response.node_id,
-            recorded: some(response.recorded),
+            recorded: non_default(response.recorded),
             job: response.metadata.remove("job_id"),
-            stdout: some(response.stdout),
-            stderr: some(response.stderr),
+            stdout: non_default(response.stdout),
+            stderr: non_default(response.stderr),
         })
     }
 }
@@ -153,11 +153,11 @@ pub(super) async fn list(
     let calls = found.calls.into_iter().map(|call| RunningCall {
         call_id: call.call_id,
         tool: call.tool,
-        session: some(call.session_id),
+        session: non_default(call.session_id),
         principal: call.principal,
         pool: call.pool,
-        worker: some(call.worker_id),
-        code: some(call.code),
+        worker: non_default(call.worker_id),
+        code: non_default(call.code),
         age_ms: call.age_ms,
     });
     Ok(Json(RunningCalls {

@@ -7,17 +7,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use snakepit_proto::bridge::DeleteVariableRequest;
 use snakepit_proto::session::change::Change as Action;
-use snakepit_proto::session::{self, CommitRequest, ListChange, Seen, Submit, TrimmedListChange};
+use snakepit_proto::session::{
+    self, CommitRequest, ListChange, Seen as ExpectedVersion, Submit, TrimmedListChange,
+};
 
 use super::sessions::SessionQuery;
 use super::submits::NewJob;
 use super::variables::{VariableQuery, Written};
-use super::{COMMIT_JOBS, Caller, Problem, Result, Tagged, Value};
+use super::{COMMIT_JOBS, Caller, Problem, Result, Value, WithEtag};
 use crate::services::bridge::writes::delete_variable;
 use crate::services::jobs::commit_jobs;
 use crate::services::sessions::variables::commit as commit_changes;
-use crate::web::api::condition::{Choice, Condition};
-use crate::web::api::etag::Etags;
+use crate::web::api::condition::{Condition, EtagCondition};
+use crate::web::api::etag::EtagCodec;
 use crate::web::api::input::Body;
 
 /// Exactly one of `set`, `add` and `delete`, or a list operation.
@@ -56,7 +58,7 @@ impl Change {
         self.append.is_some() || counts.iter().any(Option::is_some)
     }
 
-    fn message(&self, bytes_left: &mut u64) -> Result<session::Change> {
+    fn to_proto(&self, bytes_left: &mut u64) -> Result<session::Change> {
         let mut message = session::Change {
             name: self.name.clone(),
             ..Default::default()
@@ -71,11 +73,11 @@ impl Change {
         }
         let action = match (&self.set, &self.add, is_deletion, self.is_list_change()) {
             (Some(value), None, false, false) => {
-                let (value, payload) = value.typed(name, dtype, bytes_left)?;
+                let (value, payload) = value.to_typed_proto(name, dtype, bytes_left)?;
                 message.binary = payload;
                 Action::Set(value)
             }
-            (None, Some(amount), false, false) => Action::Add(amount.item()),
+            (None, Some(amount), false, false) => Action::Add(amount.to_inline_proto()),
             (None, None, true, false) => Action::Delete(true),
             (None, None, false, true) => self.list_action(),
             _ => {
@@ -98,7 +100,12 @@ impl Change {
     fn list_action(&self) -> Action {
         let list = ListChange {
             remove_last: self.remove_last.unwrap_or(0),
-            items: self.append.iter().flatten().map(Value::item).collect(),
+            items: self
+                .append
+                .iter()
+                .flatten()
+                .map(Value::to_inline_proto)
+                .collect(),
             expected_length: self.expected_length,
             return_removed: self.return_removed == Some(true),
         };
@@ -111,10 +118,10 @@ impl Change {
         }
     }
 
-    fn written(&self, changed: &session::Changed, etags: Etags) -> Result<Written> {
+    fn written(&self, changed: &session::Changed, etags: EtagCodec) -> Result<Written> {
         let mut written = Written::new(&changed.variable_id, changed.version, etags);
         if let Some(sum) = &changed.sum {
-            written.sum = Some(Value::stored(Some(sum), &[])?);
+            written.sum = Some(Value::from_stored(Some(sum), &[])?);
         }
         written.length = self.is_list_change().then_some(changed.length);
         if self.return_removed == Some(true) {
@@ -124,15 +131,17 @@ impl Change {
     }
 }
 
-async fn send(
+async fn commit_all(
     caller: Caller,
     session: &str,
-    (seen, choice): (Vec<Seen>, Option<Choice>),
+    (seen, etag_condition): (Vec<ExpectedVersion>, Option<EtagCondition>),
     mut changes: Vec<Change>,
     submits: Vec<Submit>,
 ) -> Result<BTreeMap<String, Written>> {
     let mut bytes_left = caller.api.node.replica.settings.limits.change_bytes_max;
-    let messages = changes.iter().map(|change| change.message(&mut bytes_left));
+    let messages = changes
+        .iter()
+        .map(|change| change.to_proto(&mut bytes_left));
     let request = CommitRequest {
         session_id: session.to_owned(),
         seen,
@@ -142,12 +151,14 @@ async fn send(
     };
     changes.iter_mut().for_each(Change::drop_values);
     let etags = caller.etags;
-    let mut changed = if let Some(choice) = choice {
+    let mut changed = if let Some(etag_condition) = etag_condition {
         let handle = |scope, mut request: CommitRequest, seen| {
             request.seen.push(seen);
             commit_changes(scope, request)
         };
-        let response = choice.write(caller, session, request, handle).await?;
+        let response = etag_condition
+            .write(caller, session, request, handle)
+            .await?;
         response.changed
     } else if request.submits.is_empty() {
         let response = caller.write(session, request, commit_changes).await?;
@@ -165,19 +176,19 @@ async fn send(
     written.collect()
 }
 
-async fn send_one(
+async fn commit_one(
     caller: Caller,
     query: VariableQuery,
     mut change: Change,
-) -> Result<Tagged<Written>> {
-    let seen = match Condition::of(&caller, &query.name)? {
+) -> Result<WithEtag<Written>> {
+    let seen = match Condition::from_headers(&caller, &query.name)? {
         Condition::None => (Vec::new(), None),
         Condition::Exact(seen) => (vec![seen], None),
-        Condition::Choice(choice) => (Vec::new(), Some(choice)),
+        Condition::Etags(etag_condition) => (Vec::new(), Some(etag_condition)),
     };
     change.name = query.name;
-    let changed = send(caller, &query.session, seen, vec![change], Vec::new()).await?;
-    Ok(changed.into_values().next().unwrap_or_default().tagged())
+    let changed = commit_all(caller, &query.session, seen, vec![change], Vec::new()).await?;
+    Ok(changed.into_values().next().unwrap_or_default().with_etag())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -194,14 +205,14 @@ pub(super) async fn set(
     caller: Caller,
     query: VariableQuery,
     Body(new): Body<NewValue>,
-) -> Result<Tagged<Written>> {
+) -> Result<WithEtag<Written>> {
     let change = Change {
         set: Some(new.value),
         r#type: new.r#type,
         dtype: new.dtype,
         ..Change::default()
     };
-    send_one(caller, query, change).await
+    commit_one(caller, query, change).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -216,22 +227,25 @@ pub(super) async fn append(
     caller: Caller,
     query: VariableQuery,
     Body(new): Body<NewItems>,
-) -> Result<Tagged<Written>> {
+) -> Result<WithEtag<Written>> {
     let change = Change {
         append: Some(new.items),
         keep_last: new.keep_last,
         ..Change::default()
     };
-    send_one(caller, query, change).await
+    commit_one(caller, query, change).await
 }
 
 pub(super) async fn delete(caller: Caller, query: VariableQuery, (): ()) -> Result<()> {
-    if !matches!(Condition::of(&caller, &query.name)?, Condition::None) {
+    if !matches!(
+        Condition::from_headers(&caller, &query.name)?,
+        Condition::None
+    ) {
         let change = Change {
             delete: Some(true),
             ..Change::default()
         };
-        return send_one(caller, query, change).await.map(drop);
+        return commit_one(caller, query, change).await.map(drop);
     }
     let request = DeleteVariableRequest {
         session_id: query.session.clone(),
@@ -264,7 +278,7 @@ pub(super) async fn commit(
     Body(commit): Body<Commit>,
 ) -> Result<Json<Committed>> {
     let seen = commit.seen.iter().flatten();
-    let seen = seen.map(|(name, tag)| caller.etags.seen(name, tag.as_deref()));
+    let seen = seen.map(|(name, tag)| caller.etags.precondition(name, tag.as_deref()));
     let seen = seen.collect::<Result<_>>()?;
     let (jobs, mut submits) = (commit.jobs.unwrap_or_default(), Vec::new());
     if !jobs.is_empty() {
@@ -277,6 +291,6 @@ pub(super) async fn commit(
     let id = |job: &Submit| format!("{}@{session}", job.name);
     let jobs = submits.iter().map(id).collect();
     let changes = commit.changes.unwrap_or_default();
-    let changed = send(caller, &session, (seen, None), changes, submits).await?;
+    let changed = commit_all(caller, &session, (seen, None), changes, submits).await?;
     Ok(Json(Committed { changed, jobs }))
 }

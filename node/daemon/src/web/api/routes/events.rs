@@ -25,7 +25,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct LogEvent(snakepit_machine::Event, bytes::Bytes);
 
 impl LogEvent {
-    fn of(stored: StoredEvent) -> Result<Self> {
+    fn from_stored(stored: StoredEvent) -> Result<Self> {
         let event =
             events::decode(&stored.event).map_err(|error| Failure::from(invalid_data(error)))?;
         Ok(Self(event, stored.hash))
@@ -115,7 +115,10 @@ with_filter!(ListQuery {
 });
 
 pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<LogEvent> {
-    let (since_ms, until_ms) = (Time::ms(query.since.take())?, Time::ms(query.until.take())?);
+    let (since_ms, until_ms) = (
+        Time::parse_ms(query.since.take())?,
+        Time::parse_ms(query.until.take())?,
+    );
     let mut request = query.request(since_ms, until_ms)?;
     request.from_position = query.after.saturating_add(1);
     request.newest_first = query.newest_first;
@@ -139,7 +142,7 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
             return page(found, next.position.to_string());
         }
         bytes += next.event.len();
-        found.push(LogEvent::of(next));
+        found.push(LogEvent::from_stored(next));
     }
     page(found, String::new())
 }
@@ -202,7 +205,7 @@ pub(super) async fn follow(
     let events = stored.map(|stored| {
         let stored = stored?;
         let id = event_id(stored.position, &stored.hash);
-        Ok(Event::message(Some(id), &LogEvent::of(stored)?))
+        Ok(Event::message(Some(id), &LogEvent::from_stored(stored)?))
     });
     let api = caller.api;
     let cut_off = async move {

@@ -15,11 +15,11 @@ use snakepit_proto::session::{
 use super::calls::CallResult;
 use super::submits::{Submitted, accepted};
 use super::{
-    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, page, parse_id,
-    some,
+    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default, page,
+    parse_id,
 };
 use crate::failure::{ErrorKind, unavailable};
-use crate::jobs::{JobExt as _, get_job_request, response_of, split_job_id};
+use crate::jobs::{JobExt as _, get_job_request, job_to_response, parse_job_id};
 use crate::services::jobs;
 
 /// How often to poll a running job's progress, and a waiting job's state. A job's end is noticed immediately.
@@ -38,7 +38,7 @@ impl TryFrom<String> for JobIdParam {
     type Error = &'static str;
 
     fn try_from(id: String) -> Result<Self, Self::Error> {
-        let id = split_job_id(&id).filter(|id| !id.session.is_empty());
+        let id = parse_job_id(&id).filter(|id| !id.session.is_empty());
         id.map(Self).ok_or("it must have the form NAME@SESSION")
     }
 }
@@ -100,7 +100,7 @@ fn arguments(submit: &session::Submit) -> Result<BTreeMap<String, Value>> {
     let mut arguments = BTreeMap::new();
     for (name, value) in &submit.parameters {
         let payload = submit.binary_parameters.get(name);
-        let value = Value::of_tool(Some(value), payload.map_or(&[], |bytes| bytes))?;
+        let value = Value::from_tool_value(Some(value), payload.map_or(&[], |bytes| bytes))?;
         arguments.insert(name.clone(), value);
     }
     Ok(arguments)
@@ -113,21 +113,21 @@ impl Job {
             id: job.id().to_string(),
             tool: job.tool.clone(),
             state: job.state.clone(),
-            reason: some(job.reason.clone()),
+            reason: non_default(job.reason.clone()),
             result: None,
             error: None,
             progress: None,
             principal: job.principal.clone(),
             attempt: job.attempt,
-            node: some(job.node),
-            cron: some(job.cron.clone()),
-            submitted_at: Time::of_ms(job.submitted_ms),
-            due_at: Time::of_ms(job.due_ms),
-            started_at: Time::of_ms(job.started_ms),
-            ended_at: Time::of_ms(job.ended_ms),
+            node: non_default(job.node),
+            cron: non_default(job.cron.clone()),
+            submitted_at: Time::from_ms(job.submitted_ms),
+            due_at: Time::from_ms(job.due_ms),
+            started_at: Time::from_ms(job.started_ms),
+            ended_at: Time::from_ms(job.ended_ms),
             stopped: job.stopped,
             position: job.position,
-            call_id: some(job.call_id.clone()),
+            call_id: non_default(job.call_id.clone()),
             arguments: submit.and_then(|submit| arguments(submit).ok()),
         }
     }
@@ -137,11 +137,11 @@ impl Job {
         if job.is_open() {
             let progress = job
                 .progress
-                .map(|value| Value::of_tool(Some(&value), &job.binary_progress));
+                .map(|value| Value::from_tool_value(Some(&value), &job.binary_progress));
             output.progress = progress.and_then(Result::ok);
             return output;
         }
-        let response = response_of(job).map_err(Problem::from);
+        let response = job_to_response(job).map_err(Problem::from);
         match response.and_then(CallResult::try_from) {
             Ok(call) => output.result = Some(call.result),
             Err(problem) => output.error = Some(problem),

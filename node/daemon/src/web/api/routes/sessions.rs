@@ -14,12 +14,12 @@ use snakepit_proto::bridge::{
 };
 use snakepit_proto::cluster::ListSessionsRequest;
 
-use super::{Caller, Limit, Paged, Problem, Result, Time, page, some};
+use super::{Caller, Limit, Paged, Problem, Result, Time, non_default, page};
 use crate::services::bridge::sessions::{
     cleanup_session, get_session, heartbeat, initialize_session,
 };
 use crate::services::cluster::list_sessions;
-use crate::web::api::condition::only_creates;
+use crate::web::api::condition::is_create_only;
 use crate::web::api::input::Body;
 
 #[derive(Deserialize, JsonSchema)]
@@ -46,11 +46,11 @@ impl From<GetSessionResponse> for Session {
         Self {
             id: session.session_id,
             metadata: session.metadata,
-            created_at: Time::of(session.created_at),
-            expires_at: Time::of(session.expires_at),
+            created_at: Time::from_timestamp(session.created_at),
+            expires_at: Time::from_timestamp(session.expires_at),
             ttl_s: session.ttl_seconds,
             variable_count: session.variable_count,
-            subject: some(session.subject),
+            subject: non_default(session.subject),
         }
     }
 }
@@ -119,7 +119,7 @@ pub(super) async fn create(
         subject: new.subject.unwrap_or_default(),
         ttl_is_minimum: false,
     };
-    let must_be_new = only_creates(&caller)?;
+    let must_be_new = is_create_only(&caller)?;
     let response = caller.write(&id, request, initialize_session).await?;
     let created = response.created;
     if must_be_new && !created {

@@ -13,9 +13,9 @@ use tonic::Status;
 
 use super::calls::{CallQuery, CallResult};
 use super::jobs::{Job, JobIdParam};
-use super::{Caller, Event, Events, Problem, Result, Value, parse_id, some};
+use super::{Caller, Event, Events, Problem, Result, Value, non_default, parse_id};
 use crate::calls::CallStream;
-use crate::jobs::split_job_id;
+use crate::jobs::parse_job_id;
 use crate::services::bridge::tools::stream_tool;
 use crate::services::jobs;
 use crate::web::api::input::Object;
@@ -68,7 +68,7 @@ pub(super) async fn tool(
             let mut prefix = String::new();
             let events = updates.flat_map(move |update| {
                 if let Ok(update) = &update
-                    && let Some(id) = split_job_id(&update.job_id)
+                    && let Some(id) = parse_job_id(&update.job_id)
                 {
                     prefix = format!("{}@", id.name);
                 }
@@ -90,11 +90,14 @@ fn chunk_event(chunk: Result<ToolChunk, Status>) -> Option<Result<Event<Value>>>
         let result = CallResult::try_from(*returned).map(|call| [("result", call.result)]);
         return Some(result.map(|data| Event::named("end", None, &BTreeMap::from(data))));
     }
-    let call_id = some(chunk.call_id.as_str())
+    let call_id = non_default(chunk.call_id.as_str())
         .unwrap_or("unrecorded")
         .escape_default();
     let id = format!("{}.{call_id}", chunk.number.saturating_add(1));
-    Some(Value::plain(&chunk_text(&chunk)?).map(|value| Event::message(Some(id), &value)))
+    Some(
+        Value::from_json_without_markers(&chunk_text(&chunk)?)
+            .map(|value| Event::message(Some(id), &value)),
+    )
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -139,7 +142,7 @@ fn update_events(
             })]
         }
         Ok(update) => Vec::from_iter(update.items.iter().map(|item| {
-            let value = Value::of_tool(item.value.as_ref(), &item.binary_value)?;
+            let value = Value::from_tool_value(item.value.as_ref(), &item.binary_value)?;
             Ok::<_, Problem>(Event::message(Some(id(&item.offset)), &value))
         })),
     };

@@ -8,10 +8,10 @@ use snakepit_proto::session::{CommitRequest, Submit};
 
 use super::tools::Target;
 use super::{Accepted, Caller, Result, Time, Value};
-use crate::jobs::submit_of;
+use crate::jobs::call_to_submit;
 use crate::services::jobs;
 use crate::web::api::input::{Input as _, Object};
-use crate::web::api::openapi::RESERVED;
+use crate::web::api::openapi::URL_ESCAPES;
 
 /// Defines a type with the job options plus its own fields. With `flatten`, serde couldn't parse numbers in queries.
 macro_rules! with_job_options {
@@ -42,7 +42,7 @@ macro_rules! with_job_options {
         }
 
         impl $name {
-            async fn message(
+            async fn build_submit(
                 self,
                 caller: &Caller,
                 (session, name): (&str, String),
@@ -53,14 +53,14 @@ macro_rules! with_job_options {
                 Ok(Submit {
                     replace: self.replace == Some(true),
                     delay_ms: self.delay_ms.unwrap_or(0),
-                    start_at_ms: Time::ms(self.start_at)?,
+                    start_at_ms: Time::parse_ms(self.start_at)?,
                     cron: self.cron.unwrap_or_default(),
                     when_ended: self.when_ended.unwrap_or_default(),
                     idempotent: self.idempotent,
                     retries: self.retries,
                     retry_delay_ms: self.retry_delay_ms,
                     timeout_ms: self.timeout_ms,
-                    ..submit_of(call, name)
+                    ..call_to_submit(call, name)
                 })
             }
         }
@@ -85,7 +85,7 @@ impl NewJob {
         let text = self.arguments.take().map(|json| json.text().to_owned());
         let arguments = Object::read(text.unwrap_or_default().into())?;
         let name = self.name.clone();
-        self.message(caller, (session, name), arguments).await
+        self.build_submit(caller, (session, name), arguments).await
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) struct Submitted {
 }
 
 pub(super) fn accepted(id: String) -> Accepted<Submitted> {
-    let location = format!("/v1/job?id={}", utf8_percent_encode(&id, RESERVED));
+    let location = format!("/v1/job?id={}", utf8_percent_encode(&id, URL_ESCAPES));
     Accepted(Submitted { id }, location)
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn submit(
     let session = query.session.take().unwrap_or_default();
     let name = query.name.take().unwrap_or_else(|| caller.unique_name());
     let submit = query
-        .message(&caller, (&session, name.clone()), arguments)
+        .build_submit(&caller, (&session, name.clone()), arguments)
         .await?;
     let request = CommitRequest {
         session_id: session.clone(),

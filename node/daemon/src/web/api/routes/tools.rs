@@ -48,6 +48,7 @@ impl Target<'_> {
         let bytes = arguments.len();
         let check = move |checker: &Checker| {
             let mut arguments = Arguments(arguments);
+            // `tidy` normalizes the JSON, and reports whether it contains type markers.
             let has_markers = arguments.tidy()?;
             match checker.accepts(arguments.text()) {
                 true => arguments.into_request(checker, has_markers),
@@ -93,18 +94,18 @@ pub(super) struct Tool {
     nodes: Vec<u64>,
 }
 
-async fn find(caller: &Caller, page_token: String) -> Result<ListToolsResponse> {
+async fn fetch_tools(caller: &Caller, page_token: String) -> Result<ListToolsResponse> {
     caller.client.wait_for_tools().await?;
     let request = ListToolsRequest { page_token };
     caller.read(request, list_tools).await
 }
 
 pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool> {
-    let found = find(&caller, query.page).await?;
+    let found = fetch_tools(&caller, query.page).await?;
     let tools = found.tools.into_iter().map(|tool| {
         let spec = tool.spec.unwrap_or_default();
         Ok(Tool {
-            input_schema: Value::of_text(spec.input_schema().0.into_owned())?,
+            input_schema: Value::from_json_text(spec.input_schema().0.into_owned())?,
             session: match spec.session_use() {
                 SessionUse::Required => "required",
                 SessionUse::Optional => "optional",
@@ -121,7 +122,7 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool
 }
 
 pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<Value>> {
-    let found = find(&caller, String::new()).await?;
+    let found = fetch_tools(&caller, String::new()).await?;
     let described = tasks::spawn_blocking(move || {
         let specs = found.tools.into_iter().filter_map(|tool| tool.spec);
         let mut document = openapi::describe(&ROUTES, specs);
@@ -129,7 +130,7 @@ pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<
             document["info"]["description"] =
                 "Some tools were omitted to limit the size of this document. GET /v1/tools lists them all.".into();
         }
-        Value::of_text(document.to_string())
+        Value::from_json_text(document.to_string())
     });
     let panicked = |error: JoinError| Status::internal(error.to_string());
     described.await.map_err(panicked)?.map(Json)

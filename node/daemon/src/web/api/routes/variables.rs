@@ -10,13 +10,13 @@ use snakepit_proto::bridge::{
 };
 use snakepit_proto::session::ReadListRequest;
 
-use super::{Limit, Paged, Problem, Result, Tagged, Time, Value, page, some};
+use super::{Limit, Paged, Problem, Result, Time, Value, WithEtag, non_default, page};
 use crate::services::bridge::reads::{get_variable, list_variables};
 use crate::services::bridge::writes::{create_variable, register_variable};
 use crate::services::sessions::read_list::read_list;
 use crate::web::api::caller::{Caller, IF_NONE_MATCH};
-use crate::web::api::condition::only_creates;
-use crate::web::api::etag::{Etags, matches_any};
+use crate::web::api::condition::is_create_only;
+use crate::web::api::etag::{EtagCodec, matches_any};
 use crate::web::api::input::Body;
 
 #[derive(Deserialize, JsonSchema)]
@@ -59,7 +59,7 @@ pub(super) struct LongList {
 }
 
 impl Variable {
-    pub(super) fn new(variable: bridge::Variable, etags: Etags) -> Result<Self> {
+    pub(super) fn new(variable: bridge::Variable, etags: EtagCodec) -> Result<Self> {
         let value = variable
             .value
             .map(|value| Value::with_dtype(&value, &variable.binary_value));
@@ -69,14 +69,14 @@ impl Variable {
             name: variable.name,
             value,
             dtype: dtype.flatten(),
-            long_list: some(variable.unsent_items).map(|length| LongList { length, at }),
+            long_list: non_default(variable.unsent_items).map(|length| LongList { length, at }),
             r#type: variable.r#type,
             version: variable.version,
             etag: etags.etag(&variable.id, variable.version),
-            updated_at: Time::of(variable.last_updated_at),
+            updated_at: Time::from_timestamp(variable.last_updated_at),
             metadata: variable.metadata,
-            constraints: Value::document(variable.constraints_json)?,
-            access: Value::document(variable.access_control_json)?,
+            constraints: Value::from_optional_json(variable.constraints_json)?,
+            access: Value::from_optional_json(variable.access_control_json)?,
         })
     }
 }
@@ -101,8 +101,8 @@ pub(super) struct Written {
 }
 
 impl Written {
-    pub(super) fn new(variable_id: &str, version: i32, etags: Etags) -> Self {
-        let version = some(version);
+    pub(super) fn new(variable_id: &str, version: i32, etags: EtagCodec) -> Self {
+        let version = non_default(version);
         Self {
             version,
             etag: version.map(|version| etags.etag(variable_id, version)),
@@ -110,8 +110,8 @@ impl Written {
         }
     }
 
-    pub(super) fn tagged(self) -> Tagged<Self> {
-        Tagged {
+    pub(super) fn with_etag(self) -> WithEtag<Self> {
+        WithEtag {
             etag: self.etag.clone(),
             body: Some(self),
         }
@@ -122,8 +122,8 @@ pub(super) async fn get(
     mut caller: Caller,
     query: VariableQuery,
     (): (),
-) -> Result<Tagged<Variable>> {
-    caller.ask_for_raw_arrays();
+) -> Result<WithEtag<Variable>> {
+    caller.request_raw_arrays();
     let request = GetVariableRequest {
         session_id: query.session.clone(),
         variable_identifier: query.name,
@@ -136,7 +136,7 @@ pub(super) async fn get(
         matches_any(&variable.etag, etags)
             && (etags == "*" || !has_newer_rules(&caller, &query.session, &variable.name))
     });
-    Ok(Tagged {
+    Ok(WithEtag {
         etag: Some(variable.etag.clone()),
         body: (!is_cached).then_some(variable),
     })
@@ -166,7 +166,7 @@ pub(super) struct ListQuery {
 }
 
 pub(super) async fn list(mut caller: Caller, query: ListQuery, (): ()) -> Paged<Variable> {
-    caller.ask_for_raw_arrays();
+    caller.request_raw_arrays();
     let request = ListVariablesRequest {
         session_id: query.session,
         pattern: query.pattern,
@@ -199,14 +199,14 @@ pub(super) async fn register(
     caller: Caller,
     query: VariableQuery,
     Body(new): Body<NewVariable>,
-) -> Result<Tagged<Written>> {
+) -> Result<WithEtag<Written>> {
     let text =
         |document: Option<Value>| document.map_or_else(String::new, |json| json.text().into());
     let etags = caller.etags;
     let dtype = new.dtype.as_deref();
     let name = dtype.and(Some(new.r#type.as_str()));
     let mut bytes_left = caller.api.node.replica.settings.limits.change_bytes_max;
-    let (value, payload) = new.value.typed(name, dtype, &mut bytes_left)?;
+    let (value, payload) = new.value.to_typed_proto(name, dtype, &mut bytes_left)?;
     let request = RegisterVariableRequest {
         session_id: query.session.clone(),
         name: query.name,
@@ -219,13 +219,13 @@ pub(super) async fn register(
         free_type: false,
     };
     let session = &query.session;
-    let response = match only_creates(&caller)? {
+    let response = match is_create_only(&caller)? {
         true => caller.write(session, request, create_variable).await?,
         false => caller.write(session, request, register_variable).await?,
     };
     let mut written = Written::new(&response.variable_id, response.version, etags);
     written.etag.take_if(|_| response.variable_id.is_empty());
-    Ok(written.tagged())
+    Ok(written.with_etag())
 }
 
 #[derive(Deserialize, JsonSchema)]

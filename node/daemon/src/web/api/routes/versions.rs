@@ -8,18 +8,18 @@ use serde::{Deserialize, Serialize};
 use snakepit_proto::bridge::{
     self, ChangeCause, GetVariableHistoryRequest, RollbackVariableRequest, WatchVariablesRequest,
 };
-use snakepit_proto::session::{Seen, WatchUpdate};
+use snakepit_proto::session::{Seen as ExpectedVersion, WatchUpdate};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::jobs::Job;
 use super::variables::{Variable, VariableQuery, Written};
 use super::{
-    Caller, Event, Events, Limit, Paged, Result, Tagged, Time, Value, page, parse_id, some,
+    Caller, Event, Events, Limit, Paged, Result, Time, Value, WithEtag, non_default, page, parse_id,
 };
 use crate::services;
 use crate::services::bridge::versions::{get_variable_history, rollback_variable};
 use crate::web::api::condition::Condition;
-use crate::web::api::etag::Etags;
+use crate::web::api::etag::EtagCodec;
 use crate::web::api::input::Body;
 
 /// Who made a change.
@@ -40,10 +40,10 @@ impl From<ChangeCause> for Author {
         Self {
             principal: cause.principal,
             verified: cause.principal_verified,
-            tool: some(cause.tool),
-            call_id: some(cause.call_id),
-            code: some(cause.code),
-            tool_version: some(cause.tool_version),
+            tool: non_default(cause.tool),
+            call_id: non_default(cause.call_id),
+            code: non_default(cause.code),
+            tool_version: non_default(cause.tool_version),
         }
     }
 }
@@ -70,7 +70,7 @@ impl ListStep {
         };
         Ok(Some(Self {
             removed: step.removed,
-            appended: Value::stored(value.take().as_ref(), &[])?,
+            appended: Value::from_stored(value.take().as_ref(), &[])?,
             dropped: step.dropped,
             length: step.length,
         }))
@@ -116,18 +116,18 @@ pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Page
         let list_change = ListStep::take(entry.list_step, &mut entry.value)?;
         let value = entry
             .value
-            .map(|value| Value::stored(Some(&value), &entry.binary_value));
+            .map(|value| Value::from_stored(Some(&value), &entry.binary_value));
         Ok(Version {
             version: entry.version,
             kind: entry.update_type,
             value: value.transpose()?,
             list_change,
-            time: Time::of(entry.timestamp),
+            time: Time::from_timestamp(entry.timestamp),
             author: entry.cause.map(Author::from),
             position: entry.position,
         })
     });
-    let next = some(found.next_before_version).map(|version| version.to_string());
+    let next = non_default(found.next_before_version).map(|version| version.to_string());
     page(versions, next.unwrap_or_default())
 }
 
@@ -143,33 +143,36 @@ pub(super) async fn roll_back(
     caller: Caller,
     query: VariableQuery,
     Body(target): Body<Rollback>,
-) -> Result<Tagged<Written>> {
-    let (condition, etags) = (Condition::of(&caller, &query.name)?, caller.etags);
+) -> Result<WithEtag<Written>> {
+    let (condition, etags) = (Condition::from_headers(&caller, &query.name)?, caller.etags);
     let request = RollbackVariableRequest {
         session_id: query.session.clone(),
         variable_identifier: query.name,
         target_version: target.version.get(),
         ..Default::default()
     };
-    let if_version = |request: RollbackVariableRequest, seen: Seen| RollbackVariableRequest {
-        variable_identifier: seen.variable_id,
-        expected_version: seen.version,
-        ..request
-    };
+    let if_version =
+        |request: RollbackVariableRequest, expected: ExpectedVersion| RollbackVariableRequest {
+            variable_identifier: expected.variable_id,
+            expected_version: expected.version,
+            ..request
+        };
     let (session, handle) = (&query.session, rollback_variable);
     let response = match condition {
         Condition::None => caller.write(session, request, handle).await?,
-        Condition::Exact(seen) => {
-            let request = if_version(request, seen);
+        Condition::Exact(expected) => {
+            let request = if_version(request, expected);
             caller.write(session, request, handle).await?
         }
-        Condition::Choice(choice) => {
-            let handle = |scope, request, seen| handle(scope, if_version(request, seen));
-            choice.write(caller, session, request, handle).await?
+        Condition::Etags(etag_condition) => {
+            let handle = |scope, request, expected| handle(scope, if_version(request, expected));
+            etag_condition
+                .write(caller, session, request, handle)
+                .await?
         }
     };
     let variable = response.variable.unwrap_or_default();
-    Ok(Written::new(&variable.id, variable.version, etags).tagged())
+    Ok(Written::new(&variable.id, variable.version, etags).with_etag())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -209,10 +212,10 @@ pub(super) struct Update {
 fn event(
     WatchUpdate { update, job }: WatchUpdate,
     index: u64,
-    etags: Etags,
+    etags: EtagCodec,
 ) -> Result<Event<Update>> {
     let update = update.unwrap_or_default();
-    let id = some(update.position)
+    let id = non_default(update.position)
         .map(|position| format!("{position}.{}", index.max(update.raft_index)));
     if let Some(job) = job {
         return Ok(Event::named("job", id, &Job::with_values(*job)));
@@ -228,7 +231,7 @@ fn event(
 }
 
 pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Result<Events<Update>> {
-    caller.ask_for_raw_arrays();
+    caller.request_raw_arrays();
     let id = caller.last_event_id(query.last_event_id)?;
     let (after_position, known_index) = id.as_deref().map_or(Ok((0, 0)), parse_id)?;
     let request = WatchVariablesRequest {

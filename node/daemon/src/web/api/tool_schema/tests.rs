@@ -2,7 +2,7 @@ use super::*;
 
 /// The rewritten schemas, and their components. A tool named `result` stands for another tool's result.
 fn moved(roots: &[(&str, Value)]) -> (Vec<Value>, Value) {
-    let sources = Vec::from_iter(roots.iter().map(|(tool, root)| Source {
+    let sources = Vec::from_iter(roots.iter().map(|(tool, root)| SchemaSource {
         tool,
         root: root.clone(),
         is_result: *tool == "result",

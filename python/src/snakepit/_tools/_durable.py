@@ -15,6 +15,7 @@ from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Invalid, Refused
 
 T = TypeVar("T")
+E = TypeVar("E", bound=BaseException)
 
 _NO_DEFAULT: Final[Any] = object()
 _WINDOWS_MS: Final = {"s": 1000, "m": 60_000, "h": 3_600_000}
@@ -156,6 +157,12 @@ class RetryLater(Exception):
     def __str__(self) -> str:
         after = self.retry_after_s
         return "try again later" if after is None else f"try again later (retry after: {after})"
+
+
+def mark_final(error: E) -> E:
+    """The same exception, which now fails its job without retries."""
+    vars(error)["retry"] = False
+    return error
 
 
 class _Stoppable:

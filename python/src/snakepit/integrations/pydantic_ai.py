@@ -7,11 +7,11 @@ import contextlib
 import json
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from snakepit._client._aio_session import AsyncSession
 from snakepit._client._transaction import AsyncTransaction
-from snakepit._tools._durable import RetryLater, current_job
+from snakepit._tools._durable import RetryLater, current_job, mark_final
 from snakepit._tools._until_stopped import close_async, until_stopped
 from snakepit._values import _snapshots
 from snakepit._values._misfit import MisfitError
@@ -33,8 +33,6 @@ with needs_extra("pydantic-ai"):
     from snakepit.integrations import _pydantic_ai_history as _history
 
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
-
-E = TypeVar("E", bound=Exception)
 
 _SDK_VERSION: Final = 7
 # With these exceptions, a tool answers the model. So they are results, which a replay must repeat.
@@ -150,9 +148,9 @@ async def chat_turn(
         # Anything else in the message, such as a tool's arguments or result, comes from the stored history.
         message = {"id": message["id"], "role": "assistant", "parts": approvals_in(message)}
         if not message["parts"]:
-            raise _final(Invalid("the last message is neither a question nor the answer to an approval"))
+            raise mark_final(Invalid("the last message is neither a question nor the answer to an approval"))
         if not may_approve:
-            raise _final(PermissionError(f"{session.caller} may not answer approvals"))
+            raise mark_final(PermissionError(f"{session.caller} may not answer approvals"))
     adapter = _adapter(agent, session.id, message)
     if is_question and replaces_answer(request):
         stored = await _rewind(session, message["id"], last)
@@ -236,7 +234,7 @@ class _Events:
             raise
         except (ai.UserError, ai.UsageLimitExceeded, ai.UnexpectedModelBehavior) as error:
             # Another attempt would replay the same responses.
-            self.error = _final(error)
+            self.error = mark_final(error)
             raise
         except Exception as error:
             self.error = error
@@ -250,7 +248,7 @@ def _adapter(agent: AbstractAgent[Any, Any], chat: str, message: dict[str, Any])
     try:
         run_input = VercelAIAdapter.build_run_input(body.encode())
     except ValidationError as error:
-        raise _final(error) from None
+        raise mark_final(error) from None
     options: dict[str, Any] = {
         "manage_message_history": "server",
         "server_message_id": answer_id(message["id"]),
@@ -261,14 +259,14 @@ def _adapter(agent: AbstractAgent[Any, Any], chat: str, message: dict[str, Any])
 def _check_approvals(parts: list[dict[str, Any]], history: list[ai.ModelMessage]) -> None:
     for part in parts:
         if (part.get("approval") or {}).get("id") != _history.approval_id(history, part["toolCallId"]):
-            raise _final(Invalid("the approval is for a call that is no longer pending"))
+            raise mark_final(Invalid("the approval is for a call that is no longer pending"))
 
 
 def _question(adapter: VercelAIAdapter[Any, Any], question_id: str) -> list[ai.ModelMessage]:
     """The new question as the agent gets it, marked as the start of a turn."""
     messages = adapter.sanitize_messages(adapter.messages)
     if not messages:
-        raise _final(Invalid("the question is empty"))
+        raise mark_final(Invalid("the question is empty"))
     messages[0].metadata = {**(messages[0].metadata or {}), _history.QUESTION_ID: question_id}
     return messages
 
@@ -292,8 +290,3 @@ def _with_steps(agent: AbstractAgent[Any, Any], extra: list[Any] | None) -> list
 async def _cancel_on_stop(token: ai.CancellationToken) -> None:
     await until_stopped(asyncio.Event().wait())
     token.cancel()
-
-
-def _final(error: E) -> E:
-    vars(error)["retry"] = False
-    return error

@@ -14,7 +14,7 @@ from google.protobuf.any_pb2 import Any as WireAny
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._proto.worker_v1_pb2 import Progress, Result
 from snakepit._running import PACING_SINCE, StopRequest, warn_once
-from snakepit._tools._durable import RetryLater
+from snakepit._tools._durable import RetryLater, mark_final
 from snakepit._tools._until_stopped import read_on_thread
 from snakepit._values import _chunks, _encoding
 from snakepit._values._durations import to_ms
@@ -103,8 +103,7 @@ def iterator_error(value: object) -> Invalid:
         f"the tool returned an iterator of the type {type(value).__name__}, but a job has one result",
         hint="return a list, or use yield to show progress",
     )
-    mark_final(error)
-    return error
+    return mark_final(error)
 
 
 class Items:
@@ -226,11 +225,6 @@ def has_finished(result: Result, invocation: Invocation) -> bool:
     request = invocation.stop_request
     is_stopped = invocation.stop_reason or invocation.requested_stop or (request and request.is_set)
     return result.success and not is_stopped and invocation.draft is None
-
-
-def mark_final(error: BaseException) -> None:
-    """Note that another attempt would raise the same exception."""
-    vars(error)["retry"] = False
 
 
 def add_wishes(message: ToolError, error: BaseException, invocation: Invocation) -> None:

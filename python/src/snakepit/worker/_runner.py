@@ -16,6 +16,7 @@ from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Chunk, Result
 from snakepit._running import current, runs_jobs
 from snakepit._tools._callables import take_places
+from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
 from snakepit._values import _encoding, _tool_errors
 from snakepit.errors import Exhausted, Invalid, Refused
@@ -376,7 +377,7 @@ class Runner:
             if invocation.draft is not None:
                 _atomic.add_changes(result, invocation.draft, invocation, self._bytes_max)
         except (Invalid, Exhausted) as error:
-            _jobs.mark_final(error)
+            mark_final(error)
             raise
         if not result.success and invocation.job is not None:
             # It is too large.
@@ -412,7 +413,7 @@ class Runner:
         try:
             arguments = self._interface.arguments(call, entry)
         except Invalid as error:
-            _jobs.mark_final(error)
+            mark_final(error)
             invocation.rejected_arguments = True
             raise
         if entry.dispatches:
@@ -428,7 +429,7 @@ class Runner:
         except TypeError as error:
             # Without a frame of the tool, an argument is missing or unknown.
             if error.__traceback__ is not None and error.__traceback__.tb_next is None:
-                _jobs.mark_final(error)
+                mark_final(error)
                 # A function in C has no frame either.
                 invocation.rejected_arguments = inspect.isfunction(getattr(function, "__func__", function))
             raise

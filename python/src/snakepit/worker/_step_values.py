@@ -16,6 +16,7 @@ from google.protobuf.any_pb2 import Any as WireAny
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._tools import _ambiguity, _results
 from snakepit._tools._conversion import Reader
+from snakepit._tools._durable import mark_final
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._types import Signature
 from snakepit._values import _encoding, _forms, _snapshots, _tool_values
@@ -121,9 +122,9 @@ class StepValues:
             misfit = error if isinstance(error, MisfitError) else MisfitError("contains itself")
             message = misfit.as_invalid(f"the result of the step {self._name}").message
             hint = "correct its return type; if that has changed, rename the step"
-            raise final(Invalid(message, hint=hint)) from None
+            raise mark_final(Invalid(message, hint=hint)) from None
         except Invalid as error:
-            raise final(error) from None
+            raise mark_final(error) from None
 
 
 def pack(kind: str, text: bytes) -> StepResult:
@@ -131,12 +132,6 @@ def pack(kind: str, text: bytes) -> StepResult:
     if len(text) > _UNCOMPRESSED_BYTES_MAX:
         return StepResult(value=WireAny(type_url=kind), binary_value=zlib.compress(text))
     return StepResult(value=WireAny(type_url=kind, value=text))
-
-
-def final(error: Invalid) -> Invalid:
-    """The same error, which now fails its job without retries."""
-    vars(error)["retry"] = False
-    return error
 
 
 def _plain(value: Any) -> StepResult:

@@ -14,11 +14,12 @@ from snakepit._client._scope import CLUSTER_SCOPE, Call
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current, runs_jobs, warn_once
 from snakepit._tools._callables import BOUND
+from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import close, close_async
 from snakepit._transport import _methods
 from snakepit.errors import Invalid
 from snakepit.worker._step_runs import StepRuns
-from snakepit.worker._step_values import ASYNC_STREAM, STREAM, StepValues, final, pack
+from snakepit.worker._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
 if TYPE_CHECKING:
     from snakepit.worker._invocation import Invocation
@@ -214,7 +215,7 @@ class _Call:
         name = self._step.name
         if self._values.digest(self._positional, self._named) != self._digest:
             message = f"an argument of the step {name} changed while it ran, which a replay would skip"
-            raise final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
+            raise mark_final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
         if self._run.has_written:
             warn_once(
                 f"the step {name} changes its tool's transaction, so it is not stored and runs in every "

@@ -16,6 +16,7 @@ from pydantic_ai import (
     Agent,
     BinaryContent,
     DeferredToolRequests,
+    ModelHTTPError,
     ModelMessage,
     ModelResponse,
     ModelRetry,
@@ -23,6 +24,7 @@ from pydantic_ai import (
     TextPart,
     ToolCallPart,
     ToolReturn,
+    ToolReturnPart,
     UserPromptPart,
 )
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
@@ -207,6 +209,69 @@ def test_an_approval_does_not_fit_a_later_call_with_the_same_id() -> None:
 
     asyncio.run(main())
     assert refunds == [4000]
+
+
+@pytest.mark.parametrize(
+    ("needs_approval", "fault", "outcome"),
+    [
+        (True, 401, "success"),
+        (False, 500, "success"),
+        (True, "tool", "interrupted"),
+        (False, "write", "interrupted"),
+    ],
+)
+def test_a_failed_turn_keeps_its_tool_calls(needs_approval: bool, fault: Any, outcome: str) -> None:
+    outcomes: list[str] = []
+
+    async def model(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
+        parts = [part for message in messages for part in message.parts]
+        if parts[-1].content == "refund":
+            yield {0: DeltaToolCall("refund", "{}")}
+        elif isinstance(parts[-1], ToolReturnPart):
+            raise ModelHTTPError(500 if fault == 500 else 401, "model")
+        else:
+            outcomes[:] = [part.outcome for part in parts if isinstance(part, ToolReturnPart)]
+            yield "Hi"
+
+    agent = Agent(FunctionModel(stream_function=model), output_type=[str, DeferredToolRequests])
+
+    @agent.tool(requires_approval=needs_approval)
+    async def refund(ctx: RunContext[Any]) -> str:
+        if fault == "tool":
+            raise ConnectionError
+        if fault == "write":
+            ctx.deps["refunded"] = True
+        return "paid"
+
+    @durable(serial=True, retries=1, retry_delay_s=0)
+    async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
+        async for chunk in chat_turn(agent, session, request, deps=session):
+            yield chunk
+
+    async def main() -> None:
+        async with testing.connect_async([chat]) as client:
+            session, requests = await client.create_session("s"), [question("refund")]
+            if needs_approval:
+                await client.call("chat", session, request=requests.pop())
+                answer = (await ui_messages(session))[-1]
+                call = answer["parts"][-1] | {"state": "approval-responded"}
+                # The denial comes too late.
+                for approved in (True, False):
+                    part = call | {"approval": call["approval"] | {"approved": approved}}
+                    requests.append({"messages": [answer | {"parts": [part]}]})
+            for request in requests:
+                with pytest.raises(errors.ToolError):
+                    await client.call("chat", session, request=request)
+            failed = await ui_messages(session)
+            assert ("paid" if outcome == "success" else "may have taken effect") in str(failed[-1])
+            for name in "ab":
+                await client.call("chat", session, request=question(name))
+                assert outcomes == [outcome]
+            shown = await ui_messages(session)
+            assert texts(shown) == ["refund", "a", "Hi", "b", "Hi"]
+            assert shown[:2] == failed
+
+    asyncio.run(main())
 
 
 @examples_of("python/examples/agent/README.md", "Run it", count=3)

@@ -172,8 +172,7 @@ def new_tab(browser: Browser, site: Site) -> Iterator[Tab]:  # noqa: F811
         problems = []
         context.on("weberror", lambda error: problems.append(error.error))
         page = context.new_page()
-        with page.expect_response("**/stream"):
-            page.goto(site.address)
+        page.goto(site.address)
         page.get_by_label("User").select_option(STAFF)
         yield Tab(page, site)
         assert not problems
@@ -215,12 +214,14 @@ def test_an_approval_outlives_a_deploy_and_names_its_approver(
     tab.page.screenshot(path=tmp_path / "refused.png")
     site.deploy(2)
     tab.page.get_by_label("User").select_option(STAFF)
-    # The repeated answer would replace the buttons, maybe in the middle of the click.
-    tab.page.route("**/stream", lambda route: route.fulfill(status=204), times=1)
-    with tab.page.expect_response("**/stream"):
+    requested: list[str] = []
+    tab.page.on("request", lambda request: requested.append(request.url))
+    with tab.page.expect_event("load"):
         tab.page.get_by_role("button", name="Try again").click()
     tab.settled()
     assert not world.refunds
+    # No turn is open, so the page doesn't rebuild its last answer.
+    assert f"{tab.api}{tab.id}/stream" not in requested
 
     world.hold("tokens 3")
     tab.click("Approve")
@@ -326,6 +327,20 @@ def test_errors_of_the_provider_repeat_no_tool(tab: Tab, world: World) -> None:
         "model 3": 3,
         "tokens 3": 2,
     }
+
+
+def test_a_refund_stays_in_the_history_if_its_turn_is_cancelled(tab: Tab, world: World) -> None:
+    ask_for_refund(tab)
+    world.hold("model 3")
+    tab.click("Approve")
+    world.wait()
+    [job] = tab.session.jobs(state="open")
+    tab.session.job(job.name).cancel()
+    tab.page.get_by_label("User").select_option("customer")
+    tab.send("Hello")
+    assert tab.settled()[-3].endswith('"ok"')
+    authors = [version.cause.principal for version in tab.session.history("chat_checkpoints")]
+    assert authors[:3] == ["customer", STAFF, STAFF]
 
 
 def test_bad_requests_are_refused(tab: Tab) -> None:

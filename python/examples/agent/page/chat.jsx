@@ -11,7 +11,7 @@ function Chat({ saved }) {
   const chat = useChat({
     id,
     messages: saved,
-    resume: true,
+    resume: saved.at(-1)?.metadata?.open,
     transport: new DefaultChatTransport({ api: "/api/chat/" }),
     sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithApprovalResponses,
   });
@@ -45,7 +45,7 @@ function Chat({ saved }) {
             </article>
           ))}
           {chat.error && <p role="alert">{chat.error.message}</p>}
-          {/* An approval whose turn has failed is still pending in the saved history. */}
+          {/* The saved history shows whether an approved call has run, or is still pending. */}
           {chat.error && <button onClick={() => (isApproval ? location.reload() : chat.regenerate())}>Try again</button>}
           {last && chat.status === "ready" && !isApproval && <button onClick={() => chat.regenerate()}>Regenerate</button>}
         </div>

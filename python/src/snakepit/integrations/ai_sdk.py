@@ -50,8 +50,9 @@ def chat_app(
       user's login and their right to this chat here, and raise an `HTTPException` to refuse.
     - `history`: returns a session's saved messages. The answer to the question `ID` has the id `re-ID`.
 
-    The routes are `POST /`, `GET /ID`, `GET /ID/stream` and `POST /ID/stop`. The browser never gets the text
-    of an exception.
+    The routes are `POST /`, `GET /ID`, `GET /ID/stream` and `POST /ID/stop`. While a turn is open, the last
+    message of `GET /ID` has `metadata.open`, and the page should resume. The browser never gets the text of
+    an exception.
     """
     chat = _Chat(tool, conversation, history)
     routes = [
@@ -96,6 +97,8 @@ class _Chat:
             if turn.is_question:
                 # The stream fills in the empty answer.
                 saved += [turn.message, {"id": turn.answer_id, "role": "assistant", "parts": []}]
+        if turns and saved:
+            saved[-1] = saved[-1] | {"metadata": (saved[-1].get("metadata") or {}) | {"open": True}}
         return JSONResponse(saved, headers={"cache-control": "no-store"})
 
     async def resume(self, request: Request) -> Response:

@@ -30,6 +30,7 @@ with needs_extra("pydantic-ai"):
     from pydantic_ai.ui.vercel_ai import VercelAIAdapter
     from pydantic_core import to_jsonable_python
 
+    from snakepit.integrations import _pydantic_ai_checkpoints as _checkpoints
     from snakepit.integrations import _pydantic_ai_history as _history
 
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
@@ -136,7 +137,8 @@ async def chat_turn(
 
     Call it in a serial tool, with the `request` that `chat_app` submits. Its last message is a question, or
     answers pending approvals. A question that is edited or regenerated replaces its turn and all later ones.
-    A stop saves the answer so far. The agent gets `SnakepitSteps` if it lacks them.
+    A stop saves the answer so far, and a failure keeps the tool calls that have started. The agent gets
+    `SnakepitSteps` if it lacks them.
 
     - `may_approve`: whether the caller may answer approvals. If not, trying to raises PermissionError.
     - `last`: the agent sees the whole turns among this many stored messages, and at least one turn.
@@ -152,6 +154,7 @@ async def chat_turn(
         if not may_approve:
             raise mark_final(PermissionError(f"{session.caller} may not answer approvals"))
     adapter = _adapter(agent, session.id, message)
+    checkpoints = await _checkpoints.recover(session)
     if is_question and replaces_answer(request):
         stored = await _rewind(session, message["id"], last)
     else:
@@ -166,7 +169,14 @@ async def chat_turn(
 
     def save(result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:
         added.extend(result.new_messages())
+        # A stop can interrupt the write of the first checkpoint.
+        if checkpoints or isinstance(result, ai.RunCancelled):
+            session[_checkpoints.VARIABLE] = []
         if isinstance(result, ai.RunCancelled):
+            if checkpoints and checkpoints[-1]["end"] > len(added):
+                # An earlier attempt got further than this one.
+                session[_checkpoints.VARIABLE] = checkpoints
+                return
             added.extend(
                 _history.close_calls([*history, *added], "interrupted", "The user stopped this call.")
             )
@@ -175,6 +185,7 @@ async def chat_turn(
     # Cancelling the adapter's stream instead would lose the partial answer.
     stop = options.pop("cancellation_token", None) or ai.CancellationToken()
     options |= {"cancellation_token": stop, "capabilities": _with_steps(agent, options.get("capabilities"))}
+    options["capabilities"].append(_checkpoints.Checkpoints(session, added.copy(), checkpoints))
     events = _Events(adapter.run_stream_native(message_history=history, **options))
     chunks = adapter.transform_stream(events.read(), on_complete=save, on_cancel=save)
     watcher = asyncio.create_task(_cancel_on_stop(stop))
@@ -199,7 +210,7 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
     It has the whole turns among the `last` stored messages. As in a stream, each answer is one message.
     """
     turns: list[tuple[str, _history.Stored]] = []
-    for stored in await _history.read_recent(session, last):
+    for stored in await _read_with_failed_turns(session, last):
         if (question_id := _history.question_id(stored)) is not None:
             turns.append((question_id, []))
             del stored["metadata"][_history.QUESTION_ID]
@@ -211,12 +222,20 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
         dumped = VercelAIAdapter.dump_messages(messages, sdk_version=_SDK_VERSION)
         question, *rest = (it.model_dump(mode="json", by_alias=True, exclude_none=True) for it in dumped)
         steps = ([{"type": "step-start"}, *it["parts"]] for it in rest if it["role"] == "assistant")
-        parts = [part for one in steps for part in one]
+        parts: list[Any] = [part for one in steps for part in one]
         for part in parts:
             if part.get("state") == "approval-requested":
                 part["approval"]["id"] = _history.approval_id(messages, part["toolCallId"])
         shown += [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts}]
     return shown
+
+
+async def _read_with_failed_turns(session: AsyncSession, last: int) -> _history.Stored:
+    # In this order, a turn that commits meanwhile doesn't appear twice.
+    running = {job.id async for job in session.jobs(state="open")}
+    stored = await _history.read_recent(session, last)
+    failed = [it for it in await session.get(_checkpoints.VARIABLE, []) if it["job"] not in running]
+    return stored + _checkpoints.failed_turns(stored, failed) if failed else stored
 
 
 class _Events:

@@ -143,27 +143,27 @@ impl Archive {
     pub(crate) async fn run_archiver(self: Arc<Self>, stop: CancellationToken) {
         let tracker = &self.replica.completeness;
         // The archived position at the last successful check, and when that check expires.
-        let mut checked: Option<(u64, Instant)> = None;
-        let (mut last_reclaim, mut verified_for_leaving) = (None, Vec::new());
+        let mut last_check: Option<(u64, Instant)> = None;
+        let (mut last_reclaim, mut verified_departures) = (None, Vec::new());
         while let Some(index) = tracker.next_check(&stop).await {
             let leaving = tracker.leaving_members();
-            if leaving.iter().any(|id| !verified_for_leaving.contains(id)) {
+            if leaving.iter().any(|id| !verified_departures.contains(id)) {
                 if let Err(failure) = segments::find_damaged(&self.replica).await {
                     tracing::error!(?failure, "the archive cannot be read");
                     continue;
                 }
-                verified_for_leaving = leaving;
+                verified_departures = leaving;
             }
             let archived = self.replica.state.head().archived;
             let is_checked =
-                checked.is_some_and(|(at, until)| at == archived && Instant::now() < until);
+                last_check.is_some_and(|(at, until)| at == archived && Instant::now() < until);
             if is_checked && !tracker.is_membership_changing() {
                 tracker.update(|it| it.segments.index = index);
             } else {
                 let is_done = self.sync_segments(index).await;
                 let is_done = is_done
                     .inspect_err(|failure| tracing::error!(?failure, "the archive cannot be read"));
-                checked = is_done
+                last_check = is_done
                     .unwrap_or(false)
                     .then(|| (archived, Instant::now() + FULL_CHECK_INTERVAL));
             }
@@ -223,13 +223,13 @@ impl Archive {
     async fn move_events(&self) -> Result<bool, Failure> {
         let replica = &self.replica;
         let _moving = self.move_lock.lock().await;
-        let held = replica.read_blocking(|state| {
+        let stored = replica.read_blocking(|state| {
             let mut rows = state.segments()?;
             rows.retain(|row| row.last > state.dropped() && state.holds(row.first, row.last));
             Ok(rows)
         });
         let (mut is_done, mut has_moved) = (true, false);
-        for row in held.await? {
+        for row in stored.await? {
             if has_moved && self.is_short_of_space().await? {
                 reclaim_space(replica).await;
                 has_moved = false;
@@ -267,7 +267,7 @@ fn is_disk_full(failure: &Failure) -> bool {
     matches!(failure, Failure::Storage(error) if kinds.contains(&error.kind()))
 }
 
-/// Converts a segment to its message. Its *standing* says where this node keeps its events.
+/// Converts a segment to its message. The field `standing` says where this node keeps its events.
 fn to_message(state: &StateStore, row: &SegmentRow) -> Result<cluster::Segment, Failure> {
     let standing = match state.standing(row)? {
         SegmentStanding::Held => "held",

@@ -52,9 +52,9 @@ pub(crate) struct Uploads {
     progress: Mutex<ArchiveStatus>,
     reports: Arc<BackupReports>,
     /// Cancelled at shutdown, once the node has written its last event.
-    is_stopping: CancellationToken,
+    shutdown: CancellationToken,
     /// Cancelled once the shutdown stops waiting for the final upload.
-    has_stopped: CancellationToken,
+    abort: CancellationToken,
 }
 
 impl Uploads {
@@ -63,8 +63,8 @@ impl Uploads {
             replica,
             progress: Mutex::default(),
             reports,
-            is_stopping: CancellationToken::new(),
-            has_stopped: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
+            abort: CancellationToken::new(),
         }
     }
 
@@ -79,11 +79,12 @@ impl Uploads {
         if leading_term(replica).is_some() {
             status = self.progress.locked().clone();
             // Until the archive responds, the last recorded backup is the best estimate.
-            let held = match status.position {
+            let uploaded_position = match status.position {
                 Some(position) => position,
                 None => replica.last_backup().await.position,
             };
-            let oldest = replica.read_blocking(move |state| Ok(oldest_pending_ms(state, held)?));
+            let oldest = replica
+                .read_blocking(move |state| Ok(oldest_pending_ms(state, uploaded_position)?));
             let now_ms = self.reports.now_ms();
             let oldest_ms = oldest.await.unwrap_or_else(|_| {
                 if status.problem.is_empty() {
@@ -103,7 +104,7 @@ impl Uploads {
 
     /// Uploads the remaining events, and stops the task that runs [`Self::run`].
     pub(crate) async fn finish(&self, task: JoinHandle<()>) {
-        self.is_stopping.cancel();
+        self.shutdown.cancel();
         let is_idle = |status: ArchiveStatus| status.position.is_some() && status.lag_ms == 0;
         let last = async {
             if !self.status().await.is_none_or(is_idle) {
@@ -113,7 +114,7 @@ impl Uploads {
         if timeout(LAST_UPLOAD_TIMEOUT, last).await.is_err() {
             tracing::warn!("the last upload did not finish within {LAST_UPLOAD_TIMEOUT:?}");
         }
-        self.has_stopped.cancel();
+        self.abort.cancel();
     }
 
     /// Uploads events and updates the metrics until [`Self::finish`] is called.
@@ -131,7 +132,7 @@ impl Uploads {
         let bytes_max = self.replica.settings.archive.local_bytes_max;
         let upload = async {
             let mut session = UploadSession::new(bytes_max);
-            while !self.is_stopping.is_cancelled() {
+            while !self.shutdown.is_cancelled() {
                 session = UploadSession::new(bytes_max);
                 *self.progress.locked() = ArchiveStatus::default();
                 match leading_term(&self.replica) {
@@ -145,15 +146,13 @@ impl Uploads {
             tokio::select! {
                 () = report => {}
                 () = upload => {}
-                () = self.has_stopped.cancelled() => {}
+                () = self.abort.cancelled() => {}
             }
         }
     }
 
     async fn wait_until(&self, time: Instant) {
-        self.is_stopping
-            .run_until_cancelled(sleep_until(time))
-            .await;
+        self.shutdown.run_until_cancelled(sleep_until(time)).await;
     }
 
     /// Runs the final upload at shutdown, unless another node is the leader. This needs no quorum, because all nodes
@@ -185,20 +184,20 @@ impl Uploads {
             replica: self.replica.clone(),
             term,
             runtime: Handle::current(),
-            is_stopping: self.is_stopping.clone(),
-            has_stopped: self.has_stopped.clone(),
+            shutdown: self.shutdown.clone(),
+            abort: self.abort.clone(),
         };
         let fresh = UploadSession::new(self.replica.settings.archive.local_bytes_max);
-        let mut moved = mem::replace(session, fresh);
+        let mut owned_session = mem::replace(session, fresh);
         let work = tasks::spawn_blocking(move || {
             let mut round = Round::default();
-            let result = moved.upload(&source, &mut round);
-            moved.is_down = result.as_ref().is_err_and(is_outage);
-            (moved, round, result)
+            let result = owned_session.upload(&source, &mut round);
+            owned_session.is_down = result.as_ref().is_err_and(is_outage);
+            (owned_session, round, result)
         });
         match work.await {
-            Ok((moved, round, result)) => {
-                *session = moved;
+            Ok((owned_session, round, result)) => {
+                *session = owned_session;
                 (round, result)
             }
             Err(error) => (Round::default(), Err(io::Error::other(error))),
@@ -213,7 +212,7 @@ impl Uploads {
         let mut next = Instant::now();
         let mut backoff = Backoff::default();
         let is_leading =
-            || leading_term(&self.replica) == Some(term) && !self.is_stopping.is_cancelled();
+            || leading_term(&self.replica) == Some(term) && !self.shutdown.is_cancelled();
         while is_leading() {
             // Keep running rounds while events are lost, because only a round detects that their files are back.
             let lost = self.replica.state.lost_events();
@@ -271,7 +270,7 @@ impl Uploads {
                     (round.position, round.keys_copied_ms);
             }
         }
-        // Older releases don't report their key backups, so only the leader may see them, in the archive.
+        // Older releases don't report their key backups, so record the ones that are found in the archive.
         let keys = LogBackupRequest {
             keys_copied_ms: round.keys_copied_ms,
             ..LogBackupRequest::default()
@@ -390,14 +389,14 @@ struct UploadSource {
     /// `None` for the final upload at shutdown.
     term: Option<u64>,
     runtime: Handle,
-    is_stopping: CancellationToken,
-    has_stopped: CancellationToken,
+    shutdown: CancellationToken,
+    abort: CancellationToken,
 }
 
 impl UploadSource {
     /// Returns the store, unless the node has stopped or found its own data corrupt.
     fn state(&self) -> io::Result<&StateStore> {
-        match self.has_stopped.is_cancelled() || self.replica.check_in_service().is_err() {
+        match self.abort.is_cancelled() || self.replica.check_in_service().is_err() {
             true => Err(io::Error::other("the node is out of service")),
             false => Ok(&self.replica.state),
         }
@@ -409,7 +408,7 @@ impl UploadSource {
         }
         let barrier = self
             .runtime
-            .block_on(self.is_stopping.run_until_cancelled(async {
+            .block_on(self.shutdown.run_until_cancelled(async {
                 let deadline = Instant::now() + CONFIRM_TIMEOUT;
                 self.replica.catch_up(deadline).await
             }));

@@ -30,16 +30,16 @@ fn retired_error(settings: &Settings, retired: Result<(), IdentityError>) -> any
 }
 
 /// Waits until a restored cluster has superseded this node's, or the node was removed while offline, and then retires
-/// the data directory. Restored clusters up to `ignored_rank` don't count, because an operator has overruled them.
+/// the data directory. Ignores restores whose rank (precedence) is at most `ignored_rank`: an operator has overridden them.
 pub(crate) async fn wait_for_dismissal(
     node: &Node,
     ignored_rank: u64,
-    mut found: Option<Dismissal>,
+    mut dismissal: Option<Dismissal>,
 ) -> anyhow::Result<StopReason> {
     let settings = &node.replica.settings;
     let dir = &settings.node.data_dir;
     loop {
-        match found {
+        match dismissal {
             Some(Dismissal::Replaced { rank, address }) => {
                 let retired = Identity::retire_replaced(dir, rank, &address);
                 return Err(retired_error(settings, retired));
@@ -53,7 +53,7 @@ pub(crate) async fn wait_for_dismissal(
             }
             None => tokio::time::sleep(CHECK_INTERVAL).await,
         }
-        found = node.replica.group.dismissal(ignored_rank).await;
+        dismissal = node.replica.group.dismissal(ignored_rank).await;
     }
 }
 

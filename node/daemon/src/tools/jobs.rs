@@ -1,4 +1,4 @@
-//! Applies what the catalog knows to jobs: checks submits against their tools, determines which jobs are serial, and
+//! Catalog lookups for jobs: checks submits against their tools, determines which jobs are serial, and
 //! explains why a ready job isn't starting.
 //!
 //! A job can be submitted before its tool exists. It is then provisionally serial, because running serial jobs
@@ -24,7 +24,7 @@ use crate::jobs::{JobExt as _, Parameters, ResolvedSubmit, Serial, arguments};
 /// How long a submit waits for starting pools. After that, it is accepted and the job waits instead.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A job that was claimed longer ago has started or was requeued, so its node need not be asked.
+/// After this long, a claimed job has started or been requeued, so there is no need to query its node.
 const CLAIM_AGE_MAX_MS: u64 = 2_000;
 
 impl Catalog {
@@ -209,9 +209,9 @@ impl Catalog {
     async fn has_pool_without_workers(&self) -> Result<bool, Failure> {
         let defined = self.pool_rows().await?.into_iter();
         let mut served: BTreeMap<_, _> = defined.map(|row| (row.name, false)).collect();
-        let own = self.pools.readiness().into_iter();
-        let own = own.map(|pool| (pool.pool, pool.ready > 0));
-        for (pool, has_workers) in own.chain(self.peers.served_pools()) {
+        let local_pools = self.pools.readiness().into_iter();
+        let local_pools = local_pools.map(|pool| (pool.pool, pool.ready > 0));
+        for (pool, has_workers) in local_pools.chain(self.peers.served_pools()) {
             *served.entry(pool).or_default() |= has_workers;
         }
         Ok(served.values().any(|has_workers| !has_workers))
@@ -220,11 +220,11 @@ impl Catalog {
     /// Like [`Self::explain_ready_jobs`], but also shows prefetched jobs as ready until their tools start.
     pub(crate) async fn explain_jobs(&self, jobs: &mut [Job]) -> Result<(), Failure> {
         let now_ms = self.replica.group.now_ms();
-        let is_new = |job: &&mut Job| {
+        let is_recently_claimed = |job: &&mut Job| {
             job.is_in(JobState::Running) && now_ms < job.started_ms + CLAIM_AGE_MAX_MS
         };
         let mut unstarted: BTreeMap<u64, HashSet<String>> = BTreeMap::new();
-        for job in jobs.iter_mut().filter(is_new) {
+        for job in jobs.iter_mut().filter(is_recently_claimed) {
             let node = job.node;
             if let Entry::Vacant(entry) = unstarted.entry(node) {
                 entry.insert(HashSet::from_iter(match node == self.replica.id() {

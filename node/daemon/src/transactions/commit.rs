@@ -69,19 +69,19 @@ impl Changes {
 
 impl Transactions {
     /// Builds the commit of an atomic call or a job attempt, and the context to propose it in. The log attributes the
-    /// changes to the tool and its worker, acting for the caller. The caller still has to add the completion record.
+    /// changes to the tool and its worker, on behalf of the client. The command has no completion record yet.
     ///
-    /// `queued` is cancelled once the proposal is in the proposal queue.
+    /// `on_enqueued` fires once the proposal is in the proposal queue.
     pub(crate) async fn build_commit(
         &self,
         call: &ToolCall,
         response: Option<&ExecuteToolResponse>,
         Changes { commit, submits }: Changes,
         request_id: String,
-        queued: Option<CancellationToken>,
+        on_enqueued: Option<CancellationToken>,
     ) -> Result<(RequestContext, CommitJobs), Failure> {
         let mut context = self.replica.internal_context(&call.principal)?;
-        context.queued = queued;
+        context.queued = on_enqueued;
         let origin = Arc::make_mut(&mut context.origin);
         origin.request_id = request_id;
         call.call_id.clone_into(&mut origin.call_id);
@@ -95,8 +95,8 @@ impl Transactions {
         if !submits.is_empty() {
             let (jobs, session_id) = (&self.jobs, &body.commit.session_id);
             jobs.reject_self_submit(&context, session_id, &submits, true)?;
-            let marked = Box::pin(self.catalog.resolve_serial_flags(submits, true)).await?;
-            body.submit = Box::pin(jobs.new_jobs(&context, session_id, marked)).await?;
+            let resolved = Box::pin(self.catalog.resolve_serial_flags(submits, true)).await?;
+            body.submit = Box::pin(jobs.new_jobs(&context, session_id, resolved)).await?;
         }
         Ok((context, body))
     }
@@ -151,7 +151,7 @@ impl Transactions {
         changes: Changes,
         response: &ExecuteToolResponse,
         completion: &mut CompletionLog,
-        queued: Option<CancellationToken>,
+        on_enqueued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
         let (this, call, response) = (self.clone(), call.clone(), response.clone());
         let mut owned_completion = std::mem::replace(completion, CompletionLog::AlreadyLogged);
@@ -161,7 +161,7 @@ impl Transactions {
                 changes,
                 response,
                 &mut owned_completion,
-                queued,
+                on_enqueued,
             );
             (outcome.await, owned_completion)
         };
@@ -176,14 +176,14 @@ impl Transactions {
         changes: Changes,
         response: ExecuteToolResponse,
         completion: &mut CompletionLog,
-        queued: Option<CancellationToken>,
+        on_enqueued: Option<CancellationToken>,
     ) -> Result<CommitOutcome, Failure> {
         let attempt = changes.commit.attempt;
         let request_id = match completion {
             CompletionLog::Idempotent(request_id) => request_id.clone(),
             _ => end_request_id(&call.call_id),
         };
-        let built = self.build_commit(call, Some(&response), changes, request_id, queued);
+        let built = self.build_commit(call, Some(&response), changes, request_id, on_enqueued);
         let (context, mut body) = match built.await {
             Ok(built) => built,
             Err(failure) => {

@@ -181,7 +181,11 @@ pub(crate) async fn rollback_variable(
     replica.wait_until_applied(context, index).await?;
     let view = context.view(0);
     let read = replica.read_blocking(move |state| {
-        restored_variable(state, &new_version(state, &session_id, &answer)?, &view)
+        restored_variable(
+            state,
+            &version_created_by_rollback(state, &session_id, &answer)?,
+            &view,
+        )
     });
     let response = RollbackVariableResponse {
         success: true,
@@ -247,8 +251,8 @@ impl VersionReader<'_> {
         items.map(decrypt).transpose()
     }
 
-    /// The length of the list's prefix that no version after the target has touched. Returns 0 if those versions added
-    /// more than one commit may remove, because clearing a whole list is free.
+    /// The length of the list's prefix that no version after the target has touched. Returns 0 if the items added since
+    /// then are too large for one commit to remove; a commit can always clear the whole list.
     fn unchanged_prefix_len(&self, target_version: u64, bytes_max: u64) -> Result<u64, Failure> {
         let (mut unchanged, mut bytes) = (u64::MAX, 0);
         let mut version = Some(Version::read(self.state, self.row.position())?);
@@ -286,7 +290,11 @@ fn with_version_precondition(
 }
 
 /// The version that a rollback created.
-fn new_version(state: &StateStore, session_id: &str, answer: &Answer) -> Result<Version, Failure> {
+fn version_created_by_rollback(
+    state: &StateStore,
+    session_id: &str,
+    answer: &Answer,
+) -> Result<Version, Failure> {
     match answer {
         Answer::VariableRolledBack { position, .. } => Ok(Version::read(state, *position)?),
         Answer::Committed { changed, lists, .. } if changed.len() == 1 && lists.len() == 1 => {

@@ -130,7 +130,7 @@ impl Caller {
     }
 
     /// A name that is the same for every request with this idempotency key, and random without one.
-    pub(super) fn unique_name(&self) -> String {
+    pub(super) fn idempotent_name(&self) -> String {
         let id = self.key.as_ref().map(|key| key.id.clone());
         id.unwrap_or_else(random_id)
     }
@@ -169,7 +169,7 @@ impl Caller {
         handle: impl Fn(Scope, M) -> F,
     ) -> Result<T> {
         self.client.headers.remove(headers::CONSISTENCY);
-        let (prefix, handle) = (&format!("http:{}", self.unique_name()), &handle);
+        let (prefix, handle) = (&format!("http:{}", self.idempotent_name()), &handle);
         let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
         let content = |_| {
             let digest_of =

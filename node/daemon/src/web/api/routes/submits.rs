@@ -106,7 +106,10 @@ pub(super) async fn submit(
     arguments: Object,
 ) -> Result<Accepted<Submitted>> {
     let session = query.session.take().unwrap_or_default();
-    let name = query.name.take().unwrap_or_else(|| caller.unique_name());
+    let name = query
+        .name
+        .take()
+        .unwrap_or_else(|| caller.idempotent_name());
     let submit = query
         .build_submit(&caller, (&session, name.clone()), arguments)
         .await?;

@@ -45,7 +45,7 @@ struct Configs {
     client: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
     web: Arc<ServerConfig>,
-    /// `None` without a node key, because nodes trust nothing else.
+    /// `None` without a node key, because nodes only authenticate each other with that key.
     peer: Option<Arc<ServerConfig>>,
     /// `None` without a custom certificate.
     custom_expiry: Option<Expiry>,
@@ -127,13 +127,13 @@ impl Certificates {
 
 /// Reloads the files and reports the certificate's expiry until the node stops.
 async fn watch_files(certificates: Weak<Certificates>, mut digest: blake3::Hash) {
-    let mut reported = None;
+    let mut last_reported_days = None;
     while let Some(certificates) = certificates.upgrade() {
         let days_left = certificates.days_left();
         if let Some(days) = days_left {
-            days.report(reported);
+            days.report(last_reported_days);
         }
-        reported = days_left;
+        last_reported_days = days_left;
         let update = tasks::spawn_blocking(move || certificates.reload_if_changed(digest));
         match update.await {
             Ok(new_digest) => digest = new_digest,
@@ -158,7 +158,7 @@ impl Files {
     fn load(&self) -> anyhow::Result<(Option<Arc<NodeKeys>>, Configs)> {
         let custom = is_set(&self.certificate).then(|| self.custom_certificate());
         let custom = custom.transpose()?.map(Arc::new);
-        // Only the leaf certificate counts, because clients may know newer certificates for its issuers.
+        // Only the leaf certificate's expiry matters, because clients may have newer certificates for its issuers.
         let custom_expiry = custom
             .as_ref()
             .and_then(|custom| Expiry::from_certificate(custom.cert.first()?));

@@ -41,7 +41,8 @@ impl Connection {
     /// With `is_protected`, the caller needs no token, so the connection is exempt from eviction.
     pub(super) fn new(stream: Socket, caller: Caller, slot: Slot, is_protected: bool) -> Self {
         if is_protected {
-            // If this exceeds the quota, the gate tries again on the first request, which may carry a token.
+            // If the quota is exhausted, the gate tries to claim the slot again on the first request, which may carry a
+            // token.
             slot.claim("");
         }
         let evicted = Box::pin(slot.evicted().clone().cancelled_owned());
@@ -72,8 +73,8 @@ impl Connection {
         ))
     }
 
-    /// With its default timeouts, TCP waits for a peer whose window is full but who answers probes, and still gives up
-    /// on a dead one.
+    /// Runs before every write. For a tool stream, this lifts the socket's stall timeout. TCP's defaults then apply: it
+    /// waits for a client that has stopped reading but still answers probes, and gives up on a dead one.
     fn before_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.has_tool_stream.swap(false, Ordering::Relaxed) {
             let _ = match &self.stream {

@@ -1,5 +1,6 @@
-//! Serves HTTP/2 under the same limits as HTTP/1. There, every running request has its own connection, so here every
-//! request takes one of the listener's connection slots.
+//! Serves HTTP/2 under the same limits as HTTP/1. With HTTP/1, every running request has its own connection, so the
+//! connection limit also limits requests. To match that, every HTTP/2 request takes one of the listener's connection
+//! slots.
 
 use std::future::ready;
 use std::io;
@@ -52,10 +53,11 @@ impl Http2 {
         let (remote, count) = (connection.connect_info(), watch::Sender::new(0));
         let router = connection.mark_tool_streams(self.router.clone());
         let service = service_fn(|request: Request<Incoming>| {
-            let running = self.admit(&request, &remote, &count);
-            respond(router.clone(), request, running)
+            let running_request = self.admit(&request, &remote, &count);
+            respond(router.clone(), request, running_request)
         });
-        // With a lower limit, Java fails requests instead of opening another connection.
+        // Allow as many streams as connections. At the stream limit, Java's client fails requests instead of opening
+        // another connection.
         let streams_max = u32::try_from(self.connections_max).unwrap_or(u32::MAX);
         let connection = Builder::new(TokioExecutor::new())
             .max_concurrent_streams(streams_max)
@@ -87,13 +89,15 @@ impl Http2 {
         let mut remote = connection.clone();
         let is_trusted = remote.caller.untrusted().is_none();
         if !is_trusted && !request.headers().contains_key(header::AUTHORIZATION) {
-            // This request is answered immediately. Save the connection's own slot for a request with a token, or the
-            // connection would never be protected from eviction.
+            // An untrusted request without a token is answered immediately, so it isn't counted as running. That leaves
+            // the connection's slot for the first request with a token, whose claim protects the connection from
+            // eviction.
             let count = None;
             return RunningRequest { remote, count };
         }
         if *count.borrow() > 0 {
-            // The gate either claims this slot for the request's user or rejects the request.
+            // Another request is using the connection's slot, so take a new one. The gate either claims it for this
+            // request's user or rejects the request.
             remote.slot = Arc::new(self.limit.acquire());
         }
         count.send_modify(|count| *count += 1);
@@ -132,7 +136,7 @@ async fn wait_until_idle(count: &watch::Sender<usize>, time: Duration) {
 async fn respond(
     router: Router,
     mut request: Request<Incoming>,
-    running: RunningRequest,
+    running_request: RunningRequest,
 ) -> Result<Response, h2::Error> {
     // HTTP/2 puts the host in the URI, but the cross-origin checks read the header.
     let host = request.uri().authority();
@@ -142,8 +146,10 @@ async fn respond(
     if let Some(path) = request.uri().path_and_query().cloned() {
         *request.uri_mut() = path.into();
     }
-    request.extensions_mut().insert(running.remote.clone());
-    let evicted = running.remote.slot.evicted().clone();
+    request
+        .extensions_mut()
+        .insert(running_request.remote.clone());
+    let evicted = running_request.remote.slot.evicted().clone();
     let response = evicted.run_until_cancelled(router.oneshot(request)).await;
     let Ok(response) = response.ok_or(Reason::CANCEL)?;
     let is_tool_stream = response.extensions().get::<ToolStream>().is_some();
@@ -152,19 +158,19 @@ async fn respond(
     } else {
         STALL_TIMEOUT
     };
-    Ok(response.map(|body| chunked_body(body, running, stall_timeout)))
+    Ok(response.map(|body| chunked_body(body, running_request, stall_timeout)))
 }
 
-/// Wraps a body so that it holds its request's slot while being sent, and aborts if the client stops reading. TCP
-/// wouldn't notice that, and h2 would buffer the whole response forever.
-fn chunked_body(body: Body, running: RunningRequest, stall_timeout: Duration) -> Body {
+/// Wraps a body so that it holds its request's slot while being sent, and aborts if the client stops reading. With
+/// HTTP/2 flow control, TCP doesn't notice such a client, and h2 would buffer the whole response forever.
+fn chunked_body(body: Body, running_request: RunningRequest, stall_timeout: Duration) -> Body {
     let size = body.size_hint().exact();
     if size.is_some_and(|size| size <= CHUNK_BYTES as u64) {
         return body;
     }
     let (sender, receiver) = mpsc::channel(2);
-    let sending = tasks::spawn_with_output(async move {
-        let running = running;
+    let send_task = tasks::spawn_with_output(async move {
+        let running_request = running_request;
         let send = async {
             let mut parts = body.into_data_stream();
             while let Some(part) = parts.next().await {
@@ -180,12 +186,12 @@ fn chunked_body(body: Body, running: RunningRequest, stall_timeout: Duration) ->
         tokio::select! {
             sent = send => sent.is_some(),
             () = sender.closed() => false,
-            () = running.remote.slot.evicted().cancelled() => false,
+            () = running_request.remote.slot.evicted().cancelled() => false,
         }
     });
-    let end = stream::once(sending).filter_map(|is_complete| {
-        let broken = io::Error::from(io::ErrorKind::ConnectionAborted);
-        ready((!is_complete.unwrap_or(false)).then_some(Err(broken)))
+    let end = stream::once(send_task).filter_map(|is_complete| {
+        let aborted_error = io::Error::from(io::ErrorKind::ConnectionAborted);
+        ready((!is_complete.unwrap_or(false)).then_some(Err(aborted_error)))
     });
     Body::from_stream(ReceiverStream::new(receiver).chain(end))
 }

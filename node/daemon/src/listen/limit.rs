@@ -12,8 +12,8 @@ use crate::locks::Locked as _;
 use crate::quota::{Quota, QuotaPermit};
 use crate::tasks;
 
-/// The cap on a listener's reserve, which is an eighth of its limit. There is one reserve for other users, and one for
-/// unidentified callers.
+/// A listener allows a reserve of extra connections: an eighth of its limit, but at most this many. One such reserve
+/// keeps a single user from taking every slot, and a second one lets unidentified callers connect.
 const RESERVE_MAX: usize = 64;
 
 /// Counts a listener's connections.
@@ -31,9 +31,9 @@ pub(super) struct ConnectionLimit {
 #[derive(Debug, Default)]
 struct Slots {
     /// Open connections, not counting those being evicted.
-    taken: usize,
+    open_count: usize,
     /// Connections accepted so far.
-    total: u64,
+    accepted_count: u64,
     /// Unidentified connections, oldest first. Cancelling a token evicts its connection.
     evictable: BTreeMap<u64, CancellationToken>,
 }
@@ -53,14 +53,14 @@ impl ConnectionLimit {
     /// Takes a slot for a new connection, evicting the oldest unidentified one if necessary.
     pub(super) fn acquire(self: &Arc<Self>) -> Slot {
         let mut slots = self.slots.locked();
-        if slots.taken < self.connections_max || slots.evictable.len() < self.reserve {
-            slots.taken += 1;
+        if slots.open_count < self.connections_max || slots.evictable.len() < self.reserve {
+            slots.open_count += 1;
         } else if let Some((_, oldest)) = slots.evictable.pop_first() {
             // The new connection takes over its slot.
             oldest.cancel();
         }
-        slots.total += 1;
-        let number = slots.total;
+        slots.accepted_count += 1;
+        let number = slots.accepted_count;
         let evicted = CancellationToken::new();
         slots.evictable.insert(number, evicted.clone());
         Slot {
@@ -94,8 +94,11 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Claims the slot for a user, which protects it from eviction. `user` is empty if the caller needs no token, but a
-    /// later token can still reassign the slot. Returns whether anything changed, or `None` if the user is over quota.
+    /// Claims the slot for a user, which protects it from eviction. `user` is empty if the caller needs no token; a
+    /// later request with a token can then still claim the slot for its user.
+    ///
+    /// Returns `Some(true)` for a new claim, `Some(false)` if an earlier claim stands, and `None` if the user is over
+    /// quota.
     pub(super) fn claim(&self, user: &str) -> Option<bool> {
         let mut permit = self.permit.locked();
         if (permit.as_ref()).is_some_and(|permit| user.is_empty() || !permit.user.is_empty()) {
@@ -129,10 +132,10 @@ impl Slot {
         user: &str,
         access_lost: impl Future + Send + 'static,
     ) -> bool {
-        let claimed = self.claim(user);
-        if claimed.is_none() {
+        let claim_result = self.claim(user);
+        if claim_result.is_none() {
             self.limit.report_refusal(user);
-        } else if claimed == Some(true) {
+        } else if claim_result == Some(true) {
             let slot = Arc::downgrade(self);
             let ended = self.ended.token().clone();
             tasks::spawn(async move {
@@ -143,7 +146,7 @@ impl Slot {
                 }
             });
         }
-        claimed.is_some()
+        claim_result.is_some()
     }
 
     /// Cancelled when another connection takes over the slot, so this one must close.
@@ -157,7 +160,7 @@ impl Drop for Slot {
         let mut slots = self.limit.slots.locked();
         if !self.evicted.is_cancelled() {
             slots.evictable.remove(&self.number);
-            slots.taken -= 1;
+            slots.open_count -= 1;
         }
     }
 }
@@ -184,7 +187,7 @@ mod tests {
         drop(newer);
         assert_eq!(refused.claim(""), Some(true));
         drop((user_quota, newest, refused));
-        assert_eq!(limit.slots.locked().taken, 0);
+        assert_eq!(limit.slots.locked().open_count, 0);
         assert!(limit.slots.locked().evictable.is_empty());
     }
 
@@ -222,6 +225,6 @@ mod tests {
         let newest = limit.acquire();
         assert!(removed.evicted().is_cancelled() && !user_quota.evicted().is_cancelled());
         drop((removed, user_quota, newest));
-        assert_eq!(limit.slots.locked().taken, 0);
+        assert_eq!(limit.slots.locked().open_count, 0);
     }
 }

@@ -98,7 +98,8 @@ impl Listener {
             Port::Http => limits.http_connections_max,
             Port::Web => limits.web_connections_max,
         };
-        // Operators check for plaintext clients, and need to see a zero if there are none.
+        // Register both counters now, so that an operator who checks for plaintext clients sees a zero if there are
+        // none.
         for security_label in ["plain", "tls"] {
             counter!(CONNECTIONS, "listener" => port.name(), "security" => security_label)
                 .increment(0);
@@ -144,8 +145,8 @@ impl Listener {
                         tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     }
                 },
-                Some(opened) = self.handshakes.join_next() => {
-                    if let Ok(Some(connection)) = opened {
+                Some(handshake_result) = self.handshakes.join_next() => {
+                    if let Ok(Some(connection)) = handshake_result {
                         return connection;
                     }
                 }
@@ -153,7 +154,8 @@ impl Listener {
         }
     }
 
-    /// Takes a slot for a connection. Returns it if it is ready, and otherwise starts its handshake in the background.
+    /// Takes a slot for a connection. On a plaintext port, returns the connection immediately. Otherwise, starts its
+    /// handshake in the background and returns `None`.
     fn admit(&mut self, stream: TcpStream, peer: SocketAddr) -> Option<Connection> {
         let slot = self.limit.acquire();
         // Disable Nagle's algorithm, which would hold small responses back until earlier ones are acknowledged.
@@ -194,8 +196,8 @@ impl Acceptor {
         slot: Slot,
     ) -> Option<Connection> {
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.open(stream));
-        let opened = slot.evicted().run_until_cancelled(handshake).await?;
-        match opened {
+        let handshake_result = slot.evicted().run_until_cancelled(handshake).await?;
+        match handshake_result {
             Ok(Ok(stream)) => Some(self.connection(stream, peer, slot)),
             Ok(Err(error)) => {
                 tracing::debug!(%peer, %error, "a client did not complete the handshake");

@@ -1,6 +1,6 @@
 //! A lightweight transport for requests from tools. A tool waits for each response, so HTTP/2 has nothing to batch, and
-//! costs the worker and the node more than a small request itself. Each frame goes to the same gate and services as on
-//! the workers' gRPC socket.
+//! its overhead exceeds the cost of a small request in both the worker and the node. Each frame goes to the same gate
+//! and services as on the workers' gRPC socket.
 //!
 //! A frame starts with the sizes of its head and body, as two big-endian 32-bit integers, followed by both. The head
 //! has one `name:value` line per header, preceded in a request by a line with the path. The body is a gRPC body. A
@@ -97,6 +97,7 @@ where
         let response = tokio::select! {
             biased;
             response = response => response,
+            // The worker has closed the connection, or has sent more data before its response.
             _ = stream.read_u8() => return,
         };
         if stream

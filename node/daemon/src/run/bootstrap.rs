@@ -85,12 +85,17 @@ async fn request_join(node: &Node) -> Result<(), ClientError> {
     let client = Client::new(settings.join_endpoints()?, options.clone())?;
     let mut nodes = Vec::new();
     for (endpoint, status) in client.status_all().await {
-        let is_ours = |status: &snakepit_client::StatusResponse| {
+        let is_in_our_cluster = |status: &snakepit_client::StatusResponse| {
             status.cluster_id == settings.cluster_id && !status.members.is_empty()
         };
-        nodes.extend(status.ok().filter(is_ours).map(|status| (endpoint, status)));
+        nodes.extend(
+            status
+                .ok()
+                .filter(is_in_our_cluster)
+                .map(|status| (endpoint, status)),
+        );
     }
-    // Nodes from before a restore may still be running.
+    // Nodes from before a restore may still be running, so ask the node with the newest history.
     let newest = nodes.iter().max_by_key(|(_, status)| {
         let rank = status.history.as_ref().map(|history| history.rank);
         (rank, status.leader_id != 0, status.applied_index)
@@ -103,10 +108,10 @@ async fn request_join(node: &Node) -> Result<(), ClientError> {
         return Err(ClientError::Unavailable(reason.into()));
     };
     let local = local_member(node);
-    let is_expected = |member: &Member| {
+    let is_already_added = |member: &Member| {
         member.incarnation == local.incarnation && (member.voter || !member.change.is_empty())
     };
-    if status.members.iter().any(is_expected) {
+    if status.members.iter().any(is_already_added) {
         return Ok(());
     }
     let cluster = Client::new([endpoint.clone()], options)?.with_timeout(CHANGE_TIMEOUT);

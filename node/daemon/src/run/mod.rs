@@ -122,7 +122,8 @@ pub async fn run(
     mut settings: Settings,
     stop_request: CancellationToken,
 ) -> anyhow::Result<StopReason> {
-    // During a long drain, this is cancelled well after `stop_request`.
+    // `stop_request` starts the shutdown, while `stop` ends the client servers and background tasks. During a long
+    // drain, `stop` is cancelled much later.
     let stop = CancellationToken::new();
     let metrics = telemetry::Metrics::install()?;
     // Bind first, so that nothing has been changed if a port is in use.
@@ -139,9 +140,9 @@ pub async fn run(
     settings.has_no_id = configured_id == 0 && settings.node.id == 1;
     let traces = telemetry::init_traces(&settings)?;
     let signing_key = signing_key(&settings)?;
-    let opened = tasks::spawn_blocking(move || open_data_dir(&settings_copy));
+    let open_task = tasks::spawn_blocking(move || open_data_dir(&settings_copy));
     settings.node.labels = hardware::labels(&settings.node).await;
-    let (lock, identity, stores) = opened.await??;
+    let (lock, identity, stores) = open_task.await??;
     let security = certificates
         .as_ref()
         .map(|certificates| certificates.security(settings.node.insecure));
@@ -247,7 +248,7 @@ pub async fn run(
     let (result, grace) = tokio::select! {
         biased;
         () = stop_request.cancelled() => (Ok(StopReason::Requested), node.pools.stop_grace()),
-        // With this grace period, `drain` doesn't poll `failure` again.
+        // `failure` has completed and must not be polled again. `drain` only polls it for longer grace periods.
         result = &mut failure => (result, REQUESTS_GRACE),
     };
     stop_request.cancel();
@@ -307,11 +308,13 @@ fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Sto
     let dir = &settings.node.data_dir;
     let lock = DataLock::acquire(dir)?;
     let reserve_bytes = settings.limits.disk_reserve_bytes;
-    // If the segments are on another disk, deleting them frees nothing here, and other nodes may be writing there.
-    let device = |path: &Path| std::fs::metadata(path).map(|it| it.dev()).ok();
-    let is_elsewhere =
-        device(&settings.audit.archive_dir).is_some_and(|it| Some(it) != device(dir));
-    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::Critical && !is_elsewhere {
+    // On a full disk, delete unfinished archive segments to make space. Skip this if the archive is on another disk: it
+    // would free nothing here, and other nodes may be writing to that archive.
+    let device_of = |path: &Path| std::fs::metadata(path).map(|it| it.dev()).ok();
+    let is_archive_on_other_disk =
+        device_of(&settings.audit.archive_dir).is_some_and(|it| Some(it) != device_of(dir));
+    if DiskSpace::measure(dir, reserve_bytes).0 == DiskSpace::Critical && !is_archive_on_other_disk
+    {
         StateStore::delete_unfinished_segments(dir)?;
     }
     if let (DiskSpace::Critical, free_bytes) = DiskSpace::measure(dir, reserve_bytes) {
@@ -351,7 +354,8 @@ fn raft_options(settings: &Settings) -> RaftOptions {
         skip_entry: raft.skip_entry,
         machine_version_max: u32::try_from(raft.machine_version_max).unwrap_or(u32::MAX),
         apply_lag_max: Duration::from_millis(raft.apply_lag_max_ms),
-        // The largest message of a client becomes a log entry. It must fit into a message together with other entries.
+        // A client's largest request becomes one log entry, which must fit into a peer message along with other
+        // entries.
         message_bytes_max: settings.limits.message_bytes_max
             + raft.append_bytes_max
             + PEER_MESSAGE_OVERHEAD_BYTES,

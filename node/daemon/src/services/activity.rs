@@ -60,7 +60,8 @@ impl Node {
     pub(crate) async fn sample_activity(self: Arc<Self>) {
         let (activity, group) = (&self.activity, &self.replica.group);
         loop {
-            // The margin keeps a timer that fires slightly early from taking the same sample twice.
+            // Sleep until the next multiple of the interval. The 10% margin below keeps a timer that fires slightly
+            // early from taking the same sample twice.
             let now_ms = group.now_ms();
             if now_ms == 0 {
                 tokio::time::sleep(Duration::from_millis(INTERVAL_MS / 100)).await;
@@ -79,8 +80,8 @@ impl Node {
             };
             let mut samples = activity.samples();
             // Cluster time stands still without a quorum, and jumps forward after an outage.
-            let kept = time_ms.saturating_sub(RETENTION_MS)..time_ms;
-            samples.retain(|earlier| kept.contains(&earlier.time_ms));
+            let retention_window = time_ms.saturating_sub(RETENTION_MS)..time_ms;
+            samples.retain(|earlier| retention_window.contains(&earlier.time_ms));
             samples.push(sample);
         }
     }

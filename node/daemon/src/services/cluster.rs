@@ -78,7 +78,7 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
     let pauses = replica.read_blocking(|state| Ok(state.rows().pauses()?));
     let pauses = pauses.await.unwrap_or_default();
     let backup = replica.last_backup().await;
-    let reported = node.backups.reported();
+    let backup_reports = node.backups.reported();
     let archive = node.uploads.status().await;
     let limits = node.capacity.limits().await;
     let (space, disk_free_bytes) = replica.disk_space();
@@ -134,8 +134,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         dropped_position: replica.state.dropped(),
         dropping_problem: node.history_pruner.problem(),
         lost_events: node.history_pruner.lost_events(),
-        keys_copied_ms: reported.keys_copied_ms,
-        second_backup_ms: reported.second_backup_ms,
+        keys_copied_ms: backup_reports.keys_copied_ms,
+        second_backup_ms: backup_reports.second_backup_ms,
         history,
         missing: Some(replica.completeness.missing()),
         highest_node_id: replica.group.highest_id(),
@@ -234,15 +234,15 @@ fn is_selected(
     request: &ListSessionsRequest,
     now_ms: u64,
 ) -> io::Result<bool> {
-    let has = |(key, value): (&String, &String)| session.metadata.get(key) == Some(value);
-    Ok(request.metadata.iter().all(has)
+    let has_entry = |(key, value): (&String, &String)| session.metadata.get(key) == Some(value);
+    Ok(request.metadata.iter().all(has_entry)
         && session.created_ms >= request.created_after_ms
         && (request.created_before_ms == 0 || session.created_ms < request.created_before_ms)
         && is_idle(store, session, request.idle_ms_min, now_ms)?)
 }
 
-/// Whether a session has been unused for `idle_ms`. Its row records a use at most once per 10% of the TTL, which can be
-/// years, so its last event is checked too.
+/// Whether a session has been unused for at least `idle_ms`. The row's `touched_ms` is only updated once per 10% of the
+/// TTL, which can be years. If a later use could have gone unrecorded, the session's last event is checked too.
 fn is_idle(
     store: &StateStore,
     session: &SessionRow,
@@ -274,7 +274,7 @@ pub(crate) async fn list_tools(
 
 async fn list_workers(scope: Scope, _: ListWorkersRequest) -> Reply<ListWorkersResponse> {
     let mut workers = scope.node.pools.workers();
-    // Externally started workers have no settings generation.
+    // Generation 0 identifies externally started workers, which are dropped first.
     let left_out = listings::drop_until_fits(&mut workers, RESPONSE_BYTES_MAX, |worker| {
         worker.generation == 0
     });
@@ -308,12 +308,15 @@ async fn control_workers(
 ) -> Reply<ControlWorkersResponse> {
     let worker_ids = scope.node.cluster_pools.control_workers(&request)?;
     if !worker_ids.is_empty() {
-        let logged = scope.propose(Body::LogWorkerControl(LogWorkerControl {
+        let log_proposal = scope.propose(Body::LogWorkerControl(LogWorkerControl {
             action: request.action,
             workers: worker_ids.clone(),
         }));
         // Operators must be able to stop workers even without a quorum, on a full disk, or during an upgrade.
-        if !matches!(tokio::time::timeout(LOG_TIMEOUT, logged).await, Ok(Ok(_))) {
+        if !matches!(
+            tokio::time::timeout(LOG_TIMEOUT, log_proposal).await,
+            Ok(Ok(_))
+        ) {
             let principal = &scope.context.origin.principal.name;
             tracing::warn!(
                 ?worker_ids,
@@ -367,7 +370,7 @@ async fn put_pool(scope: Scope, request: PutPoolRequest) -> Reply<PutPoolRespons
     pools.put_pool(&scope.context, request).await
 }
 
-/// Nodes whose own settings define a pool with this name go back to running that one.
+/// Removes a pool from the cluster. A node whose settings file defines a pool with the same name runs that one again.
 async fn remove_pool(scope: Scope, request: RemovePoolRequest) -> Reply<RemovePoolResponse> {
     let body = Body::RemovePool(RemovePool { name: request.name });
     let (index, existed) = scope.propose_and_check_existed(body).await?;

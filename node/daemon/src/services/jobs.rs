@@ -66,16 +66,16 @@ pub(crate) async fn commit_jobs(
     {
         Ok(resolved) => resolved,
         Err(failure) => {
-            // The tool may have changed since an earlier attempt of this request. In that case, propose anyway to get
-            // the stored answer.
-            let stored = replica.stored_answer(context, &session_id).await?;
-            stored.ok_or(failure)?;
+            // This may be a retry of a request that succeeded before the tool changed. If an answer is stored for the
+            // request, propose it anyway, so that the state machine returns that answer.
+            let earlier_answer = replica.stored_answer(context, &session_id).await?;
+            earlier_answer.ok_or(failure)?;
             let serial = match has_session {
                 true => Serial::Provisional,
                 false => Serial::No,
             };
-            let mark = |submit| ResolvedSubmit { submit, serial };
-            submits.into_iter().map(mark).collect()
+            let to_resolved = |submit| ResolvedSubmit { submit, serial };
+            submits.into_iter().map(to_resolved).collect()
         }
     };
     let mut response = CommitJobsResponse {
@@ -92,9 +92,10 @@ pub(crate) async fn commit_jobs(
         end: None,
     };
     let id_of = |job: &SubmitJob| JobId::new(&job.name, &response.session_id);
-    let first = body.submit.first().map(id_of);
+    let first_job_id = body.submit.first().map(id_of);
     let committed = replica.commit_jobs(context, body).await;
-    let (index, answer) = committed.map_err(|failure| add_job_id_to_error(failure, first))?;
+    let (index, answer) =
+        committed.map_err(|failure| add_job_id_to_error(failure, first_job_id))?;
     response.changed = commit_response(&scope, &response.session_id, answer)?.changed;
     Ok((index, response))
 }
@@ -123,10 +124,10 @@ pub(crate) async fn stop_job(scope: Scope, request: StopJobRequest) -> Reply<Sto
     let (jobs, context) = (&scope.node.jobs, &scope.context);
     let session_id = jobs.resolve_session(context, &request.session_id).await?;
     let (names, outcome) = (vec![request.name], StopOutcome::Requested);
-    let (index, open) = jobs
+    let (index, unfinished_jobs) = jobs
         .cancel_jobs(context, &session_id, names, request.position, outcome)
         .await?;
-    let stopped = !open.is_empty();
+    let stopped = !unfinished_jobs.is_empty();
     Ok((index, StopJobResponse { stopped }))
 }
 

@@ -1,5 +1,5 @@
 //! Keeps lists of tools, pools and workers within the message size limit. Externally started workers can make these
-//! lists arbitrarily long, so whatever they offer is dropped first or listed last.
+//! lists arbitrarily long, so their entries (called offers) are dropped first or listed last.
 
 use prost::Message;
 use snakepit_proto::bridge::ToolSpec;
@@ -28,16 +28,16 @@ pub(crate) fn drop_until_fits<T: Message>(
     is_offer: impl Fn(&T) -> bool,
 ) -> u64 {
     let mut bytes: usize = items.iter().map(item_bytes).sum();
-    let mut order: Vec<_> = (0..items.len()).collect();
-    order.sort_by_cached_key(|&index| (is_offer(&items[index]), item_bytes(&items[index])));
+    let mut removal_order: Vec<_> = (0..items.len()).collect();
+    removal_order.sort_by_cached_key(|&index| (is_offer(&items[index]), item_bytes(&items[index])));
     let mut is_kept = vec![true; items.len()];
     while bytes + OVERHEAD_BYTES > bytes_max
-        && let Some(index) = order.pop()
+        && let Some(index) = removal_order.pop()
     {
         bytes -= item_bytes(&items[index]);
         is_kept[index] = false;
     }
-    let left_out = items.len() - order.len();
+    let left_out = items.len() - removal_order.len();
     let mut is_kept = is_kept.into_iter();
     items.retain(|_| is_kept.next() == Some(true));
     left_out as u64
@@ -49,12 +49,12 @@ pub(crate) fn page_of_tools(
     after: &str,
     bytes_max: usize,
 ) -> ListToolsResponse {
-    let keyed = |tool: ListedTool| {
+    let with_sort_key = |tool: ListedTool| {
         let key = format!("{}{}", u8::from(tool.offer), tool.spec.name);
         let (spec, nodes) = (Some(tool.spec), tool.nodes);
         (key, Tool { spec, nodes })
     };
-    let mut tools: Vec<_> = tools.into_iter().map(keyed).collect();
+    let mut tools: Vec<_> = tools.into_iter().map(with_sort_key).collect();
     tools.retain(|(key, _)| key.as_str() > after);
     tools.sort_by(|one, other| one.0.cmp(&other.0));
     let mut tools = tools.into_iter().peekable();

@@ -36,12 +36,12 @@ async fn create_cluster(node: &Node, members: BTreeMap<u64, NodeAddress>) -> Res
         Err(MembershipError::Begun) if group.find_members(&members) => {}
         Err(error) => return Err(error.into()),
     }
-    let elected = async {
+    let election = async {
         while group.status().leader.is_none() {
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
         }
     };
-    let result = tokio::time::timeout(FIRST_LEADER_TIMEOUT, elected).await;
+    let result = tokio::time::timeout(FIRST_LEADER_TIMEOUT, election).await;
     result.map_err(|_| {
         Failure::Unavailable(
             "the cluster was created, but too few of its nodes respond to form a quorum; hint: start the other nodes".into(),
@@ -56,15 +56,17 @@ pub(crate) async fn change_nodes(
     if let Some(leader) = relay::leader_client(&scope, request.forwarded)? {
         return Ok((0, leader.forward_change(request).await?));
     }
-    let put = request
+    let newcomers = request
         .put
         .into_iter()
         .map(|node| validate_newcomer(&scope, node));
-    let put = put.collect::<Result<Vec<_>, Failure>>()?;
+    let newcomers = newcomers.collect::<Result<Vec<_>, Failure>>()?;
     let remove = request.remove.into_iter().collect();
     let (group, context) = (&scope.node.replica.group, &scope.context);
     let origin = (*context.origin).clone();
-    let node_ids = group.admit(origin, &put, remove, context.deadline).await?;
+    let node_ids = group
+        .admit(origin, &newcomers, remove, context.deadline)
+        .await?;
     Ok((0, ChangeNodesResponse { node_ids }))
 }
 
@@ -122,17 +124,18 @@ pub(crate) async fn replace_node(
     if let Some(leader) = relay::leader_client(&scope, request.forwarded)? {
         return Ok((0, leader.forward_replacement(request).await?));
     }
-    let missing = || Failure::Invalid("the field `by` is missing; hint: name the new node".into());
-    let mut by = request.by.ok_or_else(missing)?;
+    let missing_field_error =
+        || Failure::Invalid("the field `by` is missing; hint: name the new node".into());
+    let mut newcomer = request.by.ok_or_else(missing_field_error)?;
     // Clients from early releases don't send the node's state machine version.
-    if by.machine_version == 0 {
-        by.machine_version = u32::MAX;
+    if newcomer.machine_version == 0 {
+        newcomer.machine_version = u32::MAX;
     }
-    let by = validate_newcomer(&scope, by)?;
+    let newcomer = validate_newcomer(&scope, newcomer)?;
     let (group, context) = (&scope.node.replica.group, &scope.context);
     let origin = (*context.origin).clone();
-    let replaced = group.replace_member(origin, request.lost, &by, context.deadline);
-    let node_id = replaced.await?;
+    let replacement = group.replace_member(origin, request.lost, &newcomer, context.deadline);
+    let node_id = replacement.await?;
     Ok((0, ReplaceNodeResponse { node_id }))
 }
 

@@ -28,10 +28,10 @@ fn client(scope: &Scope, address: &str, timeout: Duration) -> Result<Client, Fai
 /// A client for the leader, unless this node leads or the request has already been forwarded once.
 pub(super) fn leader_client(scope: &Scope, is_forwarded: bool) -> Result<Option<Client>, Failure> {
     let status = scope.node.replica.group.status();
-    let other = status
+    let remote_leader = status
         .leader
         .filter(|id| *id != status.node_id && !is_forwarded);
-    let address = other.and_then(|leader| status.address_of(leader));
+    let address = remote_leader.and_then(|leader| status.address_of(leader));
     let timeout = (scope.context.deadline).saturating_duration_since(Instant::now());
     let leader = address.map(|address| client(scope, &address.client, timeout));
     leader.transpose()
@@ -53,12 +53,16 @@ async fn status_at(scope: &Scope, address: &str) -> Reply<StatusResponse> {
 /// A member's client address.
 fn member_address(scope: &Scope, id: u64) -> Result<String, Failure> {
     let status = scope.node.replica.group.status();
-    let unknown = || {
+    let not_member_error = || {
         Failure::Invalid(format!(
             "node {id} is not a member; hint: see `snakepit cluster status`"
         ))
     };
-    Ok(status.address_of(id).ok_or_else(unknown)?.client.clone())
+    Ok(status
+        .address_of(id)
+        .ok_or_else(not_member_error)?
+        .client
+        .clone())
 }
 
 /// The status of whichever node answers at a member's address.

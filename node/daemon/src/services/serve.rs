@@ -103,8 +103,11 @@ impl Scope {
     pub(crate) async fn propose_with_ttl(&self, ttl_ms: u64, body: Body) -> Reply<Answer> {
         self.propose(body).await.map_err(|failure| {
             let replica = &self.node.replica;
-            let local = || replica.settings.limits.machine_limits();
-            failure.with_ttl_limits(ttl_ms, &replica.group.leader_limits().unwrap_or_else(local))
+            let local_limits = || replica.settings.limits.machine_limits();
+            failure.with_ttl_limits(
+                ttl_ms,
+                &replica.group.leader_limits().unwrap_or_else(local_limits),
+            )
         })
     }
 
@@ -272,7 +275,8 @@ impl Node {
         span: &RequestSpan,
     ) -> Result<RequestContext, Failure> {
         if method.always && user.is_some() {
-            // A tool's permissions differ from its user's, so its call must still be running.
+            // If a tool sent this request, check that its call is still running. This method skips the usual admission
+            // checks, and a tool's permissions differ from its user's.
             self.tool_call(headers)?;
         }
         let mut context = match method.always {

@@ -76,8 +76,8 @@ fn cpu_features() -> Vec<&'static str> {
         ("avx2", std::is_x86_feature_detected!("avx2")),
         ("avx512", std::is_x86_feature_detected!("avx512f")),
     ];
-    let found = features.into_iter().filter(|(_, is_found)| *is_found);
-    found.map(|(name, _)| name).collect()
+    let supported_features = features.into_iter().filter(|(_, is_found)| *is_found);
+    supported_features.map(|(name, _)| name).collect()
 }
 
 #[cfg(not(target_arch = "x86_64"))]
@@ -265,10 +265,19 @@ mod tests {
             labels: map(&[("cpu.arch", "mine"), ("rack", "7")]),
             ..NodeSettings::default()
         };
-        let found = labels(&settings).await;
-        assert_eq!((&*found["cpu.arch"], &*found["rack"]), ("mine", "7"));
-        assert_eq!(found["os"], std::env::consts::OS);
-        assert!(found.contains_key("accelerator") && found.contains_key("memory.gib"));
+        let supported_features = labels(&settings).await;
+        assert_eq!(
+            (
+                &*supported_features["cpu.arch"],
+                &*supported_features["rack"]
+            ),
+            ("mine", "7")
+        );
+        assert_eq!(supported_features["os"], std::env::consts::OS);
+        assert!(
+            supported_features.contains_key("accelerator")
+                && supported_features.contains_key("memory.gib")
+        );
         settings.detect_hardware = false;
         assert_eq!(labels(&settings).await, settings.labels);
     }

@@ -4,9 +4,9 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use snakepit_config::Settings;
 
-/// Descriptors reserved for the node: RocksDB's tables and logs, segments, workers, and outgoing peer connections.
-/// Under a low limit, the node reserves half. RocksDB takes only a quarter, so this also covers the listeners'
-/// reserves, which take at most an eighth.
+/// Descriptors reserved for the node: RocksDB's tables and logs, segments, workers, and outgoing peer connections. If
+/// the open-file limit is low, half of it is reserved instead. RocksDB uses only a quarter of the limit, which leaves
+/// room for the extra connections (at most an eighth) that each listener allows beyond its own limit.
 const RESERVED_FILES: usize = 2_048;
 /// The operations port gets at most 1/8 of the descriptors for connections.
 const HTTP_DIVISOR: usize = 8;
@@ -39,17 +39,17 @@ pub(crate) fn limit_connections(settings: &mut Settings, files_max: usize) {
         .web()
         .map_or(0, |_| limits.web_connections_max);
     // Clients and peers have separate listeners with the same limit.
-    let each = limits.connections_max.min((available - http - web) / 2);
-    if each < limits.connections_max || http < limits.http_connections_max {
+    let per_grpc_listener = limits.connections_max.min((available - http - web) / 2);
+    if per_grpc_listener < limits.connections_max || http < limits.http_connections_max {
         tracing::warn!(
             open_files_max = files_max,
-            connections_max = each,
+            connections_max = per_grpc_listener,
             http_connections_max = http,
             "the open-file limit is low, so this node accepts fewer connections than its settings allow; hint: \
              raise the hard limit, for example with LimitNOFILE=65536 in the service"
         );
     }
-    (limits.connections_max, limits.http_connections_max) = (each, http);
+    (limits.connections_max, limits.http_connections_max) = (per_grpc_listener, http);
 }
 
 #[cfg(test)]

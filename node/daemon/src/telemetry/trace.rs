@@ -99,9 +99,9 @@ fn shorten_state(state: String) -> String {
         return state;
     }
     let mut entries: Vec<&str> = state.split(',').rev().collect();
-    for removed_from in [TRACESTATE_ENTRY_BYTES + 1, 0] {
+    for min_removed_bytes in [TRACESTATE_ENTRY_BYTES + 1, 0] {
         entries.retain(|entry| {
-            let is_removed = excess > 0 && entry.len() >= removed_from;
+            let is_removed = excess > 0 && entry.len() >= min_removed_bytes;
             if is_removed {
                 excess = excess.saturating_sub(entry.len() + 1);
             }
@@ -340,8 +340,8 @@ impl Drop for RequestSpan {
     }
 }
 
-/// Whether a status code marks the span as failed. Under OpenTelemetry's gRPC conventions, only server errors do so for
-/// a server span.
+/// Whether a status code marks the span as failed. Under OpenTelemetry's gRPC conventions, a server span only fails on
+/// errors that are the server's fault, while other spans fail on any error.
 fn is_error(code: Code, is_server: bool) -> bool {
     let is_server_error = matches!(
         code,

@@ -52,16 +52,17 @@ pub(crate) struct WebClient {
 
 impl WebClient {
     pub(crate) fn new(node: Arc<Node>, sender: WebCaller, request_headers: &HeaderMap) -> Self {
-        let is_known = |name: &str| FORWARDED_HEADERS.contains(&name.trim_end_matches("-bin"));
-        let known = request_headers
+        let is_forwarded = |name: &str| FORWARDED_HEADERS.contains(&name.trim_end_matches("-bin"));
+        let forwarded_headers = request_headers
             .iter()
-            .filter(|(name, _)| is_known(name.as_str()));
-        let known = known.map(|(name, value)| (name.clone(), value.clone()));
+            .filter(|(name, _)| is_forwarded(name.as_str()));
+        let forwarded_headers =
+            forwarded_headers.map(|(name, value)| (name.clone(), value.clone()));
         Self {
             node,
             sender,
             user: None,
-            headers: known.collect(),
+            headers: forwarded_headers.collect(),
             stop: None,
             retry_time: RETRY_TIME,
         }
@@ -104,15 +105,16 @@ impl WebClient {
         self.user.as_deref()
     }
 
-    /// Waits until every pool's tools are known, because many clients list them only once. A pool that takes minutes to
-    /// start must not hide the others' tools, though.
+    /// Waits until every pool's tools are known, because many clients list them only once. The wait has a timeout, so
+    /// that a pool that takes minutes to start doesn't hide the other pools' tools.
     pub(crate) async fn wait_for_tools(&self) -> Result<(), Status> {
         let limit = Duration::from_millis(self.node.replica.settings.limits.request_timeout_ms);
-        let starting = self.node.catalog.wait_for_pools(limit).await;
-        if !starting.is_empty() && self.node.catalog.tools(|_| ToolSpec::default()).is_empty() {
+        let starting_pools = self.node.catalog.wait_for_pools(limit).await;
+        if !starting_pools.is_empty() && self.node.catalog.tools(|_| ToolSpec::default()).is_empty()
+        {
             return Err(unavailable(format!(
                 "the tools are not known yet, because these pools are starting: {}; hint: retry",
-                starting.join(", ")
+                starting_pools.join(", ")
             )));
         }
         Ok(())
@@ -128,7 +130,8 @@ impl WebClient {
         self.with_retries(method, message, handle, |_| true)
     }
 
-    /// Runs a tool call, and retries it only if it had no effect. A large call is only retried until its session is found.
+    /// Runs a tool call, and retries it only if it had no effect. A large call isn't copied, so it can only be retried
+    /// while its session is being looked up, before it is passed to `handle`.
     pub(crate) async fn call<T, F: Future<Output = Reply<T>>>(
         &self,
         method: Method,
@@ -136,8 +139,10 @@ impl WebClient {
         handle: impl Fn(Scope, ExecuteToolRequest) -> F,
     ) -> Result<T, Status> {
         if call.encoded_len() <= COPY_BYTES_MAX {
-            let is_safe = |status: &Status| maybe_done(status) == Some(false);
-            return self.with_retries(method, call, handle, is_safe).await;
+            let is_safe_to_retry = |status: &Status| maybe_done(status) == Some(false);
+            return self
+                .with_retries(method, call, handle, is_safe_to_retry)
+                .await;
         }
         let session_id = &call.session_id.clone();
         let (pending_call, handle) = (&Mutex::new(Some(call)), &handle);
@@ -149,8 +154,8 @@ impl WebClient {
             let call = lock().take().unwrap_or_default();
             handle(scope, call).await
         };
-        let is_safe = |_: &Status| lock().is_some();
-        self.with_retries(method, (), send, is_safe).await
+        let is_safe_to_retry = |_: &Status| lock().is_some();
+        self.with_retries(method, (), send, is_safe_to_retry).await
     }
 
     async fn with_retries<M: Clone, T, F: Future<Output = Reply<T>>>(
@@ -158,7 +163,7 @@ impl WebClient {
         method: Method,
         message: M,
         handle: impl Fn(Scope, M) -> F,
-        is_safe: impl Fn(&Status) -> bool,
+        is_safe_to_retry: impl Fn(&Status) -> bool,
     ) -> Result<T, Status> {
         let mut retries = Retries {
             client: self,
@@ -175,7 +180,7 @@ impl WebClient {
             let request = retries.request().map(|()| message.clone());
             match self.node.serve(method, request, handle).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) => retries.back_off(is_safe(&status), status).await?,
+                Err(status) => retries.back_off(is_safe_to_retry(&status), status).await?,
             }
         }
     }
@@ -187,7 +192,8 @@ struct Retries<'a> {
     deadline: Instant,
     /// Whether an earlier attempt may have taken effect.
     maybe_done: bool,
-    /// The last error that named a job. Later attempts of a submit may fail before they know its id.
+    /// The last error that included a job id. It is kept because later attempts of a submit may fail before they know
+    /// the id.
     job_error: Option<Status>,
 }
 
@@ -206,13 +212,13 @@ impl Retries<'_> {
     }
 
     /// Pauses before the next attempt, or returns the final error if there shouldn't be one.
-    async fn back_off(&mut self, is_safe: bool, status: Status) -> Result<(), Status> {
+    async fn back_off(&mut self, is_safe_to_retry: bool, status: Status) -> Result<(), Status> {
         let kind = error_kind(&status);
         let is_transient = matches!(kind, Some(ErrorKind::Unavailable | ErrorKind::Unknown));
         let stop = self.client.stop.as_ref();
         let is_stopping = stop.is_some_and(CancellationToken::is_cancelled);
         let is_uncertain = maybe_done(&status) == Some(true);
-        if !is_transient || is_stopping || !is_safe || Instant::now() >= self.deadline {
+        if !is_transient || is_stopping || !is_safe_to_retry || Instant::now() >= self.deadline {
             return Err(match self.maybe_done && !is_uncertain {
                 true => {
                     (self.job_error.take()).unwrap_or_else(|| status_after_lost_attempt(&status))

@@ -29,16 +29,16 @@ pub(crate) fn response(
 /// Form feeds and other control characters are always escaped in JSON.
 pub(crate) fn one_line(json: &str) -> String {
     let (mut line, mut start) = (String::with_capacity(json.len()), 0);
-    for (index, found) in json.match_indices(['\r', '\n', '\u{85}', '\u{2028}', '\u{2029}']) {
+    for (index, line_break) in json.match_indices(['\r', '\n', '\u{85}', '\u{2028}', '\u{2029}']) {
         line += &json[start..index];
-        line += match found {
+        line += match line_break {
             "\u{85}" => r"\u0085",
             "\u{2028}" => r"\u2028",
             "\u{2029}" => r"\u2029",
             // JSON strings can't contain these unescaped, so they are whitespace.
             _ => " ",
         };
-        start = index + found.len();
+        start = index + line_break.len();
     }
     line + &json[start..]
 }

@@ -118,7 +118,7 @@ impl ReadinessChecks for Readiness {
             ),
             check("applied", CheckStatus::pass_if(is_current), lag),
             check("log", log, log_detail),
-            // Missing keys are fetched on demand, and other nodes can serve old events.
+            // The remaining checks only warn. Missing keys are fetched on demand, and other nodes can serve old events.
             check("complete", warn_unless(missing.is_empty()), missing),
             // The cluster doesn't depend on any one node's clock.
             check("clock", warn_unless(clock_is_correct), clock_detail),
@@ -140,9 +140,13 @@ impl ReadinessChecks for Readiness {
         let selected = pools
             .iter()
             .filter(|pool| names.is_empty() || names.contains(&pool.name.as_str()));
-        let empty = selected.filter(|pool| pool.ready == 0 && pool.desired > 0);
-        let empty = empty.map(|pool| format!("pool {} has no ready worker", pool.name));
-        missing.chain(empty).collect::<Vec<_>>().join("; ")
+        let without_ready_worker = selected.filter(|pool| pool.ready == 0 && pool.desired > 0);
+        let without_ready_worker =
+            without_ready_worker.map(|pool| format!("pool {} has no ready worker", pool.name));
+        missing
+            .chain(without_ready_worker)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 

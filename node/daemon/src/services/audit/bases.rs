@@ -47,9 +47,9 @@ pub(super) async fn read(
 ) -> Reply<ResponseStream<BasePart>> {
     let (replica, permit) = (&scope.node.replica, row_streams::acquire_permit(&scope)?);
     let base = Base::parse(&request.name).filter(|_| !replica.settings.archive.url.is_empty());
-    let wanted = base.clone();
+    let requested_base = base.clone();
     let belongs_to_cluster =
-        replica.read_blocking(move |state| Ok(wanted.map(|base| state.has_base(&base))));
+        replica.read_blocking(move |state| Ok(requested_base.map(|base| state.has_base(&base))));
     // The archive may also hold later states of the cluster that this one was restored from.
     let belongs_to_cluster = belongs_to_cluster
         .await?

@@ -55,12 +55,12 @@ async fn send_newest(
 ) -> Result<(), Failure> {
     newest::check(&request).map_err(Failure::Invalid)?;
     let search = |state: &StateStore| Ok(newest::search(state, request)?);
-    let found = node.replica.read_blocking(search).await?;
-    let next = found.next.map(|position| cluster::StoredEvent {
+    let search_result = node.replica.read_blocking(search).await?;
+    let next = search_result.next.map(|position| cluster::StoredEvent {
         position,
         ..Default::default()
     });
-    for message in found.events.into_iter().map(to_message).chain(next) {
+    for message in search_result.events.into_iter().map(to_message).chain(next) {
         if stream.send(Ok(message)).await.is_err() {
             break;
         }

@@ -142,13 +142,13 @@ pub(crate) async fn list_variables(
                 };
                 Ok(Some((variable, bytes)))
             };
-            let found = state.find_variables(
+            let matching_rows = state.find_variables(
                 &session.id,
                 pages::pattern_or_wildcard(&pattern),
                 &request.page_token,
             )?;
-            let encoded =
-                found.filter_map(|row| row.map_err(Failure::from).and_then(encode).transpose());
+            let encoded = matching_rows
+                .filter_map(|row| row.map_err(Failure::from).and_then(encode).transpose());
             let (variables, is_full) = pages::fill_page(encoded, size, view)?;
             let last = variables.last().filter(|_| is_full);
             Ok(ListVariablesResponse {

@@ -86,10 +86,10 @@ fn initial_variables(
     view: &ViewContext,
 ) -> Result<(BTreeMap<String, bridge::Variable>, u64), Failure> {
     let mut variables = BTreeMap::new();
-    for (visited, row) in (0..).zip(state.find_variables(&session.id, "*", "")?) {
+    for (visited_count, row) in (0..).zip(state.find_variables(&session.id, "*", "")?) {
         let row = row?;
-        let left_out = session.variables.saturating_sub(visited).max(1);
-        if visited == INITIAL_VARIABLES_MAX {
+        let left_out = session.variables.saturating_sub(visited_count).max(1);
+        if visited_count == INITIAL_VARIABLES_MAX {
             return Ok((variables, left_out));
         }
         if let Ok(readable) = view.readable(&session.id, &row) {

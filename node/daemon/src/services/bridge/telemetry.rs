@@ -123,15 +123,16 @@ impl Filter {
             return 0.0;
         }
         let mut rates = self.rates.iter().rev();
-        let own = rates.find(|(pattern, _)| matches(pattern, event));
-        own.map_or(1.0, |(_, rate)| *rate)
+        let last_match = rates.find(|(pattern, _)| matches(pattern, event));
+        last_match.map_or(1.0, |(_, rate)| *rate)
     }
 }
 
-/// Ignores the prefix `snakepit.`, which event names have in Snakepit for Elixir.
+/// Whether an event name matches a glob pattern. The prefix `snakepit.`, which names have in Snakepit for Elixir, is
+/// ignored in both.
 fn matches(pattern: &str, event: &str) -> bool {
-    let short = |name| str::strip_prefix(name, "snakepit.").unwrap_or(name);
-    glob::matches(short(pattern), short(event))
+    let without_prefix = |name| str::strip_prefix(name, "snakepit.").unwrap_or(name);
+    glob::matches(without_prefix(pattern), without_prefix(event))
 }
 
 fn check_patterns(patterns: &[String]) -> Result<(), Failure> {

@@ -34,13 +34,14 @@ pub(crate) async fn get_variable_history(
     let limit = page_size("limit", request.limit, PAGE_SIZE)?;
     let hint = "versions begin at 1; 0 starts with the newest";
     let before = require_non_negative("before_version", request.before_version, hint)?;
-    let from = before.checked_sub(1).unwrap_or(u64::MAX);
+    let max_version = before.checked_sub(1).unwrap_or(u64::MAX);
     let session_id = &request.session_id;
     let identifier = request.variable_identifier;
     let read = scope.read_session(session_id, move |state, session, view| {
         let row = readable::find(&state.rows(), &session.id, &identifier)?;
         let readable = view.readable(&session.id, &row)?;
-        let newest = (from > 0).then(|| versions::find(state, &row, from.min(row.version)));
+        let newest =
+            (max_version > 0).then(|| versions::find(state, &row, max_version.min(row.version)));
         let versions = std::iter::successors(newest, |version| {
             version.as_ref().ok()?.previous(state).transpose()
         });
@@ -98,7 +99,8 @@ fn history_entry(
     })
 }
 
-/// The overhead charged for each version after the target, which bounds the number of events that a rollback reads.
+/// Each version after the rollback's target counts as at least this many bytes against the size limit. This bounds the
+/// number of events that a rollback reads.
 const VERSION_OVERHEAD_BYTES: u64 = 64;
 
 /// How to restore an earlier version.
@@ -108,7 +110,8 @@ enum RollbackPlan {
     ListTail(Box<Commit>),
 }
 
-/// Reads the old value locally and puts it into the command. This is safe because versions are immutable.
+/// Restores an earlier version of a variable. This node reads the old value and includes it in the command that it
+/// proposes, which is safe because versions are immutable.
 pub(crate) async fn rollback_variable(
     scope: Scope,
     request: RollbackVariableRequest,
@@ -127,7 +130,8 @@ pub(crate) async fn rollback_variable(
     };
     let answer = match replica.stored_answer(context, &session_id).await? {
         Some(answer) => {
-            // The response contains a value, so the caller must still have access to the session.
+            // This is a retry of a completed rollback. Its response contains a value, so check that the caller still
+            // has access to the session.
             scope.read_session(&session_id, |_, _, _| Ok(())).await?;
             answer
         }
@@ -226,11 +230,12 @@ impl VersionReader<'_> {
                 &items,
             ))));
         }
-        // Change at least one item, or there would be no new version.
-        let kept = self.unchanged_prefix_len(target_version, change_bytes_max)?;
+        // The list is too large for one value. Keep the prefix that it shares with the target version, and rewrite the
+        // rest. At least one item must be rewritten, or the commit wouldn't create a new version.
+        let kept_len = self.unchanged_prefix_len(target_version, change_bytes_max)?;
         let length = row.value.list_span().map_or(u64::MAX, |span| span.length());
-        let kept = kept.min(length.saturating_sub(1)).min(end.remaining);
-        end.remaining -= kept;
+        let kept_len = kept_len.min(length.saturating_sub(1)).min(end.remaining);
+        end.remaining -= kept_len;
         let json = self.items(end, change_bytes_max)?.ok_or_else(|| {
             Rejection::exhausted(format!(
                 "the rollback of list {} would write more than the limit change_bytes_max, {change_bytes_max} bytes; hint: raise the limit, or fork the session at that point instead",
@@ -239,7 +244,7 @@ impl VersionReader<'_> {
             .because(Reason::TooLarge)
             .with_limit("change_bytes_max")
         })?;
-        let commit = list_commit(self.session_id, &row.name, length - kept, json);
+        let commit = list_commit(self.session_id, &row.name, length - kept_len, json);
         Ok(RollbackPlan::ListTail(Box::new(commit)))
     }
 
@@ -251,24 +256,27 @@ impl VersionReader<'_> {
         items.map(decrypt).transpose()
     }
 
-    /// The length of the list's prefix that no version after the target has touched. Returns 0 if the items added since
-    /// then are too large for one commit to remove; a commit can always clear the whole list.
+    /// The number of leading items that no version after the target has touched. A rollback keeps these items and
+    /// removes the rest.
+    ///
+    /// Returns 0 if the later versions added more than `bytes_max`, because one commit can't remove that much from the
+    /// end of a list. The rollback then clears the whole list, which has no such limit, and writes all items again.
     fn unchanged_prefix_len(&self, target_version: u64, bytes_max: u64) -> Result<u64, Failure> {
-        let (mut unchanged, mut bytes) = (u64::MAX, 0);
+        let (mut prefix_len, mut added_bytes) = (u64::MAX, 0);
         let mut version = Some(Version::read(self.state, self.row.position())?);
-        while let Some(later) = version.take().filter(|it| it.number > target_version) {
-            let Payload::ListChanged(change) = &later.event.payload else {
+        while let Some(later_version) = version.take().filter(|it| it.number > target_version) {
+            let Payload::ListChanged(change) = &later_version.event.payload else {
                 return Ok(0);
             };
             let added = versions::new_items(change);
-            bytes += added.bytes() + VERSION_OVERHEAD_BYTES;
-            if change.dropped > 0 || bytes > bytes_max {
+            added_bytes += added.bytes() + VERSION_OVERHEAD_BYTES;
+            if change.dropped > 0 || added_bytes > bytes_max {
                 return Ok(0);
             }
-            unchanged = unchanged.min(change.length.saturating_sub(added.len() as u64));
-            version = later.previous(self.state)?;
+            prefix_len = prefix_len.min(change.length.saturating_sub(added.len() as u64));
+            version = later_version.previous(self.state)?;
         }
-        Ok(unchanged)
+        Ok(prefix_len)
     }
 }
 
@@ -300,12 +308,12 @@ fn version_created_by_rollback(
         Answer::Committed { changed, lists, .. } if changed.len() == 1 && lists.len() == 1 => {
             let list = changed.values().next().ok_or_else(request_id_reused)?;
             let row = readable::find(&state.rows(), session_id, &list.id);
-            let deleted = |_| {
+            let deleted_error = |_| {
                 let message =
                     "the list was rolled back, but has been deleted since; hint: look at the log";
                 Failure::from(ProposeError::Unknown(message.into()))
             };
-            let row = row.map_err(deleted)?;
+            let row = row.map_err(deleted_error)?;
             Ok(versions::find(state, &row, list.version)?)
         }
         _ => Err(request_id_reused()),

@@ -46,7 +46,7 @@ pub(crate) async fn register_variable(
         return Err(request_id_reused());
     };
     let context = &scope.context;
-    context.note_writes(|written| (written == name).then_some(version));
+    context.note_writes(|written_name| (written_name == name).then_some(version));
     let response = RegisterVariableResponse {
         success: true,
         variable_id: id,
@@ -221,7 +221,7 @@ pub(crate) async fn set_variables(
     Ok((index, response))
 }
 
-/// Rebuilds the message of a rejection from a retried request, for which only the kind is stored.
+/// Fills in a rejection's missing message. The stored answer that a retried request gets only has the rejection's kind.
 fn rejection_with_message(identifier: &str, rejection: Rejection) -> Rejection {
     match rejection.kind {
         _ if !rejection.message.is_empty() => rejection,

@@ -78,15 +78,15 @@ pub(crate) async fn list(
             Ok((program, bytes))
         };
         let (programs, is_full) = state.with_view(|state| {
-            let found = state.find_programs(
+            let matching_rows = state.find_programs(
                 &session_id,
                 pages::pattern_or_wildcard(&pattern),
                 &request.page_token,
             )?;
-            let alive = found.filter(
+            let unexpired_rows = matching_rows.filter(
                 |row| !matches!(row, Ok(row) if row.deadline_ms(outage_end_ms) <= view.now_ms),
             );
-            pages::fill_page(alive.map(|row| encode(row?)), size, view)
+            pages::fill_page(unexpired_rows.map(|row| encode(row?)), size, view)
         })?;
         let last = programs.last().filter(|_| is_full);
         Ok(ListProgramsResponse {

@@ -1,4 +1,5 @@
-//! Reads one page of a list of any size. Items that are still in the list come from its rows, and the rest from events.
+//! Reads one page of a list of any size, in its current or an earlier version. Items that the list still contains are
+//! read from its rows. Items that have since been removed are read from the event log.
 
 use std::io;
 
@@ -40,7 +41,8 @@ pub(crate) async fn read_list(scope: Scope, request: ReadListRequest) -> Reply<R
         let read = scope.read_session(&session_id, move |state, _, view| read(state, view));
         return read.await;
     }
-    // The session may have ended since: a watch can still be delivering updates from before that.
+    // An earlier version can be read even if its session has ended, because a watch may still be delivering updates
+    // that refer to it.
     let (replica, context) = (&scope.node.replica, &scope.context);
     let barrier = replica.barrier(context).await?;
     let subjects = &scope.node.subjects;
@@ -114,14 +116,19 @@ impl<'a> ListReader<'a> {
             0 => PAGE_SIZE_MAX as u64,
             limit => limit,
         };
-        // The last item can be as large as any value. The other items and their overhead split the remaining space.
-        let share = (view.message_bytes_max as u64).saturating_sub(view.value_bytes_max) / 2;
+        // A page's last item can be as large as any value, so reserve space for it. Half of the remaining space is for
+        // the other items, and half for the per-item overhead.
+        let half_spare_bytes =
+            (view.message_bytes_max as u64).saturating_sub(view.value_bytes_max) / 2;
         Self {
             request,
             token,
             view,
-            limit: limit.min(share / ITEM_OVERHEAD_BYTES).max(1),
-            bytes_max: PAGE_BYTES.min(2 * view.value_bytes_max).min(share).max(1),
+            limit: limit.min(half_spare_bytes / ITEM_OVERHEAD_BYTES).max(1),
+            bytes_max: PAGE_BYTES
+                .min(2 * view.value_bytes_max)
+                .min(half_spare_bytes)
+                .max(1),
         }
     }
 
@@ -154,8 +161,8 @@ impl<'a> ListReader<'a> {
         let readable = match view.readable(session_id, &row) {
             Err(_) if position > 0 => {
                 match view.watchable_under(session_id, name, &[&row.access_json]) {
-                    // Permission to watch is enough (see `read_events`), provided that the rules haven't changed since
-                    // that version.
+                    // For a specific version, permission to watch is enough (see `read_events`). The row only has the
+                    // current rules, so this shortcut requires that they haven't changed since that version.
                     Ok(readable) if row.rules_position <= position => readable,
                     _ => return Ok(None),
                 }
@@ -207,7 +214,8 @@ impl<'a> ListReader<'a> {
         let readable = self
             .view
             .readable_under(session_id, &version.name, &[&rules]);
-        // Permission to watch is enough: a watch sends short lists inline, and refers its client here for long ones.
+        // A caller who may only watch the variable may also read this version. A watch sends short lists inline, but
+        // tells its client to fetch long ones with this request.
         let watchable =
             self.view
                 .watchable_under(session_id, &version.name, &[&rules, &version.access_json]);
@@ -256,11 +264,11 @@ impl<'a> ListReader<'a> {
         value: &Value,
         position: u64,
     ) -> Result<Page, Failure> {
-        let opened = readable.open(value)?;
-        let Value::List(text) = &*opened else {
+        let decrypted = readable.open(value)?;
+        let Value::List(text) = &*decrypted else {
             return Err(Rejection::invalid(format!(
                 "variable {name} has type {}, not list; hint: read its whole value",
-                opened.type_name()
+                decrypted.type_name()
             ))
             .into());
         };

@@ -36,7 +36,8 @@ pub(crate) fn commit_response(
     else {
         return Err(request_id_reused());
     };
-    // Commits can't lose updates: they either fail on a conflict or don't depend on a read.
+    // Record the writes without warning about lost updates. A commit can't lose one: it either fails on a conflict or
+    // doesn't depend on a read.
     let version_of = |name: &str| changed.get(name).map(|variable| variable.version);
     scope.context.note_writes(version_of);
     let view = scope.context.view(0);
@@ -44,7 +45,7 @@ pub(crate) fn commit_response(
     to_response(&rows, session_id, changed, sums, lists, &view)
 }
 
-/// Sums and removed items are omitted if the caller may not read their variable.
+/// Builds a commit's response. Sums and removed items are omitted if the caller may not read their variable.
 fn to_response(
     rows: &impl Rows,
     session_id: &str,

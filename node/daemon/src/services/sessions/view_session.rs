@@ -25,7 +25,7 @@ const PAGE_SIZE: usize = 50;
 /// How far to search for changes on each side of the requested point, in events and in bytes.
 const NEARBY_EVENTS: usize = 100;
 const NEARBY_BYTES: usize = 1 << 20;
-/// Space reserved in a response for the positions and authors of those changes.
+/// Space reserved in a response for the positions and authors of those nearby changes.
 const CHANGES_BYTES: usize = 8 << 10;
 /// How many trailing items of a truncated list are shown.
 const LAST_ITEMS: u64 = 20;
@@ -78,15 +78,21 @@ impl SessionViewBuilder<'_> {
         };
         let last_position = match self.read_if_available(|| state.last_session_event(id))? {
             Some(last) => last.map_or(0, |event| event.position),
-            // The session hasn't changed since that position.
+            // The session's last event is in the archive, which is unavailable. It can't be newer than the last
+            // archived event, so use that position instead.
             None => state.last_moved()?,
         };
         let (position, page) = if target >= last_position {
-            let page = state.with_view(|now| {
-                let first = now.variable_named(id, first_name)?;
+            let page = state.with_view(|current_rows| {
+                let first = current_rows.variable_named(id, first_name)?;
                 let first = first.map(|row| Ok(Arc::unwrap_or_clone(row)));
-                let rest = now.find_variables(id, "*", first_name)?;
-                self.page(now, Some(now), last_position, first.into_iter().chain(rest))
+                let rest = current_rows.find_variables(id, "*", first_name)?;
+                self.page(
+                    current_rows,
+                    Some(current_rows),
+                    last_position,
+                    first.into_iter().chain(rest),
+                )
             })?;
             (last_position, page)
         } else {
@@ -101,7 +107,7 @@ impl SessionViewBuilder<'_> {
             let page = self.page(&past.rows, None, past.position, variables)?;
             (past.position, page)
         };
-        let events = |read: &dyn Fn() -> io::Result<Vec<StoredEvent>>| {
+        let read_events = |read: &dyn Fn() -> io::Result<Vec<StoredEvent>>| {
             let stored = self.read_if_available(read)?.unwrap_or_default();
             stored
                 .iter()
@@ -109,10 +115,10 @@ impl SessionViewBuilder<'_> {
                 .collect::<io::Result<Vec<_>>>()
         };
         let before =
-            events(&|| state.session_events_back(id, position, NEARBY_EVENTS, NEARBY_BYTES))?;
+            read_events(&|| state.session_events_back(id, position, NEARBY_EVENTS, NEARBY_BYTES))?;
         let after =
-            events(&|| state.session_events(id, position + 1, NEARBY_EVENTS, NEARBY_BYTES))?;
-        let first = events(&|| state.session_events(id, 1, 1, 0))?.pop();
+            read_events(&|| state.session_events(id, position + 1, NEARBY_EVENTS, NEARBY_BYTES))?;
+        let first = read_events(&|| state.session_events(id, 1, 1, 0))?.pop();
         let creation = first
             .as_ref()
             .filter(|first| first.time_ms == page.created_ms);
@@ -146,8 +152,8 @@ impl SessionViewBuilder<'_> {
         }
     }
 
-    /// Builds one page from `rows`, which hold the session as of `position`. Only the `current` rows contain list
-    /// items.
+    /// Builds one page from `rows`, which hold the session as of `position`. `current` is set if that is the session's
+    /// present state. List items are then read from its rows; otherwise, they are read from events.
     fn page(
         &self,
         rows: &impl Rows,
@@ -187,8 +193,8 @@ impl SessionViewBuilder<'_> {
         Ok(page)
     }
 
-    /// The caller must be allowed to read the variable under three sets of rules: its rules at that time, its most
-    /// recent rules, and the rules of whichever variable has its name now.
+    /// Builds the view of one variable. To see it, the caller must be allowed to read it under three sets of access
+    /// rules: its rules at that time, its most recent rules, and the rules of whichever variable has its name now.
     fn variable(
         &self,
         current: Option<&StateView<'_>>,
@@ -196,9 +202,11 @@ impl SessionViewBuilder<'_> {
         latest_rules: &str,
     ) -> Result<VariableView, Failure> {
         let id = &self.request.session_id;
-        let now = self.state.rows().variable_named(id, &row.name)?;
+        let current_variable = self.state.rows().variable_named(id, &row.name)?;
         let rules = [
-            now.as_ref().map_or("", |now| &now.access_json),
+            current_variable
+                .as_ref()
+                .map_or("", |current_variable| &current_variable.access_json),
             latest_rules,
             &row.access_json,
         ];
@@ -213,10 +221,10 @@ impl SessionViewBuilder<'_> {
             }
         };
         readable.note_read(row.version);
-        let read = || event_at(self.state, row.position());
-        let written = match row.position() > self.state.last_moved()? {
-            true => Some(read()?),
-            false => self.read_if_available(read)?,
+        let read_event = || event_at(self.state, row.position());
+        let write_event = match row.position() > self.state.last_moved()? {
+            true => Some(read_event()?),
+            false => self.read_if_available(read_event)?,
         };
         let mut variable = VariableView {
             name: row.name.clone(),
@@ -225,11 +233,11 @@ impl SessionViewBuilder<'_> {
             version: row.version,
             position: row.position(),
             time_ms: row.updated_ms,
-            cause: written.as_ref().map(Into::into),
+            cause: write_event.as_ref().map(Into::into),
             ..VariableView::default()
         };
         match self.add_value(current, readable, row, &mut variable) {
-            // `Refused` means that the value's key is missing.
+            // `Refused` means that the encryption key is missing. The variable is then shown without its value.
             Ok(()) | Err(Failure::Refused(_)) => Ok(variable),
             Err(failure) => Err(failure),
         }
@@ -261,7 +269,8 @@ impl SessionViewBuilder<'_> {
                     None => self.state.list_items(end, bytes_max)?,
                 };
                 let Some(items) = items.filter(|items| items.bytes() <= bytes_max) else {
-                    // A character takes up to four bytes, plus encryption overhead.
+                    // The list is too long, so show only its last items. To fill `chars_max`, allow four bytes per
+                    // character, plus encryption overhead.
                     let bytes_max = (chars_max as u64).saturating_mul(4).saturating_add(1 << 10);
                     let bytes_max = bytes_max.min(self.view.value_bytes_max);
                     let last = match current {
@@ -317,8 +326,8 @@ fn is_change(event: &Event) -> bool {
     is_lifecycle || !event.payload.variables().is_empty()
 }
 
-/// The position of each request's last change. If there may be more events, the first and last are included too, so
-/// that the user can step past them.
+/// The positions that the user can step to: one per request, at the last change that it made. If the search hit its
+/// limit, the first and last of `events` are included too, so that the user can step beyond them.
 fn change_positions(events: &[&Event]) -> Vec<u64> {
     let is_edge =
         |index: usize| events.len() >= NEARBY_EVENTS && (index == 0 || index + 1 == events.len());

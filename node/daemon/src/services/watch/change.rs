@@ -23,7 +23,7 @@ pub(super) enum Change {
     Variable(Box<VariableChange>),
     /// A job event at this position. The few watches that want jobs read the event themselves.
     Job(u64),
-    /// The session ended.
+    /// The session ended at this position.
     Ended(u64),
 }
 
@@ -79,7 +79,8 @@ impl VariableChange {
         let metadata = update_metadata(&self.event.payload);
         let by_tool = !self.event.cause.call_id.is_empty();
         let source = convert::source(&metadata, by_tool);
-        // Rules, dependencies and locks are the current ones, while value, version and time come from the event.
+        // Rules, dependencies and locks come from the variable's current row. Value, version and time come from the
+        // event.
         let row = self.row.as_deref();
         let variable = row.map(|row| convert::without_value(row, self.event.time_ms));
         let mut variable = variable.unwrap_or_default();
@@ -165,10 +166,10 @@ pub(super) fn read(
     // Ignore a newer variable that has taken this name since the event.
     let row = state.rows().variable_named(&session_id, fields.name)?;
     let row = row.filter(|row| fields.id.is_none_or(|id| *id == row.id));
-    let current = |field: fn(&VariableRow) -> &String| row.as_deref().map(field).cloned();
+    let current_field = |field: fn(&VariableRow) -> &String| row.as_deref().map(field).cloned();
     let rules = fields.access_json.cloned().unwrap_or_default();
-    let last = match (current(|row| &row.access_json), fields.id) {
-        (Some(current), _) => current,
+    let most_recent_rules = match (current_field(|row| &row.access_json), fields.id) {
+        (Some(current_field), _) => current_field,
         (None, Some(id)) if fields.kind != "deleted" => {
             let variable = PastVariable {
                 id,
@@ -184,12 +185,12 @@ pub(super) fn read(
         _ => String::new(),
     };
     // Fields that the event lacks come from the current row.
-    let or_current = |text: Option<&String>, field| text.cloned().or_else(|| current(field));
+    let or_current = |text: Option<&String>, field| text.cloned().or_else(|| current_field(field));
     let version = fields.version.or(row.as_ref().map(|row| row.version));
     let change = VariableChange {
         id: or_current(fields.id, |row| &row.id).unwrap_or_default(),
         name: fields.name.to_owned(),
-        rules: [rules, last],
+        rules: [rules, most_recent_rules],
         type_name: or_current(fields.type_name, |row| &row.type_name).unwrap_or_default(),
         kind: fields.kind,
         value: fields.value.cloned(),
@@ -215,7 +216,7 @@ struct VariableFields<'a> {
 
 /// Extracts the fields of an event that changes a variable. Returns `None` for any other event.
 fn variable_fields(payload: &Payload) -> Option<VariableFields<'_>> {
-    let named = |kind, id, name| VariableFields {
+    let minimal_fields = |kind, id, name| VariableFields {
         kind,
         id,
         name,
@@ -230,7 +231,7 @@ fn variable_fields(payload: &Payload) -> Option<VariableFields<'_>> {
                 version: Some($body.version),
                 type_name: Some(&$body.r#type),
                 access_json: Some(&$body.access_json),
-                ..named($kind, Some(&$body.id), &$body.name)
+                ..minimal_fields($kind, Some(&$body.id), &$body.name)
             }
         };
     }
@@ -257,17 +258,17 @@ fn variable_fields(payload: &Payload) -> Option<VariableFields<'_>> {
         Payload::ListChanged(body) => version!("list_change", body),
         Payload::VariableAccessSet(body) => VariableFields {
             access_json: Some(&body.access_json),
-            ..named("access_change", Some(&body.id), &body.name)
+            ..minimal_fields("access_change", Some(&body.id), &body.name)
         },
-        Payload::DependencyAdded(body) => named("dependency_change", None, &body.from),
-        Payload::DependencyRemoved(body) => named("dependency_change", None, &body.from),
+        Payload::DependencyAdded(body) => minimal_fields("dependency_change", None, &body.from),
+        Payload::DependencyRemoved(body) => minimal_fields("dependency_change", None, &body.from),
         Payload::OptimizationStarted(body) if body.renewed => return None,
         Payload::OptimizationStarted(body) => {
-            named("optimization_started", Some(&body.id), &body.name)
+            minimal_fields("optimization_started", Some(&body.id), &body.name)
         }
         Payload::OptimizationStopped(body) => {
-            named("optimization_stopped", Some(&body.id), &body.name)
+            minimal_fields("optimization_stopped", Some(&body.id), &body.name)
         }
-        other => named("changed", None, *other.variables().first()?),
+        other => minimal_fields("changed", None, *other.variables().first()?),
     })
 }

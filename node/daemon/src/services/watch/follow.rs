@@ -25,9 +25,9 @@ use crate::replica::events::event_at;
 use crate::services::{Node, Reply, Scope};
 use crate::tasks;
 
-/// How many log entries a client may have seen beyond this node's last one.
+/// How far a client's log index may be ahead of the last index that this node knows from the same history.
 const UNSEEN_ENTRIES_MAX: u64 = 10_000_000;
-/// How many updates are buffered for the connection. Later changes wait in the feed.
+/// How many updates are buffered for the connection. Later changes wait in the hub's feed for the session.
 const UPDATE_BUFFER: usize = 16;
 /// The most variables that one request may name.
 const IDENTIFIERS_MAX: usize = 10_000;
@@ -133,20 +133,21 @@ fn resume_position(state: &StateStore, request: &WatchVariablesRequest) -> Resul
         return Ok(request.after_position);
     }
     // Find the last event at or before the given log index.
-    let low = state.last_where(0, |_, index| index <= request.after_index)?;
-    let low = low.min(end);
+    let position_at_index = state.last_where(0, |_, index| index <= request.after_index)?;
+    let position_at_index = position_at_index.min(end);
     // The client's read may have seen events that a restore discarded.
-    if low < end
-        && let Payload::ClusterRestored(body) = event_at(state, low + 1)?.payload
+    if position_at_index < end
+        && let Payload::ClusterRestored(body) = event_at(state, position_at_index + 1)?.payload
         && body.left_out > 0
     {
         return Err(restored_error());
     }
-    Ok(low)
+    Ok(position_at_index)
 }
 
-/// The last event that this log is certain to share with the log in which the client saw `index`. Returns `None` if no
-/// restore separates the two.
+/// The client saw log index `index`, possibly before the cluster was restored. Returns the position of the last event
+/// that the client's log and this one certainly share, which is 0 if the client's log is unknown here. Returns `None`
+/// if there has been no restore since the client saw that index, or if `index` is 0.
 fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, Failure> {
     let applied = state.head().applied.map_or(0, |last| last.index);
     let restores = restores_before(index);
@@ -154,20 +155,22 @@ fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, F
         return Ok(None);
     }
     let history = state.history()?;
+    // Each beginning starts a period of the log: first the cluster's creation, and then each restore.
     let beginnings = history.map_or(&[][..], |history| &history.beginnings);
-    let is_known = |first: &Beginning| restores_before(first.index) == restores;
-    let Some(number) = beginnings.iter().position(is_known) else {
+    let has_same_restore_count = |first: &Beginning| restores_before(first.index) == restores;
+    let Some(period) = beginnings.iter().position(has_same_restore_count) else {
         return Ok(Some(0));
     };
-    let end = beginnings.get(number + 1).map(|next| next.position - 1);
-    let last_index = match end {
-        Some(end) if restores > 0 => event_at(state, end)?.raft_index,
+    let period_end = beginnings.get(period + 1).map(|next| next.position - 1);
+    let last_index = match period_end {
+        Some(period_end) if restores > 0 => event_at(state, period_end)?.raft_index,
         _ => applied,
     };
-    // Two restores from the same events start at random log indexes, which are far apart.
-    let indexes = beginnings[number].index..=last_index + UNSEEN_ENTRIES_MAX;
+    // The same backup may have been restored twice. Each restore starts at a random log index, far from any other, so
+    // the client's index only falls within this range if it comes from the same restore.
+    let indexes = beginnings[period].index..=last_index + UNSEEN_ENTRIES_MAX;
     Ok(match restores == 0 || indexes.contains(&index) {
-        true => end,
+        true => period_end,
         false => Some(0),
     })
 }
@@ -253,12 +256,13 @@ impl Watch {
         }
     }
 
-    /// Only the last initial update carries the position, because a client can resume there only once it has them all.
+    /// Sends the initial values and jobs. Only the last of these updates carries the watch's position, because a client
+    /// may resume from that position only after it has received all of them.
     async fn send_initial(&mut self, (values, jobs): InitialState) -> Result<(), Failure> {
-        let (mut left, position) = (values.len() + jobs.len(), self.position);
+        let (mut unsent_count, position) = (values.len() + jobs.len(), self.position);
         let mut next_position = || {
-            left -= 1;
-            if left == 0 { position } else { 0 }
+            unsent_count -= 1;
+            if unsent_count == 0 { position } else { 0 }
         };
         for value in values {
             let update = value.update(&self.node.replica, &self.session_id, &self.view);
@@ -363,7 +367,7 @@ impl Watch {
         read.await
     }
 
-    /// A tool loses access when its call ends.
+    /// Fails if a tool started this watch and its call has ended, since the tool then loses access to the session.
     fn check_call_is_running(&self) -> Result<(), Failure> {
         if self.call_token.is_empty()
             || self.node.pools.context_of_token(&self.call_token).is_some()

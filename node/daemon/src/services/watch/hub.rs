@@ -93,9 +93,10 @@ impl Subscriber for Hub {
         for (session_id, change) in changes {
             let ended = matches!(change, Change::Ended(_));
             if let Some(feeds) = inner.feeds.get(&session_id) {
-                let first = usize::from(matches!(change, Change::Job(_)));
+                // Job changes skip the feed at index 0, which is for watches without jobs.
+                let first_feed = usize::from(matches!(change, Change::Job(_)));
                 let change = Arc::new(change);
-                for feed in feeds[first..].iter().flatten() {
+                for feed in feeds[first_feed..].iter().flatten() {
                     let _ = feed.send(change.clone());
                 }
             }

@@ -58,9 +58,9 @@ pub(super) fn start(
     session: &SessionRow,
     with_values: bool,
 ) -> Result<(WatchedJobs, Vec<JobEntry>), Failure> {
-    let open = rows.open_jobs(Some(&session.id), None)?;
-    let mut found: Vec<_> = open.take(JOBS_MAX + 1).collect::<Result<_, _>>()?;
-    let queued = found.iter().filter(|row| is_queued(row));
+    let open_rows = rows.open_jobs(Some(&session.id), None)?;
+    let mut job_rows: Vec<_> = open_rows.take(JOBS_MAX + 1).collect::<Result<_, _>>()?;
+    let queued = job_rows.iter().filter(|row| is_queued(row));
     let watched = WatchedJobs {
         session_id: session.id.clone(),
         subject: session.subject.clone(),
@@ -71,27 +71,27 @@ pub(super) fn start(
     if !with_values {
         return Ok((watched, Vec::new()));
     }
-    let ended = rows.ended_jobs(Some(&session.id), None)?;
-    let ended =
-        ended.filter(|job| !matches!(job, Ok((_, row)) if row.state() == JobState::Succeeded));
-    for job in ended.take(JOBS_MAX + 1) {
-        found.push(job?.1);
+    let ended_rows = rows.ended_jobs(Some(&session.id), None)?;
+    let ended_rows =
+        ended_rows.filter(|job| !matches!(job, Ok((_, row)) if row.state() == JobState::Succeeded));
+    for job in ended_rows.take(JOBS_MAX + 1) {
+        job_rows.push(job?.1);
     }
-    if found.len() > JOBS_MAX {
+    if job_rows.len() > JOBS_MAX {
         return Err(Failure::Refused(format!(
             "session {} has more than {JOBS_MAX} jobs that have not succeeded; hint: watch without initial values, and list the jobs",
             session.id
         )));
     }
-    found.sort_by_key(|row| row.submitted);
+    job_rows.sort_by_key(|row| row.submitted);
     let read = |row: Arc<JobRow>| job_with_reason(state, rows, &row).map(|job| (row, job));
-    let jobs: Result<_, _> = found.into_iter().map(read).collect();
+    let jobs: Result<_, _> = job_rows.into_iter().map(read).collect();
     Ok((watched, jobs?))
 }
 
 impl JobWatch {
     pub(super) fn new(mut scope: Scope, watched: WatchedJobs) -> Self {
-        // The watch holds its own permit.
+        // The watch has a separate permit, so it no longer counts as a request in flight.
         scope.context.permit = None;
         Self { scope, watched }
     }
@@ -122,7 +122,8 @@ impl JobWatch {
         self.scope.node.replica.read_view(read).await
     }
 
-    /// The queued jobs that have changed since they were last sent, except those with events after `position`.
+    /// The queued jobs whose state or reason has changed since they were last sent. Jobs with events after `position`
+    /// are skipped, because the watch will send them when it reaches those events.
     pub(super) async fn changed_queued_jobs(
         &self,
         position: u64,
@@ -135,21 +136,22 @@ impl JobWatch {
         let oldest = queued.values().take(POLLED_JOBS_MAX);
         let names: Vec<_> = oldest.map(|(name, _)| name.clone()).collect();
         let read = move |state: &StateStore, rows: &StateView<'_>| {
-            let (mut found, mut jobs) = (Vec::new(), Vec::new());
+            let (mut job_rows, mut jobs) = (Vec::new(), Vec::new());
             for name in &names {
                 let row = rows.open_job(&id, name)?;
                 if let Some(row) = row.filter(|it| it.last_event <= position) {
                     jobs.push(job_with_reason(state, rows, &row)?);
-                    found.push(row);
+                    job_rows.push(row);
                 }
             }
-            Ok((found, jobs))
+            Ok((job_rows, jobs))
         };
         let (rows, mut jobs) = node.replica.read_view(read).await?;
         node.catalog.explain_ready_jobs(&mut jobs).await?;
         let has_changed = |(row, job): &JobEntry| {
-            let sent = queued.get(&row.submitted);
-            sent.is_some_and(|(_, [state, reason])| *state != job.state || *reason != job.reason)
+            let last_sent = queued.get(&row.submitted);
+            last_sent
+                .is_some_and(|(_, [state, reason])| *state != job.state || *reason != job.reason)
         };
         Ok(rows.into_iter().zip(jobs).filter(has_changed).collect())
     }
@@ -164,8 +166,8 @@ impl JobWatch {
         node.catalog.explain_ready_jobs(jobs).await?;
         watched.queued.remove(&row.submitted);
         if is_queued(&row) && watched.queued.len() < JOBS_MAX {
-            let sent = [job.state.clone(), job.reason.clone()];
-            let entry = (row.name.clone(), sent);
+            let last_sent = [job.state.clone(), job.reason.clone()];
+            let entry = (row.name.clone(), last_sent);
             watched.queued.insert(row.submitted, entry);
         }
         let (jobs, subject) = (&node.jobs, &watched.subject);

@@ -17,7 +17,8 @@ use crate::replica::versions::Version;
 /// The update that carries a variable's initial value.
 pub(super) struct InitialValue {
     update: VariableUpdate,
-    /// The position of the value's event, if it is loaded lazily because a session's values may not all fit in memory.
+    /// Set if the value is only loaded when it is sent, from the version at this position. Loading is deferred because
+    /// a session's values may not all fit in memory at once.
     deferred_position: Option<u64>,
 }
 
@@ -168,8 +169,8 @@ fn set_value_from_rows(
         (None, _) if row.position() == position => {
             (row.version, readable.value(&row.value, &row.type_name)?)
         }
-        // An earlier value that wasn't stored as item rows also looks like an empty list, so only trust an empty list
-        // if it is current.
+        // The current list still starts with all items of the requested version. An earlier value that wasn't stored as
+        // item rows is also reported with length 0, so only trust that length for the current version.
         (Some(span), Some(list))
             if list.is_kept() && (list.length > 0 || row.position() == position) =>
         {

@@ -141,7 +141,7 @@ impl Caller {
         self.client.headers.insert(headers::ARRAYS, raw);
     }
 
-    /// Runs a request that is safe to retry.
+    /// Runs a request that is safe to retry: a read, or a write that [`Self::try_write`] has given a request id.
     pub(super) async fn read<M: Clone, T, F: Future<Output = Reply<T>>>(
         &self,
         message: M,
@@ -161,7 +161,7 @@ impl Caller {
         self.try_write(session_id, message, handle).await
     }
 
-    /// Like [`Self::write`], but keeps the caller so that it can try another write if this one is rejected.
+    /// Like [`Self::write`], but only borrows `self`, so that the route can try another write if this one is rejected.
     pub(super) async fn try_write<M: Clone + Message + 'static, T, F: Future<Output = Reply<T>>>(
         &mut self,
         session_id: &str,
@@ -171,22 +171,25 @@ impl Caller {
         self.client.headers.remove(headers::CONSISTENCY);
         let (prefix, handle) = (&format!("http:{}", self.idempotent_name()), &handle);
         let value_bytes_max = self.api.node.replica.settings.limits.value_bytes_max;
-        let content = |_| {
+        // With an idempotency key, the request id also depends on the write's content; see `request_id`.
+        let content_digests = |_| {
             let digest_of =
                 |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
-            let by_value = request_id::with_hashed_values(&message, value_bytes_max);
-            [digest_of(&message), digest_of(&by_value)]
+            let with_value_hashes = request_id::with_hashed_values(&message, value_bytes_max);
+            [digest_of(&message), digest_of(&with_value_hashes)]
         };
-        let content = &self.key.as_ref().map(content);
-        let checked = move |mut scope: Scope, message| async move {
-            let id = match content {
-                Some(content) => request_id::derive(&scope, session_id, prefix, content).await?,
+        let content_digests = &self.key.as_ref().map(content_digests);
+        let handle_with_request_id = move |mut scope: Scope, message| async move {
+            let id = match content_digests {
+                Some(content_digests) => {
+                    request_id::derive(&scope, session_id, prefix, content_digests).await?
+                }
                 None => prefix.clone(),
             };
             Arc::make_mut(&mut scope.context.origin).request_id = id;
             handle(scope, message).await
         };
-        let result = self.read(message, checked).await;
+        let result = self.read(message, handle_with_request_id).await;
         result.map_err(|problem| self.explain_failed_write(problem))
     }
 

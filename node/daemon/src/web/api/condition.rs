@@ -105,8 +105,9 @@ impl EtagCondition {
     }
 
     fn is_met(&self, tag: Option<&str>) -> bool {
-        let has = |list: &str| tag.is_some_and(|tag| matches_any(tag, list));
-        self.if_match.as_deref().is_none_or(has) && !self.if_none_match.as_deref().is_some_and(has)
+        let matches_list = |list: &str| tag.is_some_and(|tag| matches_any(tag, list));
+        self.if_match.as_deref().is_none_or(matches_list)
+            && !self.if_none_match.as_deref().is_some_and(matches_list)
     }
 
     async fn current(&self, caller: &Caller, session_id: &str) -> Result<ExpectedVersion> {

@@ -8,8 +8,9 @@ use snakepit_storage::StateStore;
 use super::Result;
 use super::problem::Problem;
 
-/// Creates and parses ETags. After a restore, the same position and version can hold a different value, so positions
-/// are offset by the random log index at which the restored history starts.
+/// Creates and parses ETags. An ETag consists of the log position at which the variable was created, and its version.
+/// After a restore, the same pair can refer to a different value, so the position is offset by the random log index at
+/// which the restored history starts.
 #[derive(Clone, Copy)]
 pub(super) struct EtagCodec(u64);
 

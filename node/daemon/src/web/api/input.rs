@@ -19,7 +19,7 @@ use super::problem::Problem;
 const ELEMENTS_MAX: usize = 100_000;
 /// The size limit for strings outside values and metadata. No valid name comes close, even with escapes.
 const NAME_BYTES_MAX: usize = 4 << 10;
-/// Fields whose value is kept as raw text, and fields whose items are.
+/// Fields that hold user data, which is kept as raw JSON text: either one value, or a collection of values.
 const RAW_VALUE_FIELDS: [&str; 5] = ["value", "set", "add", "constraints", "access"];
 const RAW_COLLECTION_FIELDS: [&str; 3] = ["items", "append", "arguments"];
 
@@ -76,7 +76,8 @@ pub(super) fn query<T: DeserializeOwned>(text: &str) -> Result<T> {
             "the query is not UTF-8; hint: encode names as encodeURIComponent does",
         ));
     }
-    // To the services, an empty id means no session or all sessions. Here it is most likely an unset shell variable.
+    // The services take an empty session id to mean no session or all sessions. In a URL, it most likely comes from an
+    // unset shell variable, so reject it.
     let is_empty_session = |pair| matches!(pair, "session" | "session=");
     if text.split('&').any(is_empty_session) {
         return Err(Problem::invalid(
@@ -152,8 +153,8 @@ pub(super) struct Object(pub(super) Bytes);
 impl Input for Object {
     fn read(body: Bytes) -> Result<Self> {
         // Generated Java clients send `null` for an omitted body.
-        let given = if *body == *b"null" { &[][..] } else { &body };
-        Ok(Self(match parse_object(given)?.as_str() {
+        let json_bytes = if *body == *b"null" { &[][..] } else { &body };
+        Ok(Self(match parse_object(json_bytes)?.as_str() {
             "{}" => Bytes::from_static(b"{}"),
             text => body.slice_ref(text.as_bytes()),
         }))
@@ -192,19 +193,20 @@ fn parse_object(body: &[u8]) -> Result<Text<'_>> {
 /// A hint for the mistake at an error's position.
 fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
     let lines = body.split_inclusive(|byte| *byte == b'\n');
-    let earlier = lines.take(error.line().saturating_sub(1));
-    let offset = earlier.map(<[u8]>::len).sum::<usize>() + error.column().saturating_sub(1);
+    let earlier_lines = lines.take(error.line().saturating_sub(1));
+    let offset = earlier_lines.map(<[u8]>::len).sum::<usize>() + error.column().saturating_sub(1);
     let (before, rest) = body.split_at(offset.min(body.len()));
-    let starts = |words: &[&str]| words.iter().any(|word| rest.starts_with(word.as_bytes()));
+    let continues_with =
+        |words: &[&str]| words.iter().any(|word| rest.starts_with(word.as_bytes()));
     if error.is_eof() {
         "the body ends too early, so check its brackets and quotes"
-    } else if starts(&["NaN", "Infinity"]) {
+    } else if continues_with(&["NaN", "Infinity"]) {
         "JSON has no NaN or Infinity; send null, or for a variable a string with \"type\": \"float\""
-    } else if starts(&["//", "/*", "#"]) {
+    } else if continues_with(&["//", "/*", "#"]) {
         "JSON has no comments, so remove them"
-    } else if starts(&["]", "}"]) && before.trim_ascii_end().ends_with(b",") {
+    } else if continues_with(&["]", "}"]) && before.trim_ascii_end().ends_with(b",") {
         "remove the comma before the closing bracket"
-    } else if starts(&["True", "False", "None"]) {
+    } else if continues_with(&["True", "False", "None"]) {
         "JSON spells these true, false and null"
     } else {
         "send an object, with keys and strings in double quotes"
@@ -213,10 +215,10 @@ fn syntax_hint(body: &[u8], error: &serde_json::Error) -> &'static str {
 
 /// The deepest nesting of brackets outside strings.
 fn max_depth(text: &[u8]) -> usize {
-    let (mut bytes, mut is_string, mut level, mut deepest) = (text.iter(), false, 0_usize, 0);
+    let (mut bytes, mut is_in_string, mut level, mut deepest) = (text.iter(), false, 0_usize, 0);
     while let Some(byte) = bytes.next() {
-        match (byte, is_string) {
-            (b'"', _) => is_string = !is_string,
+        match (byte, is_in_string) {
+            (b'"', _) => is_in_string = !is_in_string,
             (b'\\', true) => _ = bytes.next(),
             (b'[' | b'{', false) => {
                 level += 1;
@@ -229,31 +231,31 @@ fn max_depth(text: &[u8]) -> usize {
     deepest
 }
 
-/// Counts the fields and items in the top `levels` levels. No request has fields below the fourth.
+/// Counts the fields and items in the top `levels` levels of nesting. No request has fields deeper than level four.
 fn count_elements(text: Text<'_>, levels: usize) -> usize {
-    let Some(below) = levels.checked_sub(1) else {
+    let Some(levels_below) = levels.checked_sub(1) else {
         return 0;
     };
     let fields = text.members().map(|(key, value)| match &*key.name() {
         name if RAW_VALUE_FIELDS.contains(&name) => (value, 0),
         name if RAW_COLLECTION_FIELDS.contains(&name) => (value, 1),
-        _ => (value, below),
+        _ => (value, levels_below),
     });
     let parts = fields
-        .chain(text.items().map(|item| (item, below)))
+        .chain(text.items().map(|item| (item, levels_below)))
         .take(ELEMENTS_MAX + 1);
     parts
-        .map(|(part, levels)| 1 + count_elements(part, levels.min(below)))
+        .map(|(part, levels)| 1 + count_elements(part, levels.min(levels_below)))
         .sum()
 }
 
-/// Finds a key, or a string outside values and metadata, that is too long for any field. Later checks would copy it
-/// many times.
+/// Finds a key or string that is too long to be valid in any field, ignoring values and metadata. Rejecting it early
+/// matters because later checks would copy it many times.
 fn find_overlong_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
     if text.kind() == JsonType::String {
         return (text.as_str().len() > NAME_BYTES_MAX).then_some(text);
     }
-    let below = levels.checked_sub(1)?;
+    let levels_below = levels.checked_sub(1)?;
     let is_data = |name: &str| {
         name == "metadata"
             || RAW_VALUE_FIELDS.contains(&name)
@@ -261,7 +263,7 @@ fn find_overlong_name(text: Text<'_>, levels: usize) -> Option<Text<'_>> {
     };
     let fields = text.members().filter(|(key, _)| !is_data(&key.name()));
     let mut parts = fields.flat_map(<[_; 2]>::from).chain(text.items());
-    parts.find_map(|part| find_overlong_name(part, below))
+    parts.find_map(|part| find_overlong_name(part, levels_below))
 }
 
 #[cfg(test)]

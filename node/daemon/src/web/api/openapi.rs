@@ -67,11 +67,11 @@ fn operation(route: &Route, inputs: &mut SchemaGenerator, outputs: &mut SchemaGe
     let query = (route.query)(inputs).to_value();
     let properties = query["properties"].as_object().into_iter().flatten();
     let required = query["required"].as_array();
-    let in_query = properties.map(|(name, schema)| {
+    let query_parameters = properties.map(|(name, schema)| {
         let is_required = required.is_some_and(|all| all.contains(&json!(name)));
         parameter(name, schema.clone(), is_required)
     });
-    let parameters: Value = in_query
+    let parameters: Value = query_parameters
         .chain(route.headers.iter().copied().map(header))
         .collect();
     let mut responses = (route.responses)(outputs);
@@ -125,7 +125,7 @@ fn add_tools(
     paths: &mut Value,
     components: &mut Value,
 ) -> Map<String, Value> {
-    let untyped = schemas.get("CallResult").cloned().unwrap_or_default();
+    let generic_schema = schemas.get("CallResult").cloned().unwrap_or_default();
     let sources = |root: fn(&ToolSpec) -> Value, is_result| {
         Vec::from_iter(tools.iter().map(|tool| SchemaSource {
             tool: &tool.name,
@@ -135,7 +135,7 @@ fn add_tools(
     };
     let inputs = sources(|tool| tool.input_schema().1, false);
     let outputs = sources(ToolSpec::output_schema, true);
-    // This order decides who wins when names collide.
+    // If names collide, the first schema keeps its name: the API's own come first, then arguments, then results.
     let mut models = Models::new(schemas);
     let arguments = Vec::from_iter(inputs.iter().map(|source| models.add(source)));
     let results = Vec::from_iter(outputs.iter().map(|source| models.add(source)));
@@ -146,11 +146,11 @@ fn add_tools(
             json!({"required": is_required, "content": {"application/json": {"schema": schema}}});
         // Code generators have no type for a bare null.
         let result = Some(result).filter(|schema| schema.is_object() && schema["type"] != "null");
-        // The result of a generator's job doesn't have to be one of its items.
+        // A generator's output schema describes its items. Its result may have another type, so that stays untyped.
         let response = result.clone().filter(|_| !tool.yields()).map(|schema| {
-            let mut typed = untyped.clone();
-            typed["properties"]["result"] = schema;
-            models.insert(&format!("{} call result", tool.name), typed)
+            let mut typed_schema = generic_schema.clone();
+            typed_schema["properties"]["result"] = schema;
+            models.insert(&format!("{} call result", tool.name), typed_schema)
         });
         add_operations(tool, response.as_ref(), result.as_ref(), paths);
     }
@@ -184,8 +184,8 @@ fn add_operations(
             ("/responses/200/content/application~1json/schema", response),
             ("/responses/200/content/text~1event-stream/x-message", item),
         ] {
-            if let Some((untyped, schema)) = operation.pointer_mut(pointer).zip(schema) {
-                untyped.clone_from(schema);
+            if let Some((generic_schema, schema)) = operation.pointer_mut(pointer).zip(schema) {
+                generic_schema.clone_from(schema);
             }
         }
         if let Some(parameters) = operation["parameters"].as_array_mut() {

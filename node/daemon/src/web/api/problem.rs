@@ -120,7 +120,7 @@ impl Problem {
     /// Marks the request as possibly having taken effect, if `condition` holds.
     pub(super) fn maybe_done_if(mut self, condition: bool) -> Self {
         self.0.maybe_done |= condition;
-        // Libraries and proxies retry on these statuses without looking at the body.
+        // Libraries and proxies retry on 429 and 503 without looking at the body, which could apply the request twice.
         match self.0.maybe_done && self.is_retry_status() {
             true => self.with_status(StatusCode::BAD_GATEWAY),
             false => self,
@@ -173,7 +173,7 @@ impl From<Status> for Problem {
             retry_after_ms: text(headers::RETRY_AFTER_MS).and_then(|ms| ms.parse().ok()),
             ..Fields::default()
         };
-        let is_unknown = kind != ErrorKind::Invalid && code != StatusCode::NOT_FOUND;
+        let maybe_done_by_default = kind != ErrorKind::Invalid && code != StatusCode::NOT_FOUND;
         let problem = Self(fields.into()).with_status(match (kind, reason) {
             (ErrorKind::Tool, _) => StatusCode::UNPROCESSABLE_ENTITY,
             // Clients retry on 429, which can't help in these cases.
@@ -181,7 +181,7 @@ impl From<Status> for Problem {
             (_, Some(Reason::Full)) => StatusCode::CONFLICT,
             _ => code,
         });
-        problem.maybe_done_if(maybe_done(&status).unwrap_or(is_unknown))
+        problem.maybe_done_if(maybe_done(&status).unwrap_or(maybe_done_by_default))
     }
 }
 

@@ -13,7 +13,8 @@ use crate::failure::Failure;
 use crate::replica::{is_sealed, supports_value_digests};
 use crate::services::Scope;
 
-/// These methods carry no values, and their session exists only before or only after them.
+/// Methods whose request ids are never hashed with the session's encryption key. They carry no values to protect, and
+/// they create or delete the session, so its key isn't available to every attempt.
 const METHODS_WITHOUT_VALUES: [&str; 2] = ["InitializeSession", "CleanupSession"];
 
 /// A copy of a write with each value replaced by the hash of its canonical JSON. The log stores this copy's digest, so
@@ -23,7 +24,7 @@ pub(super) fn with_hashed_values<M: Clone + 'static>(message: &M, value_bytes_ma
     let message: &mut dyn std::any::Any = &mut copy;
     // A much larger value is rejected anyway, and sorting its keys would take a lot of memory.
     let may_fit = |bytes: usize| bytes as u64 <= 2 * value_bytes_max;
-    let rewrite = |values: &mut dyn Iterator<Item = &mut Any>| {
+    let replace_with_hashes = |values: &mut dyn Iterator<Item = &mut Any>| {
         for any in values {
             let hash = match may_fit(any.value.len()) {
                 true => blake3::hash(&canonical::content(any)),
@@ -37,19 +38,22 @@ pub(super) fn with_hashed_values<M: Clone + 'static>(message: &M, value_bytes_ma
     if let Some(commit) = message.downcast_mut::<CommitRequest>() {
         for change in commit.changes.iter_mut().flat_map(|it| &mut it.change) {
             match change {
-                Change::Set(value) => rewrite(&mut std::iter::once(value)),
-                Change::List(list) => rewrite(&mut list.items.iter_mut()),
+                Change::Set(value) => replace_with_hashes(&mut std::iter::once(value)),
+                Change::List(list) => replace_with_hashes(&mut list.items.iter_mut()),
                 Change::TrimmedList(it) => {
-                    rewrite(&mut it.list.iter_mut().flat_map(|list| &mut list.items));
+                    replace_with_hashes(&mut it.list.iter_mut().flat_map(|list| &mut list.items));
                 }
                 Change::Add(_) | Change::Delete(_) => {}
             }
         }
         let submits = commit.submits.iter_mut();
-        rewrite(&mut submits.flat_map(|submit| submit.parameters.values_mut()));
-    } else if let Some(new) = message.downcast_mut::<RegisterVariableRequest>() {
-        rewrite(&mut new.initial_value.iter_mut());
-        for document in [&mut new.constraints_json, &mut new.access_control_json] {
+        replace_with_hashes(&mut submits.flat_map(|submit| submit.parameters.values_mut()));
+    } else if let Some(registration) = message.downcast_mut::<RegisterVariableRequest>() {
+        replace_with_hashes(&mut registration.initial_value.iter_mut());
+        for document in [
+            &mut registration.constraints_json,
+            &mut registration.access_control_json,
+        ] {
             if may_fit(document.len())
                 && let Some(text) = canonical::text(document.as_bytes())
             {
@@ -60,8 +64,10 @@ pub(super) fn with_hashed_values<M: Clone + 'static>(message: &M, value_bytes_ma
     copy
 }
 
-/// Returns the request id. `prefix` identifies the key and its sender, and `contents` are the digests of the write as
-/// sent and of its [`with_hashed_values`] form. Fails if the session has seen this prefix only with other contents.
+/// Returns the request id for a write. `prefix` identifies the idempotency key and its sender. `contents` has two
+/// digests: one of the write as sent, and one of its [`with_hashed_values`] form, which ignores JSON formatting.
+///
+/// A retry gets the id that its first attempt used. Fails if the key was already used for a different write.
 pub(super) async fn derive(
     scope: &Scope,
     session_id: &str,
@@ -89,18 +95,27 @@ pub(super) async fn derive(
         Some(session) => Ok(rows.answered_ids(&session, &prefix)?),
         None => Ok(Vec::new()),
     });
-    let known = read.await?;
-    let [by_text, by_value] = ids;
-    let is_known = |id: &str| known.iter().any(|known| known.starts_with(id));
-    if is_known(&by_text) {
-        return Ok(by_text);
+    let answered_request_ids = read.await?;
+    let [text_based_id, value_based_id] = ids;
+    let was_answered = |id: &str| {
+        answered_request_ids
+            .iter()
+            .any(|answered_request_ids| answered_request_ids.starts_with(id))
+    };
+    if was_answered(&text_based_id) {
+        return Ok(text_based_id);
     }
-    if is_known(&by_value) {
-        return Ok(by_value);
+    if was_answered(&value_based_id) {
+        return Ok(value_based_id);
     }
-    if known.is_empty() {
-        let is_by_value = by_text != by_value && supports_value_digests(replica, context).await;
-        return Ok(if is_by_value { by_value } else { by_text });
+    if answered_request_ids.is_empty() {
+        let use_value_based_id =
+            text_based_id != value_based_id && supports_value_digests(replica, context).await;
+        return Ok(if use_value_based_id {
+            value_based_id
+        } else {
+            text_based_id
+        });
     }
     Err(Failure::key_reused(
         "this Idempotency-Key was already used for a different request, which took effect; hint: retry requests \

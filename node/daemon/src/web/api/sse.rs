@@ -73,10 +73,11 @@ pub(super) struct Events<T>(EventStream<T>, StreamMode);
 
 #[derive(Clone, Copy, PartialEq)]
 enum StreamMode {
-    /// The request may have taken effect once its stream has started.
+    /// The stream of a tool call. Once it has started, any error says that the call may have taken effect.
     Call,
     Read,
-    /// A read for an [`EventSource`], which reconnects after the last event, so that event needs an id too.
+    /// A read for an [`EventSource`]. That client reconnects even after the final event, so the final event needs an id
+    /// too.
     EventSource,
 }
 
@@ -111,7 +112,8 @@ impl EventSource {
 
     /// The response for an error that occurs before the stream starts.
     pub(super) fn error_response(self, problem: Problem) -> Response {
-        // No route accepts this id, so a reconnect after `end` always arrives here.
+        // A client that reconnects after `end` sends this id. No route accepts it, so the request always fails and
+        // arrives here. Status 204 makes the client stop.
         if self.last_id.as_deref() == Some(END_ID) {
             return StatusCode::NO_CONTENT.into_response();
         }
@@ -124,7 +126,7 @@ impl EventSource {
         if !transient.iter().any(|kind| kind.as_str() == problem.0.kind) {
             return problem.into_response();
         }
-        // A first event without an id would make the client forget the one that it has.
+        // Repeat the client's last id, because a first event without an id would make the client forget it.
         let event = Frame::new(Some("problem"), self.last_id, &problem).encode();
         event_stream::response(stream::iter([event]), KEEP_ALIVE_INTERVAL)
     }

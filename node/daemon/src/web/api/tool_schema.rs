@@ -1,5 +1,6 @@
-//! Embeds tool schemas in the OpenAPI document. Workers inline their models and mark each with a `title`. Here every
-//! model becomes one component, so that generated clients have one class for it.
+//! Embeds tool schemas in the OpenAPI document. A model is a named type within a schema, such as a Pydantic class.
+//! Workers inline their models and mark each with a `title`. Here every model becomes one OpenAPI component, so that
+//! generated clients have one class for it.
 
 use std::collections::{HashMap, HashSet};
 use std::ptr;
@@ -10,8 +11,8 @@ use serde_json::{Map, Value, json};
 /// Keywords whose keys are user-defined names, and keywords whose content is data rather than a schema.
 const MAP_KEYWORDS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
 const DATA_KEYWORDS: [&str; 4] = ["default", "const", "enum", "examples"];
-/// These would change the meaning of references, or point at targets that have moved. Code generators would also prefer
-/// a title to our name.
+/// Keywords that are removed from embedded schemas. They would change the meaning of references, or point at targets
+/// that have moved. `title` is removed because code generators would prefer it to the component's name.
 const REMOVED_KEYWORDS: [&str; 7] = [
     "$id",
     "$schema",
@@ -21,7 +22,7 @@ const REMOVED_KEYWORDS: [&str; 7] = [
     "discriminator",
     "title",
 ];
-/// Next to a model, these describe one use of it rather than the model itself.
+/// Keywords that describe one use of a model rather than the model itself. They stay next to the reference.
 const USAGE_KEYWORDS: [&str; 3] = ["description", "default", "readOnly"];
 /// Names that generated Python, Java and TypeScript code already uses.
 const RESERVED_NAMES: &str = "Any ApiClient ApiException ApiResponse Array ArrayList Arrays AuthenticatedClient \
@@ -29,7 +30,7 @@ const RESERVED_NAMES: &str = "Any ApiClient ApiException ApiResponse Array Array
     Float Generator HashMap HashSet HttpClient HttpRequest HttpResponse HttpStatus InputStream Integer Json JsonNode \
     Level List Literal LocalDate Locale Logger Long Map Mapping None Number Object Objects OffsetDateTime Optional \
     Override Pair Record Response Self Set String System T Thread True TypeVar Union Unset Uri Uuid Void";
-/// Code generators turn component names into file names.
+/// The length limit for component names, which code generators turn into file names.
 const NAME_BYTES_MAX: usize = 64;
 /// How many models with the same title a new model is compared with.
 const VARIANTS_MAX: usize = 32;
@@ -55,7 +56,7 @@ pub(super) struct Models<'a> {
     schemas: Map<String, Value>,
     /// The names in use, normalized by [`fold_name`].
     taken: HashSet<String>,
-    /// The distinct models for each title, with their names.
+    /// The distinct models that share each title. An entry has the model's source, its schema and its component name.
     variants: HashMap<String, Vec<(&'a SchemaSource<'a>, &'a Value, String)>>,
     /// The name assigned to each subschema so far.
     names: HashMap<*const Value, String>,
@@ -106,6 +107,7 @@ impl<'a> Models<'a> {
         let components: HashSet<_> = self.schemas.keys().map(|name| fold_name(name)).collect();
         for (name, schema) in &mut self.schemas {
             for (class, property, inner) in inner_classes(name, schema) {
+                // The class generated for this property would collide with a component, so give it another name.
                 if components.contains(&class) {
                     inner["title"] = class_name(&format!("{property} value")).into();
                 }
@@ -178,10 +180,12 @@ impl<'a> Models<'a> {
         }
         let class = class_name(title);
         let variants = self.variants.get(&class).map_or(&[][..], Vec::as_slice);
-        let (count, mut latest) = (variants.len(), variants.iter().rev().take(VARIANTS_MAX));
-        let equal = latest.find(|other| are_models_equal((source, model), (other.0, other.1)));
-        let shared = equal.map(|other| other.2.clone());
-        let name = shared.unwrap_or_else(|| {
+        let (count, mut recent_variants) =
+            (variants.len(), variants.iter().rev().take(VARIANTS_MAX));
+        let equal_variant =
+            recent_variants.find(|other| are_models_equal((source, model), (other.0, other.1)));
+        let existing_name = equal_variant.map(|other| other.2.clone());
+        let name = existing_name.unwrap_or_else(|| {
             let suffix = match count {
                 0 => "Model".to_owned(),
                 _ if source.is_result => "Output".to_owned(),
@@ -232,16 +236,16 @@ fn are_models_equal<'a>(
     one: (&'a SchemaSource<'_>, &'a Value),
     other: (&'a SchemaSource<'_>, &'a Value),
 ) -> bool {
-    let own_keywords = |schema: &'a Value| {
+    let defining_keywords = |schema: &'a Value| {
         let is_model = model_title(schema).is_some();
         let keywords = schema.as_object().into_iter().flatten();
         keywords.filter(move |(key, _)| {
             !is_model || !(USAGE_KEYWORDS.contains(&key.as_str()) || *key == "$defs")
         })
     };
-    let (mut pending, mut seen) = (vec![(one.1, other.1)], HashSet::new());
+    let (mut pending, mut compared_pairs) = (vec![(one.1, other.1)], HashSet::new());
     while let Some((left, right)) = pending.pop() {
-        if !seen.insert((ptr::from_ref(left), ptr::from_ref(right))) {
+        if !compared_pairs.insert((ptr::from_ref(left), ptr::from_ref(right))) {
             continue;
         }
         let left_target = left["$ref"]
@@ -258,9 +262,9 @@ fn are_models_equal<'a>(
                 pending.extend(left.iter().zip(right));
             }
             (Value::Object(_), Value::Object(others))
-                if own_keywords(left).count() == own_keywords(right).count() =>
+                if defining_keywords(left).count() == defining_keywords(right).count() =>
             {
-                for (key, value) in own_keywords(left) {
+                for (key, value) in defining_keywords(left) {
                     let Some(counterpart) = others.get(key) else {
                         return false;
                     };

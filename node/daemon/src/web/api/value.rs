@@ -59,8 +59,8 @@ impl Value {
     }
 
     pub(super) fn items(items: &[Any]) -> Result<Vec<Self>> {
-        let stored = |item| Self::from_stored(Some(item), &[]);
-        items.iter().map(stored).collect()
+        let from_item = |item| Self::from_stored(Some(item), &[]);
+        items.iter().map(from_item).collect()
     }
 
     /// A value from a tool, without type markers.
@@ -86,8 +86,9 @@ impl Value {
         parameter(Text::trusted(self.text()))
     }
 
-    /// Like [`Self::to_proto`], using the type and element type that a read returned. JSON alone can't tell `"NaN"`
-    /// from a string, or an array from a map or list. For `bytes_left`, see [`array::raw`].
+    /// Like [`Self::to_proto`], but uses the type `name` and element type `dtype` that the client got from an earlier
+    /// read. JSON alone can't tell the float `"NaN"` from a string, or a tensor or embedding from a map or list. For
+    /// `bytes_left`, see [`array::raw`].
     pub(super) fn to_typed_proto(
         &self,
         name: Option<&str>,
@@ -95,16 +96,18 @@ impl Value {
         bytes_left: &mut u64,
     ) -> Result<(Any, Bytes)> {
         let (text, name) = (Text::trusted(self.text()), name.unwrap_or("any"));
-        let as_named = || {
+        let with_declared_type = || {
             let (type_url, value) = (format!("{TYPE_URL_PREFIX}{name}"), self.text().into());
             Ok((Any { type_url, value }, Bytes::new()))
         };
         match (name, text.kind(), dtype) {
             ("any", _, None) | ("choice" | "module", JsonType::String, None) => Ok(self.to_proto()),
             ("float", JsonType::String, None) if special_number(&text.name()).is_some() => {
-                as_named()
+                with_declared_type()
             }
-            ("float", JsonType::Number, None) | ("map", JsonType::Object, None) => as_named(),
+            ("float", JsonType::Number, None) | ("map", JsonType::Object, None) => {
+                with_declared_type()
+            }
             ("embedding", JsonType::Array, _) | ("tensor", JsonType::Object, _) => {
                 Ok(array::raw(text, dtype, bytes_left).map_err(Failure::from)?)
             }
@@ -129,7 +132,7 @@ impl Value {
         any
     }
 
-    /// Deserializes an optional field for which null is a value.
+    /// Deserializes an optional field so that an explicit null becomes `Some(null)`. Only a missing field is `None`.
     pub(super) fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Self>, D::Error> {
         Self::deserialize(field).map(Some)
     }
@@ -169,7 +172,7 @@ impl Time {
         Self::from_ms(times::millis(time))
     }
 
-    /// Milliseconds since the Unix epoch. Only a missing time gives 0.
+    /// Parses a time into milliseconds since the Unix epoch. Returns 0 for `None`, and at least 1 for any actual time.
     pub(super) fn parse_ms(time: Option<Self>) -> Result<u64> {
         let Some(Self(text)) = time else {
             return Ok(0);

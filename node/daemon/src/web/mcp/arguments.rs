@@ -83,8 +83,8 @@ fn convert(
     if !problems.is_empty() {
         return Err(problems.join("; ").into());
     }
-    let mirrored = mirrors.check(&checker.mirrored, arguments.text());
-    mirrored.map_err(ValidationError::Header)?;
+    let header_check = mirrors.check(&checker.mirrored, arguments.text());
+    header_check.map_err(ValidationError::Header)?;
     Ok(ExecuteToolRequest {
         session_id,
         ..arguments.into_request(checker, has_markers)?
@@ -97,16 +97,16 @@ fn take_session(
     session: SessionUse,
     arguments: &mut Arguments,
 ) -> Option<String> {
-    let Some(given) = arguments.text().get(SESSION_ID) else {
+    let Some(session_argument) = arguments.text().get(SESSION_ID) else {
         return Some(String::new());
     };
     let is_parameter = checker.has_parameter(SESSION_ID);
-    let id = match given.string() {
+    let id = match session_argument.string() {
         Some(id) if session != SessionUse::None => Some(id.into_owned()),
-        // Models also pass the session to tools that don't need it. Keep a sealed one, or the call would be logged
-        // unencrypted.
+        // Models also pass a session id to tools that don't need one. If that session is sealed, keep the id anyway,
+        // because a call without it would be logged unencrypted.
         Some(id) if is_sealed(&id) && !is_parameter => Some(id.into_owned()),
-        _ => (session == SessionUse::None || given.is_null()).then(String::new),
+        _ => (session == SessionUse::None || session_argument.is_null()).then(String::new),
     };
     if !is_parameter {
         arguments.remove(SESSION_ID);

@@ -86,7 +86,7 @@ pub(super) async fn start(
         }
         other => other,
     };
-    let (updates, received) = mpsc::channel(UPDATES_MAX);
+    let (updates, update_receiver) = mpsc::channel(UPDATES_MAX);
     let has_progress = params.meta.progress_token.is_some();
     let call = Call {
         client,
@@ -98,7 +98,7 @@ pub(super) async fn start(
         let cancellation = cancellation;
         let result = tokio::select! {
             biased;
-            // The client expects no response.
+            // A client that has cancelled its call expects no response.
             () = cancellation.cancelled.cancelled() => return,
             status = revocation => Err(status),
             result = call.run(prepared) => result,
@@ -106,8 +106,9 @@ pub(super) async fn start(
         let content = result.unwrap_or_else(|status| Content::from_status(&status));
         let _ = call.updates.send(Update::Result(content)).await;
     });
+    // Merge the call into the stream of updates, so that polling the stream drives the call.
     let run = stream::once(run).filter_map(|()| ready(None));
-    let updates = stream::select(run, ReceiverStream::new(received));
+    let updates = stream::select(run, ReceiverStream::new(update_receiver));
     Ok(MessageOutcome::Call(RunningCall {
         envelope,
         updates: updates.fuse().boxed(),
@@ -121,13 +122,13 @@ async fn prepare(
     arguments: Bytes,
     mirrors: MirroredHeaders,
 ) -> Result<PreparedCall, RpcError> {
-    let mut found = tools::find(&endpoint.node, name).await;
+    let mut lookup = tools::find(&endpoint.node, name).await;
     // A pool that is still starting may have a tool with this name, so the built-in one is tried last.
-    let is_waiter = name == tasks::WAIT_FOR_JOB && matches!(found, Ok(None));
-    if is_waiter {
-        found = Ok(tasks::wait_spec(&endpoint.node));
+    let is_builtin_wait = name == tasks::WAIT_FOR_JOB && matches!(lookup, Ok(None));
+    if is_builtin_wait {
+        lookup = Ok(tasks::wait_spec(&endpoint.node));
     }
-    let spec = match found {
+    let spec = match lookup {
         Ok(Some(spec)) => spec,
         Ok(None) => {
             let reason = format!("there is no tool {name:.100}; hint: tools/list shows all tools");
@@ -137,7 +138,7 @@ async fn prepare(
     };
     let request = arguments::request(&endpoint.checkers, &spec, arguments, mirrors).await?;
     let mode = match spec.durable {
-        _ if is_waiter => CallMode::Wait,
+        _ if is_builtin_wait => CallMode::Wait,
         Some(_) => CallMode::Job,
         None if spec.only_streams() => CallMode::Stream,
         None => CallMode::Value,
@@ -174,7 +175,8 @@ impl Call {
             .await
     }
 
-    /// Some clients only keep waiting while progress arrives, so this reports the elapsed seconds.
+    /// Runs a non-streaming call. Some clients only keep waiting while progress arrives, so this reports the elapsed
+    /// seconds as progress.
     async fn execute(&self, request: ExecuteToolRequest) -> Result<Content, Status> {
         let started = Instant::now();
         let mut response = pin!(self.client.call(EXECUTE, request, execute_tool));
@@ -191,7 +193,7 @@ impl Call {
         request.with_result = true;
         let call = self.client.call(STREAM, request, execute_streaming_tool);
         let mut stream = call.await?;
-        let (mut chunks, mut pauses) = (ChunkCollector::default(), 0.0);
+        let (mut chunks, mut idle_intervals) = (ChunkCollector::default(), 0.0);
         loop {
             match timeout(KEEP_ALIVE_INTERVAL, stream.next()).await {
                 Ok(None) => return Ok(chunks.into_content()),
@@ -206,8 +208,8 @@ impl Call {
                 }
                 Err(_) => {
                     // Progress must increase, but stay below the next chunk's number.
-                    pauses += 1.0;
-                    let progress = chunks.count() as f64 + pauses / (pauses + 1.0);
+                    idle_intervals += 1.0;
+                    let progress = chunks.count() as f64 + idle_intervals / (idle_intervals + 1.0);
                     self.heartbeat(progress, "still running");
                 }
             }

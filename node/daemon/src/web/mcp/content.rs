@@ -17,7 +17,7 @@ const PARTS_MAX: usize = 1_000;
 const EVENT_BYTES_MAX: usize = 1 << 20;
 /// An upper bound on a message's size without its content.
 const OVERHEAD_BYTES: usize = 2 << 10;
-/// The limit on the total size of the chunks in a result. Models can't read more.
+/// The limit on the total size of the chunks in a result. Language models can't read more.
 const CHUNKS_BYTES_MAX: usize = 4 << 20;
 /// The maximum length of a progress message.
 const PROGRESS_CHARS_MAX: usize = 1_000;
@@ -47,7 +47,7 @@ impl ToolOutput {
         if !blocks::may_be_special(value.as_str()) {
             return Self::Plain(value.as_str().to_owned(), Vec::new());
         }
-        Self::from_special(value).unwrap_or_else(|problem| {
+        Self::from_json_with_markers(value).unwrap_or_else(|problem| {
             Self::Blocks(Content::error(&format!(
                 "the tool has run, but its result is not valid: {problem}; hint: make blocks with Content.image, Content.audio, Content.file or Content.resource"
             )))
@@ -76,11 +76,11 @@ impl ToolOutput {
     fn into_content(self) -> Content {
         match self {
             Self::Blocks(content) => content,
-            Self::Plain(text, attached) => Content::from_plain(text, attached),
+            Self::Plain(text, attachments) => Content::from_plain(text, attachments),
         }
     }
 
-    fn from_special(value: Text<'_>) -> Result<Self, String> {
+    fn from_json_with_markers(value: Text<'_>) -> Result<Self, String> {
         let mut content = Content::default();
         if let Some(result) = SdkResult::of(value) {
             let converted = result.blocks.items().map(blocks::block);
@@ -97,14 +97,14 @@ impl ToolOutput {
                 match blocks_of(item) {
                     Some(blocks) => content.blocks.extend(blocks?),
                     None => {
-                        let (text, attached) = extract_blocks(item)?;
+                        let (text, attachments) = extract_blocks(item)?;
                         content.blocks.push(block_of(Text::trusted(&text)));
-                        content.blocks.extend(attached);
+                        content.blocks.extend(attachments);
                     }
                 }
             }
         } else {
-            return extract_blocks(value).map(|(text, attached)| Self::Plain(text, attached));
+            return extract_blocks(value).map(|(text, attachments)| Self::Plain(text, attachments));
         }
         Ok(Self::Blocks(content))
     }
@@ -124,9 +124,12 @@ impl ToolOutput {
 }
 
 fn extract_blocks(value: Text<'_>) -> Result<(String, Vec<String>), String> {
-    let mut attached = Vec::new();
-    let text = Plain::of(value, Some(&mut attached))?;
-    Ok((text.unwrap_or_else(|| value.as_str().to_owned()), attached))
+    let mut attachments = Vec::new();
+    let text = Plain::of(value, Some(&mut attachments))?;
+    Ok((
+        text.unwrap_or_else(|| value.as_str().to_owned()),
+        attachments,
+    ))
 }
 
 impl Content {
@@ -157,7 +160,8 @@ impl Content {
         }
     }
 
-    /// Drops the structured copy of a text, if that is enough to fit the result into an event.
+    /// If the result is too large for one server-sent event, and its structured content only repeats its text, drops
+    /// the structured content. Does nothing if the result would still be too large.
     pub(super) fn fit_into_event(&mut self) {
         let bytes = OVERHEAD_BYTES + self.blocks.iter().map(String::len).sum::<usize>();
         let copy_bytes = self.structured.as_ref().map_or(0, String::len);
@@ -178,6 +182,7 @@ impl Content {
     fn add_returned(&mut self, returned: ToolOutput) {
         if let ToolOutput::Plain(text, _) = &returned {
             let mut structured = self.structured.take().unwrap_or(r#"{"result":[]}"#.into());
+            // Remove the closing brace, to append a field.
             structured.pop();
             self.structured = Some(format!(r#"{structured},"returned":{text}}}"#));
         }
@@ -205,8 +210,8 @@ impl fmt::Display for Content {
 /// usually holds the outcome.
 #[derive(Default)]
 pub(super) struct ChunkCollector {
-    /// The values and their sizes.
-    kept: VecDeque<(ToolOutput, usize)>,
+    /// The most recent chunks, each with its size in bytes.
+    retained_chunks: VecDeque<(ToolOutput, usize)>,
     bytes: usize,
     count: usize,
     returned: Option<ToolOutput>,
@@ -224,11 +229,11 @@ impl ChunkCollector {
         self.count += 1;
         self.bytes += bytes;
         while self.bytes > CHUNKS_BYTES_MAX
-            && let Some((_, bytes)) = self.kept.pop_front()
+            && let Some((_, bytes)) = self.retained_chunks.pop_front()
         {
             self.bytes -= bytes;
         }
-        self.kept.push_back((value, bytes));
+        self.retained_chunks.push_back((value, bytes));
         Some(message)
     }
 
@@ -249,13 +254,13 @@ impl ChunkCollector {
     }
 
     pub(super) fn into_content(self) -> Content {
-        let omitted = self.count - self.kept.len();
+        let omitted = self.count - self.retained_chunks.len();
         let (mut values, mut blocks, mut is_error) = (Vec::new(), Vec::new(), false);
-        for (value, _) in self.kept {
+        for (value, _) in self.retained_chunks {
             match value {
-                ToolOutput::Plain(text, attached) => {
+                ToolOutput::Plain(text, attachments) => {
                     values.push(text);
-                    blocks.extend(attached);
+                    blocks.extend(attachments);
                 }
                 ToolOutput::Blocks(content) => {
                     blocks.extend(content.blocks);

@@ -107,7 +107,8 @@ fn invalid_request(reason: &str) -> RpcError {
     RpcError::invalid_request(StatusCode::BAD_REQUEST, reason)
 }
 
-/// The values of the given keys, treating null as absent. Other keys are ignored.
+/// Returns the values of the keys `names` in a JSON object, treating null as absent. Other keys are ignored. `location`
+/// names the object in error messages.
 fn extract_fields<'a, const N: usize>(
     (location, map): (&str, Option<Text<'a>>),
     names: [&str; N],
@@ -126,7 +127,7 @@ fn extract_fields<'a, const N: usize>(
         if let Some(index) = names.iter().position(|name| *name == key)
             && values[index].replace(value).is_some()
         {
-            // A proxy might act on the other value.
+            // Reject duplicate keys, because a proxy might act on one value while this node uses the other.
             return Err(format!("{location} has the duplicate key {key}"));
         }
     }
@@ -225,39 +226,39 @@ impl Message {
 
     /// Returns whether the request uses the modern revision, and if so, checks that its headers match its body.
     pub(super) fn check_revision(&self, headers: &HeaderMap) -> Result<bool, RpcError> {
-        let in_header = header_text(headers, VERSION_HEADER);
+        let header_version = header_text(headers, VERSION_HEADER);
         let meta = &self.params.meta;
         let is_legacy = |version: &str| LEGACY_VERSIONS.contains(&version);
-        let unknown = |version: &str| {
+        let unknown_version_error = |version: &str| {
             RpcError::unknown_version(
                 json!({"supported": supported_versions(), "requested": version}),
             )
         };
-        let incomplete = || {
+        let missing_meta_error = || {
             let reason = format!("params._meta lacks {VERSION_KEY} or {CAPABILITIES_KEY}");
             RpcError::invalid_params(StatusCode::BAD_REQUEST, reason)
         };
-        let version = match (meta.version.as_deref(), in_header.as_deref()) {
+        let version = match (meta.version.as_deref(), header_version.as_deref()) {
             (None, None) => return Ok(false),
             // `initialize` negotiates a revision that both sides support.
             (None, Some(sent)) if is_legacy(sent) || self.method == "initialize" => {
                 return Ok(false);
             }
-            (None, Some(MODERN_VERSION)) => return Err(incomplete()),
-            (None, Some(sent)) => return Err(unknown(sent)),
+            (None, Some(MODERN_VERSION)) => return Err(missing_meta_error()),
+            (None, Some(sent)) => return Err(unknown_version_error(sent)),
             (Some(version), sent)
                 if is_legacy(version) && sent.is_none_or(|sent| sent == version) =>
             {
                 return Ok(false);
             }
-            (Some(_), _) if !meta.has_capabilities => return Err(incomplete()),
+            (Some(_), _) if !meta.has_capabilities => return Err(missing_meta_error()),
             (Some(version), sent) if sent != Some(version) => {
                 return Err(RpcError::header_mismatch(VERSION_HEADER));
             }
             (Some(version), _) => version,
         };
         if version != MODERN_VERSION {
-            return Err(unknown(version));
+            return Err(unknown_version_error(version));
         }
         if header_text(headers, "Mcp-Method").as_ref() != Some(&self.method) {
             return Err(RpcError::header_mismatch("Mcp-Method"));

@@ -49,7 +49,7 @@ const INSTRUCTIONS: &str = "Tools that take a session_id argument keep their sta
     once, and pass its session_id to all of them.";
 /// How long clients may cache the server's description.
 const DISCOVERY_TTL_MS: u64 = 60_000;
-/// How much of a body is read from a sender who can't be authenticated.
+/// The size limit for the body of a `tasks/get` whose sender can't be authenticated.
 const POLL_BYTES_MAX: usize = 16 << 10;
 /// The tool metadata key that holds the tool's annotations as JSON.
 const ANNOTATIONS: &str = "mcp_annotations";
@@ -111,7 +111,7 @@ impl HttpExchange {
     async fn answer(
         &self,
         message: Message,
-        accepted: AcceptedFormats,
+        accepted_formats: AcceptedFormats,
     ) -> Result<MessageOutcome, RpcError> {
         let Some(id) = message.id.clone() else {
             if message.method == "notifications/cancelled"
@@ -122,7 +122,7 @@ impl HttpExchange {
             }
             return Ok(MessageOutcome::NoResponse);
         };
-        let answer = self.request(id.clone(), message, accepted);
+        let answer = self.request(id.clone(), message, accepted_formats);
         answer.await.map_err(|error| error.with_id(Some(id)))
     }
 
@@ -130,7 +130,7 @@ impl HttpExchange {
         &self,
         id: String,
         mut message: Message,
-        accepted: AcceptedFormats,
+        accepted_formats: AcceptedFormats,
     ) -> Result<MessageOutcome, RpcError> {
         let (endpoint, headers) = (&*self.endpoint, &self.headers);
         let is_modern = message.check_revision(headers)?;
@@ -166,7 +166,7 @@ impl HttpExchange {
                 let session = headers.get(SESSION_HEADER);
                 let cancellation = endpoint.cancellations.register(session, &envelope.id);
                 let meta = &mut message.params.meta;
-                meta.progress_token.take_if(|_| !accepted.events);
+                meta.progress_token.take_if(|_| !accepted_formats.events);
                 meta.supports_tasks &= is_modern;
                 let call = (message.params, MirroredHeaders::new(headers, is_modern));
                 call::start(endpoint, client, call, envelope, cancellation).await?
@@ -181,33 +181,33 @@ impl HttpExchange {
     }
 
     async fn serve_one(&self, message: Message) -> Response {
-        let accepted = AcceptedFormats::from_headers(&self.headers);
-        match self.answer(message, accepted).await {
+        let accepted_formats = AcceptedFormats::from_headers(&self.headers);
+        match self.answer(message, accepted_formats).await {
             Ok(MessageOutcome::NoResponse) => StatusCode::ACCEPTED.into_response(),
             Ok(MessageOutcome::Message(message)) => json_response(StatusCode::OK, message),
             Ok(MessageOutcome::Initialized(message)) => {
                 let mut response = json_response(StatusCode::OK, message);
-                // The id only serves to tell different clients' requests apart when one is cancelled.
+                // The node stores nothing for this id. It only tells clients apart when one of them cancels a request.
                 let session = HeaderValue::from_str(&random_id());
                 (response.headers_mut()).extend(session.map(|id| (SESSION_HEADER, id)));
                 response
             }
-            Ok(MessageOutcome::Call(running)) => running.response(accepted).await,
+            Ok(MessageOutcome::Call(running)) => running.response(accepted_formats).await,
             Err(error) => error.response(),
         }
     }
 
     /// Runs the messages concurrently, without progress notifications.
     async fn serve_batch(self, messages: Vec<Message>) -> Response {
-        let mut all = Box::pin(async move {
+        let mut batch_response = Box::pin(async move {
             let answers = messages.into_iter().map(|it| self.answer_in_batch(it));
             let answers: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
             format!("[{}]", answers.join(","))
         });
-        match tokio::time::timeout(FIRST_BYTE_TIMEOUT, &mut all).await {
+        match tokio::time::timeout(FIRST_BYTE_TIMEOUT, &mut batch_response).await {
             Ok(answers) if answers == "[]" => StatusCode::ACCEPTED.into_response(),
             Ok(answers) => json_response(StatusCode::OK, answers),
-            Err(_) => deferred_json(all),
+            Err(_) => deferred_json(batch_response),
         }
     }
 
@@ -240,8 +240,8 @@ async fn serve(State(endpoint): State<Arc<Endpoint>>, request: Request) -> Respo
             };
         }
     };
-    let received = endpoint.receive(&head, body, sender.name()).await;
-    let messages = received.and_then(|body| Messages::parse(&body, &head.headers));
+    let body_result = endpoint.receive(&head, body, sender.name()).await;
+    let messages = body_result.and_then(|body| Messages::parse(&body, &head.headers));
     let exchange = HttpExchange {
         endpoint,
         headers: head.headers,

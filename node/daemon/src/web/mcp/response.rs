@@ -42,6 +42,7 @@ impl Envelope {
     pub(super) fn typed_message(&self, result: &impl Display, kind: &str) -> String {
         let mut message = format!(r#"{{"jsonrpc":"2.0","id":{},"result":{result}"#, self.id);
         if self.is_modern {
+            // Remove the result's closing brace, to append more fields.
             message.pop();
             let comma = if message.ends_with('{') { "" } else { "," };
             let meta = json!({"io.modelcontextprotocol/serverInfo": server_info()});
@@ -72,18 +73,19 @@ pub(super) struct AcceptedFormats {
 
 impl AcceptedFormats {
     pub(super) fn from_headers(headers: &HeaderMap) -> Self {
-        let has = |name: &str| {
+        let accepts = |name: &str| {
             let mut values = headers.get_all(header::ACCEPT).iter();
             values.any(|value| value.to_str().is_ok_and(|types| types.contains(name)))
         };
         Self {
-            json: has("application/json"),
-            events: has("text/event-stream"),
+            json: accepts("application/json"),
+            events: accepts("text/event-stream"),
         }
     }
 }
 
-/// A call that makes progress while its updates are polled. They end without a result if the client cancels it.
+/// A tool call that only runs while its `updates` stream is polled. If the client cancels the call, the stream ends
+/// without a result.
 pub(super) struct RunningCall {
     pub(super) envelope: Envelope,
     pub(super) updates: BoxStream<'static, Update>,
@@ -104,22 +106,23 @@ impl RunningCall {
     /// Responds with an event stream if there is progress to report, otherwise with JSON. Dropping the response cancels
     /// the call.
     pub(super) async fn response(mut self, accepted: AcceptedFormats) -> Response {
-        let first = match accepted.events {
+        let first_update = match accepted.events {
             true => tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.updates.next()).await,
             false => Ok(self.updates.next().await),
         };
-        let first = match first {
+        let first_update = match first_update {
             Ok(Some(Update::Result(content))) => {
                 return json_response(StatusCode::OK, self.envelope.message(&content));
             }
-            // Clients limit the size of events, but not of JSON responses.
+            // The call is slow, but has no progress to report. Prefer JSON, because clients limit the size of events
+            // but not of JSON responses.
             Err(_) if accepted.json && !self.has_progress => {
                 let cancelled = RpcError::cancelled().with_id(Some(self.envelope.id.clone()));
                 return deferred_json(async move {
                     self.result().await.unwrap_or_else(|| cancelled.message())
                 });
             }
-            first => first.ok().flatten(),
+            first_update => first_update.ok().flatten(),
         };
         let envelope = self.envelope;
         let event = move |update| {
@@ -132,17 +135,17 @@ impl RunningCall {
             };
             Event::default().data(event_stream::one_line(&message))
         };
-        let events = stream::iter(first).chain(self.updates).map(event);
+        let events = stream::iter(first_update).chain(self.updates).map(event);
         event_stream::response(events, KEEP_ALIVE_INTERVAL)
     }
 }
 
-/// Otherwise, nginx buffers the response.
+/// The header that keeps nginx from buffering a response.
 const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 
 /// A response that starts immediately, and sends whitespace until its JSON is ready.
 pub(super) fn deferred_json(json: impl Future<Output = String> + Send + 'static) -> Response {
-    let later = stream::unfold(Some(Box::pin(json)), |json| async move {
+    let remaining_parts = stream::unfold(Some(Box::pin(json)), |json| async move {
         let mut json = json?;
         Some(
             match tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut json).await {
@@ -151,7 +154,7 @@ pub(super) fn deferred_json(json: impl Future<Output = String> + Send + 'static)
             },
         )
     });
-    let parts = stream::iter([" ".to_owned()]).chain(later);
+    let parts = stream::iter([" ".to_owned()]).chain(remaining_parts);
     let body = Body::from_stream(parts.map(Ok::<_, Infallible>));
     ([("content-type", "application/json"), UNBUFFERED], body).into_response()
 }
@@ -182,7 +185,7 @@ impl RpcError {
         Self { id, ..self }
     }
 
-    /// A JSON response can't end without a message. Clients ignore this one.
+    /// The error for a cancelled call whose JSON response has already started, and so needs a body. Clients ignore it.
     fn cancelled() -> Self {
         Self::new(StatusCode::OK, -32800, "the client has cancelled the call")
     }

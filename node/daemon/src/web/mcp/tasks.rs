@@ -131,11 +131,12 @@ impl<'a> Task<'a> {
     ) -> Result<Content, Status> {
         let started = Instant::now();
         loop {
-            let left = limit.saturating_sub(started.elapsed());
-            let job = match self.get(left.min(FIRST_BYTE_TIMEOUT)).await {
+            let time_left = limit.saturating_sub(started.elapsed());
+            let job = match self.get(time_left.min(FIRST_BYTE_TIMEOUT)).await {
                 Ok(job) if !job.is_open() => return Ok(self.result(job)),
                 Ok(job) => job,
-                // After a plain error, the model would call the tool again.
+                // Report the job as unfinished. If it got an error, the model would call the tool again and submit a
+                // second job.
                 Err(status) if is_transient(&status) => {
                     return Ok(self.unfinished_result("unknown", status.message()));
                 }
@@ -162,8 +163,8 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Describes a job that was just submitted. This can't fail, because an error would leave the client without the
-    /// id.
+    /// Describes a job that was just submitted. This must not fail, because an error would leave the client without the
+    /// job's id.
     pub(super) fn creation_result(&self) -> Json {
         let now_ms = wall_clock_ms();
         let mut task = describe(&self.id.to_string(), "working", now_ms, now_ms);
@@ -171,8 +172,8 @@ impl<'a> Task<'a> {
         task
     }
 
-    /// The minimum time for which the job is retained, from its creation. `None` if this node doesn't have its session
-    /// yet.
+    /// How long the job is guaranteed to be retained, counted from its creation. `None` if the job's session hasn't
+    /// been replicated to this node yet.
     fn ttl_ms(&self, created_ms: u64, ended_ms: Option<u64>) -> Option<u64> {
         let (rows, now_ms) = (self.client.node.replica.state.rows(), wall_clock_ms());
         let session = rows.session(&self.id.session).ok()??;
@@ -202,6 +203,7 @@ impl<'a> Task<'a> {
             return Ok(task.to_string());
         }
         let mut text = task.to_string();
+        // Remove the closing brace, to append the result.
         text.pop();
         Ok(format!(r#"{text},"result":{}}}"#, self.result(job)))
     }
@@ -227,13 +229,13 @@ pub(super) async fn serve(
     if !params.meta.supports_tasks {
         return Err(RpcError::missing_extension(TASKS_EXTENSION));
     }
-    let needed = match method {
+    let required_method = match method {
         "tasks/cancel" => CANCEL,
         _ => GET,
     };
     let id = params.task_id.as_deref().unwrap_or_default();
     let result = async {
-        drop(client.admit(needed).await?);
+        drop(client.admit(required_method).await?);
         let task = Task::with_id(&client, id)?;
         match method {
             "tasks/get" => return task.state().await,

@@ -39,11 +39,11 @@ pub(super) async fn list(
 ) -> Result<String, Status> {
     drop(client.admit(LIST_TOOLS).await?);
     client.wait_for_tools().await?;
-    let listed = client.request(LIST_TOOLS, (), |scope, ()| async move {
+    let catalog_tools = client.request(LIST_TOOLS, (), |scope, ()| async move {
         Ok((0, scope.node.catalog.tools(ToolSpec::clone)))
     });
     let mut specs = sessions::specs(&client.node).to_vec();
-    for spec in listed.await?.into_iter().map(|tool| tool.spec) {
+    for spec in catalog_tools.await?.into_iter().map(|tool| tool.spec) {
         match spec.mcp_problem() {
             Some(problem) => report_hidden_tool(endpoint, spec.name, problem),
             None if spec.name == ANY_TOOL => {}
@@ -77,8 +77,8 @@ pub(super) async fn find(node: &Node, name: &str) -> Result<Option<ToolSpec>, St
     }
     let mut spec = node.catalog.tool_spec(name, "");
     if spec.is_none() {
-        let waited = node.catalog.wait_for_tool(name, "", None).await;
-        waited.map_err(|failure| node.replica.status(failure))?;
+        let wait_result = node.catalog.wait_for_tool(name, "", None).await;
+        wait_result.map_err(|failure| node.replica.status(failure))?;
         spec = node.catalog.tool_spec(name, "");
     }
     Ok(spec.filter(|spec| spec.mcp_problem().is_none() && name != ANY_TOOL))
@@ -93,13 +93,15 @@ fn describe(spec: &ToolSpec) -> String {
 }
 
 fn annotations(spec: &ToolSpec) -> Option<String> {
-    let given = Text::parse(spec.metadata.get(ANNOTATIONS)?.as_bytes()).ok()?;
+    let declared_annotations = Text::parse(spec.metadata.get(ANNOTATIONS)?.as_bytes()).ok()?;
     let annotation = |(name, kind): (&str, JsonType)| {
-        let value = given.get(name).filter(|value| value.kind() == kind)?;
+        let value = declared_annotations
+            .get(name)
+            .filter(|value| value.kind() == kind)?;
         Some(format!(r#""{name}":{}"#, value.as_str()))
     };
-    let known = Vec::from_iter(ANNOTATION_TYPES.into_iter().filter_map(annotation));
-    Some(format!("{{{}}}", known.join(",")))
+    let valid_annotations = Vec::from_iter(ANNOTATION_TYPES.into_iter().filter_map(annotation));
+    Some(format!("{{{}}}", valid_annotations.join(",")))
 }
 
 /// A tool's input schema, with the session argument added. Models write arguments in schema order, so the properties

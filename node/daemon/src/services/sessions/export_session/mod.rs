@@ -34,7 +34,7 @@ pub(crate) async fn export_session(
     request: ExportSessionRequest,
 ) -> Reply<SessionExport> {
     let bytes_max = scope.node.replica.settings.limits.message_bytes_max as u64;
-    let refuse = move |_: SessionExport| {
+    let fail_on_extra_part = move |_: SessionExport| {
         let message = format!(
             "the session does not fit into one message, message_bytes_max is {bytes_max}; hint: use `snakepit session export`"
         );
@@ -42,7 +42,7 @@ pub(crate) async fn export_session(
     };
     let parts = PartSink {
         bytes_max,
-        send: Box::new(refuse),
+        send: Box::new(fail_on_extra_part),
     };
     read(&scope, request, parts).await
 }
@@ -123,16 +123,16 @@ impl ExportBuilder {
         row: &VariableRow,
         mut next_items: impl FnMut(u64, u64) -> Result<machine::ListItems, Failure>,
     ) -> Result<(), Failure> {
-        let mut exported = 0;
-        let mut next_part = |builder: &mut Self, exported: &mut u64| {
-            let items = next_items(*exported, builder.parts.bytes_max)?;
-            *exported += items.len() as u64;
+        let mut exported_count = 0;
+        let mut next_batch = |builder: &mut Self, exported_count: &mut u64| {
+            let items = next_items(*exported_count, builder.parts.bytes_max)?;
+            *exported_count += items.len() as u64;
             builder.add_bytes(items.bytes())?;
             readable.list(items)
         };
         let span = row.value.list_span();
         let mut variable = match span {
-            Some(_) => convert::variable(readable, row, &next_part(self, &mut exported)?)?,
+            Some(_) => convert::variable(readable, row, &next_batch(self, &mut exported_count)?)?,
             None => {
                 self.add_bytes(row.value.size_bytes())?;
                 convert::variable(readable, row, &row.value)?
@@ -141,8 +141,8 @@ impl ExportBuilder {
         // Locks are temporary, so they aren't exported.
         variable.optimization_status = None;
         self.export.variables.push(variable);
-        while exported < span.map_or(0, |span| span.length()) {
-            let items = next_part(self, &mut exported)?;
+        while exported_count < span.map_or(0, |span| span.length()) {
+            let items = next_batch(self, &mut exported_count)?;
             self.export.list_items.push(ListItems {
                 variable: row.name.clone(),
                 items: Some(readable.value(&items, ANY)?.any),
@@ -205,17 +205,17 @@ pub(crate) async fn export_parts(
             bytes_max: PART_BYTES_MAX.min(message_bytes_max / 2),
             send: Box::new(send),
         };
-        let last = read(&scope, request, parts).await;
+        let last_part = read(&scope, request, parts).await;
         drop(permit);
         let replica = &scope.node.replica;
-        let last = match last {
+        let last_part = match last_part {
             Ok((_, part)) => Ok(part),
             Err(failure) => Err(replica.status(replica.explain_expiry(failure).await)),
         };
-        if let (Ok(_), Some(reads)) = (&last, &scope.context.response_reads) {
+        if let (Ok(_), Some(reads)) = (&last_part, &scope.context.response_reads) {
             reads.commit_to_call();
         }
-        let _ = messages.send(last).await;
+        let _ = messages.send(last_part).await;
     });
     Ok((0, Box::pin(ReceiverStream::new(outgoing))))
 }

@@ -82,13 +82,15 @@ fn add_rows(
     for (_, row) in past.rows.iter() {
         match row {
             Row::Variable(row) => {
-                let now = current_rows.variable_named(&id, &row.name)?;
-                let last =
+                let current_variable = current_rows.variable_named(&id, &row.name)?;
+                let most_recent_rules =
                     latest_rules.lookup(state, PastVariable::from_row(row, past.position))?;
                 let rules = [
                     row.access_json.as_str(),
-                    last.as_str(),
-                    now.as_ref().map_or("", |now| &now.access_json),
+                    most_recent_rules.as_str(),
+                    current_variable
+                        .as_ref()
+                        .map_or("", |current_variable| &current_variable.access_json),
                 ];
                 let readable = view.readable_under(&id, &row.name, &rules)?;
                 let mut items = PastListReader::new(state, row, builder.parts.bytes_max / 4)?;

@@ -1,4 +1,8 @@
 //! Splits an import into several commands when it is too large for one, or arrives in several requests.
+//!
+//! Until the last command, the session is marked as incomplete and accepts only the steps of its import. The mark is a
+//! special TTL, which also serves as the import's id (see `snakepit_machine::incomplete`). The last command sets the
+//! real TTL.
 
 use std::sync::Arc;
 
@@ -11,7 +15,8 @@ use snakepit_raft::ProposeError;
 use crate::failure::{Failure, request_id_reused};
 use crate::services::{Scope, list_commit};
 
-/// The provenance recorded for an export without a session id. Only sessions with a provenance can be incomplete.
+/// The `imported_from` value for an export without a session id. A session can only be marked as incomplete if that
+/// field is set.
 const UNKNOWN_SOURCE: &str = "an export without an id";
 
 /// A request's position within a multi-part import.
@@ -23,8 +28,8 @@ pub(super) struct Part {
     pub import_id: u64,
 }
 
-/// Imports one request's contents in as many commands as needed. Returns the last log index and the import's id, or 0
-/// if it has none.
+/// Imports one request's contents in as many commands as needed. Returns the last log index and the import's id. The id
+/// is 0 if the import has none.
 pub(super) async fn import(
     scope: &mut Scope,
     body: ImportSession,
@@ -35,10 +40,10 @@ pub(super) async fn import(
     let replica = scope.node.replica.clone();
     let limits = replica.settings.limits.machine_limits();
     let (session_id, ttl_ms) = (body.session_id.clone(), body.ttl_ms);
-    let (first, rest) = match part.is_first {
+    let (first_command, later_parts) = match part.is_first {
         true => {
-            let (first, rest) = body.split(&limits)?;
-            (Some(first), rest)
+            let (first_command, later_parts) = body.split(&limits)?;
+            (Some(first_command), later_parts)
         }
         false => {
             import_id = find_import_in_progress(scope, &body, part).await?;
@@ -54,7 +59,7 @@ pub(super) async fn import(
         session_id: session_id.clone(),
         ttl_ms,
     });
-    let mut steps: Vec<_> = rest.into_iter().map(Body::ImportPart).collect();
+    let mut steps: Vec<_> = later_parts.into_iter().map(Body::ImportPart).collect();
     for (name, items) in lists {
         for batch in batches(items, limits.change_bytes_max / 2) {
             steps.push(Body::Commit(list_commit(&session_id, &name, 0, batch)));
@@ -66,20 +71,21 @@ pub(super) async fn import(
             .supports(&scope.context, &session_id, finalize.since())
             .await;
     let mut index = 0;
-    if let Some(mut first) = first {
+    if let Some(mut first_command) = first_command {
         if supports_finalize {
+            // Older clients don't send the import's id with later parts. Such an import is called anonymous.
             let is_anonymous = !part.is_last && part.import_id == 0;
             import_id = incomplete::new_id(ttl_ms, stable_random(scope), is_anonymous, &limits);
-            first.ttl_ms = import_id.unwrap_or(ttl_ms);
-            if first.imported_from.is_empty() {
-                first.imported_from = UNKNOWN_SOURCE.into();
+            first_command.ttl_ms = import_id.unwrap_or(ttl_ms);
+            if first_command.imported_from.is_empty() {
+                first_command.imported_from = UNKNOWN_SOURCE.into();
             }
         }
-        let (created, answer) = scope.propose(Body::ImportSession(first)).await?;
+        let (creation_index, answer) = scope.propose(Body::ImportSession(first_command)).await?;
         let Answer::SessionImported { .. } = answer else {
             return Err(request_id_reused());
         };
-        index = created;
+        index = creation_index;
     }
     if supports_finalize && part.is_last {
         steps.push(finalize);
@@ -87,8 +93,8 @@ pub(super) async fn import(
     if let Some(id) = import_id {
         Arc::make_mut(&mut scope.context.origin).optimization_id = incomplete::lock(id);
     }
-    let last = propose_steps(scope, &session_id, steps, part.is_first).await?;
-    Ok((last.unwrap_or(index), import_id.unwrap_or(0)))
+    let last_step_index = propose_steps(scope, &session_id, steps, part.is_first).await?;
+    Ok((last_step_index.unwrap_or(index), import_id.unwrap_or(0)))
 }
 
 /// A random number that is the same for every retry of a request.
@@ -130,8 +136,9 @@ async fn find_import_in_progress(
     replica.barrier(&scope.context).await?;
     let session = replica.state.rows().session(id)?;
     let session = session.ok_or_else(|| Rejection::no_session(id))?;
-    let is_unnamed = body.imported_from.is_empty() && session.imported_from == UNKNOWN_SOURCE;
-    if session.imported_from != body.imported_from && !is_unnamed {
+    let has_unknown_source =
+        body.imported_from.is_empty() && session.imported_from == UNKNOWN_SOURCE;
+    if session.imported_from != body.imported_from && !has_unknown_source {
         return Err(match part.import_id {
             0 => Failure::Refused(format!(
                 "session {id} is not a copy of {}; hint: begin with the first part of the export",
@@ -143,11 +150,12 @@ async fn find_import_in_progress(
     if part.import_id > 0 {
         return Ok(Some(part.import_id));
     }
-    // Fall back to id 0, which no import has. New writes are then rejected, but a retry still gets its stored answers.
-    let has_ids =
+    // The client sent no id, so use that of the session's anonymous import. If none is in progress, fall back to id 0,
+    // which no import has. New writes are then rejected, but a retry still gets its stored answers.
+    let supports_import_ids =
         incomplete::new_id(0, 0, true, &replica.settings.limits.machine_limits()).is_some();
     let id = incomplete::import_id(&session).filter(|id| incomplete::is_anonymous(*id));
-    Ok(id.or(has_ids.then_some(0)))
+    Ok(id.or(supports_import_ids.then_some(0)))
 }
 
 /// Proposes the steps after the first. If one is rejected and this request created the session, deletes the session
@@ -156,7 +164,7 @@ async fn propose_steps(
     scope: &mut Scope,
     session_id: &str,
     steps: Vec<Body>,
-    is_new: bool,
+    created_session: bool,
 ) -> Result<Option<u64>, Failure> {
     let request_id = scope.context.origin.request_id.clone();
     let mut last_index = None;
@@ -173,7 +181,7 @@ async fn propose_steps(
             }
             // A retry must not delete what the first attempt completed.
             Err(failure) if is_permanent(&failure) && !scope.context.origin.is_repeat => {
-                if is_new {
+                if created_session {
                     Arc::make_mut(&mut scope.context.origin).request_id.clear();
                     let deletion = DeleteSession {
                         session_id: session_id.to_owned(),

@@ -60,10 +60,10 @@ impl CallQuery {
             ("idempotent", self.idempotent.then(|| "true".to_owned())),
             ("idempotency_key", caller.key().map(str::to_owned)),
         ];
-        let given = options
+        let set_options = options
             .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        request.metadata.extend(given);
+        request.metadata.extend(set_options);
         request
     }
 }
@@ -149,8 +149,8 @@ pub(super) async fn list(
     ListQuery { tool }: ListQuery,
     (): (),
 ) -> Result<Json<RunningCalls>> {
-    let found = caller.read(ListCallsRequest { tool }, list_calls).await?;
-    let calls = found.calls.into_iter().map(|call| RunningCall {
+    let listing = caller.read(ListCallsRequest { tool }, list_calls).await?;
+    let calls = listing.calls.into_iter().map(|call| RunningCall {
         call_id: call.call_id,
         tool: call.tool,
         session: non_default(call.session_id),
@@ -162,6 +162,6 @@ pub(super) async fn list(
     });
     Ok(Json(RunningCalls {
         items: calls.collect(),
-        left_out: found.left_out,
+        left_out: listing.left_out,
     }))
 }

@@ -166,10 +166,10 @@ async fn commit_all(
     } else {
         caller.write(session, request, commit_jobs).await?.changed
     };
-    let kept = changes
+    let non_deletions = changes
         .into_iter()
         .filter(|change| change.delete != Some(true));
-    let written = kept.map(|change| {
+    let written = non_deletions.map(|change| {
         let written = change.written(&changed.remove(&change.name).unwrap_or_default(), etags)?;
         Ok((change.name, written))
     });
@@ -181,13 +181,20 @@ async fn commit_one(
     query: VariableQuery,
     mut change: Change,
 ) -> Result<WithEtag<Written>> {
-    let seen = match Condition::from_headers(&caller, &query.name)? {
+    let preconditions = match Condition::from_headers(&caller, &query.name)? {
         Condition::None => (Vec::new(), None),
-        Condition::Exact(seen) => (vec![seen], None),
+        Condition::Exact(preconditions) => (vec![preconditions], None),
         Condition::Etags(etag_condition) => (Vec::new(), Some(etag_condition)),
     };
     change.name = query.name;
-    let changed = commit_all(caller, &query.session, seen, vec![change], Vec::new()).await?;
+    let changed = commit_all(
+        caller,
+        &query.session,
+        preconditions,
+        vec![change],
+        Vec::new(),
+    )
+    .await?;
     Ok(changed.into_values().next().unwrap_or_default().with_etag())
 }
 

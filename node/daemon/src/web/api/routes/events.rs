@@ -130,21 +130,24 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
         None => {}
     }
     let read = |scope: Scope, request| async move {
-        // The service would also answer without a leader, which would make the last page look complete.
+        // Require a leader. `read_events` would answer without one, and a page that lacks recent events would look like
+        // the end of the log.
         scope.node.replica.barrier(&scope.context).await?;
         read_events(scope, request).await
     };
-    let mut stored = caller.read(request, read).await?;
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    while let Some(next) = stored.next().await.transpose()? {
-        if next.event.is_empty() || found.len() == usize::from(query.limit.0) || bytes >= PAGE_BYTES
+    let mut event_stream = caller.read(request, read).await?;
+    let (mut page_events, mut bytes) = (Vec::new(), 0);
+    while let Some(next) = event_stream.next().await.transpose()? {
+        if next.event.is_empty()
+            || page_events.len() == usize::from(query.limit.0)
+            || bytes >= PAGE_BYTES
         {
-            return page(found, next.position.to_string());
+            return page(page_events, next.position.to_string());
         }
         bytes += next.event.len();
-        found.push(LogEvent::from_stored(next));
+        page_events.push(LogEvent::from_stored(next));
     }
-    page(found, String::new())
+    page(page_events, String::new())
 }
 
 with_filter!(FollowQuery {
@@ -208,7 +211,7 @@ pub(super) async fn follow(
         Ok(Event::message(Some(id), &LogEvent::from_stored(stored)?))
     });
     let api = caller.api;
-    let cut_off = async move {
+    let until_unavailable = async move {
         while tokio::time::timeout(LEADER_CHECK_INTERVAL, api.stop.cancelled())
             .await
             .is_err()
@@ -217,7 +220,7 @@ pub(super) async fn follow(
     };
     let end = unavailable("this node is stopping, or has no contact with a leader");
     let events = stream::iter([Ok(Event::ready(id))])
-        .chain(events.take_until(cut_off))
+        .chain(events.take_until(until_unavailable))
         .chain(stream::iter([Err(end.into())]));
     Ok(Events::for_read(events.boxed(), query.event_source))
 }

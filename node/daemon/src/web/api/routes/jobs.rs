@@ -176,8 +176,8 @@ pub(super) struct FollowQuery {
     event_source: bool,
 }
 
-/// Every message carries the whole state, so a resumed stream simply starts with the current one. Event ids include the
-/// submit position, to detect a new job with the same name.
+/// Streams a job's state. Every message carries the whole state, so a resumed stream simply starts with the current
+/// one. Event ids include the log position of the job's submit, to detect a new job with the same name.
 pub(super) async fn follow(
     mut caller: Caller,
     FollowQuery { id, event_source }: FollowQuery,
@@ -191,11 +191,11 @@ pub(super) async fn follow(
     }
     caller.client.set_timeout(POLL_TIMEOUT_MS);
     let state = (caller, id, first.clone());
-    let later = stream::try_unfold(state, |(caller, id, last)| async move {
+    let later_states = stream::try_unfold(state, |(caller, id, last)| async move {
         let next = next_state(&caller, &id, &last).await?;
         Ok::<_, Problem>(next.map(|job| (job.clone(), (caller, id, job))))
     });
-    let events = stream::iter([Ok(first)]).chain(later).map_ok(|job| {
+    let events = stream::iter([Ok(first)]).chain(later_states).map_ok(|job| {
         let id = format!("{}.{}", job.position, job.attempt);
         Event::message(Some(id), &Job::with_values(job))
     });
@@ -264,9 +264,9 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Job>
         page_token: query.page,
         with_submit: query.arguments,
     };
-    let found = caller.read(request, jobs::list_jobs).await?;
-    let jobs = found.jobs.iter().map(Job::without_values);
-    page(jobs.map(Ok), found.next_page_token)
+    let listing = caller.read(request, jobs::list_jobs).await?;
+    let jobs = listing.jobs.iter().map(Job::without_values);
+    page(jobs.map(Ok), listing.next_page_token)
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -82,9 +82,9 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Sess
         page_token: query.page,
         ..Default::default()
     };
-    let found = caller.read(request, list_sessions).await?;
-    let sessions = found.sessions.into_iter().map(Session::from);
-    page(sessions.map(Ok), found.next_page_token)
+    let listing = caller.read(request, list_sessions).await?;
+    let sessions = listing.sessions.into_iter().map(Session::from);
+    page(sessions.map(Ok), listing.next_page_token)
 }
 
 #[derive(Deserialize, JsonSchema)]

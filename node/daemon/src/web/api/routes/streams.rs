@@ -25,8 +25,9 @@ pub(super) async fn tool(
     query: CallQuery,
     arguments: Object,
 ) -> Result<Events<Value>> {
-    let last = caller.last_event_id(None)?;
-    if let Some((name, offset)) = last.as_deref().and_then(|id| id.split_once('@')) {
+    let last_id = caller.last_event_id(None)?;
+    // An id of the form `NAME@OFFSET` means that the call became a job, so resume that job's stream.
+    if let Some((name, offset)) = last_id.as_deref().and_then(|id| id.split_once('@')) {
         let request = StreamJobRequest {
             session_id: query.session.unwrap_or_default(),
             name: name.to_owned(),
@@ -38,9 +39,9 @@ pub(super) async fn tool(
         let events = updates.flat_map(move |update| update_events(update, &prefix));
         return Ok(Events::for_call(events.boxed()));
     }
-    let mut request = match last.as_deref().map(parse_id).transpose()? {
+    let mut request = match last_id.as_deref().map(parse_id).transpose()? {
         None => query.request(&mut caller, arguments).await?,
-        // The arguments are already in the log.
+        // This resumes an earlier call, whose arguments are already in the log.
         Some((resume_from, resume_call_id)) => {
             let request = ExecuteToolRequest {
                 tool_name: query.tool.clone(),
@@ -58,7 +59,7 @@ pub(super) async fn tool(
         .call(caller.method, request, stream_tool)
         .await;
     let response =
-        response.map_err(|status| Problem::from(status).maybe_done_if(last.is_some()))?;
+        response.map_err(|status| Problem::from(status).maybe_done_if(last_id.is_some()))?;
     Ok(Events::for_call(match response {
         CallStream::Chunks(chunks) => chunks
             .flat_map(|chunk| stream::iter(chunk_event(chunk)))
@@ -79,8 +80,8 @@ pub(super) async fn tool(
     }))
 }
 
-/// Every item gets an id, even if its stream can't be resumed. Otherwise, a client that reconnects would run the tool
-/// again.
+/// Converts a chunk into an event. Every item gets an id, even if its stream can't be resumed. Otherwise, a client that
+/// reconnects would run the tool again.
 fn chunk_event(chunk: Result<ToolChunk, Status>) -> Option<Result<Event<Value>>> {
     let chunk = match chunk {
         Ok(chunk) => chunk,
@@ -112,12 +113,12 @@ pub(super) struct StreamQuery {
 }
 
 pub(super) async fn job(caller: Caller, query: StreamQuery, (): ()) -> Result<Events<Value>> {
-    let last = caller.last_event_id(query.offset)?.unwrap_or_default();
+    let last_id = caller.last_event_id(query.offset)?.unwrap_or_default();
     let request = StreamJobRequest {
         session_id: query.id.0.session,
         name: query.id.0.name,
         // A serial tool's stream prefixes its ids with the job's name.
-        offset: last.rsplit('@').next().unwrap_or_default().to_owned(),
+        offset: last_id.rsplit('@').next().unwrap_or_default().to_owned(),
     };
     let updates = caller.read(request, jobs::stream_job).await?;
     let events = updates.flat_map(|update| update_events(update, ""));

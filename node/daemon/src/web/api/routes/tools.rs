@@ -55,8 +55,8 @@ impl Target<'_> {
                 false => Err(checker.problems(arguments.text()).join("; ")),
             }
         };
-        let checked = caller.api.checkers.run(&spec, bytes, check).await?;
-        let mut request = checked.map_err(|problems| {
+        let validation = caller.api.checkers.run(&spec, bytes, check).await?;
+        let mut request = validation.map_err(|problems| {
             Problem::invalid(format!(
                 "the arguments do not match the schema of tool {tool}: {problems}; hint: GET \
                 /v1/tools shows its schema"
@@ -101,8 +101,8 @@ async fn fetch_tools(caller: &Caller, page_token: String) -> Result<ListToolsRes
 }
 
 pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool> {
-    let found = fetch_tools(&caller, query.page).await?;
-    let tools = found.tools.into_iter().map(|tool| {
+    let tool_page = fetch_tools(&caller, query.page).await?;
+    let tools = tool_page.tools.into_iter().map(|tool| {
         let spec = tool.spec.unwrap_or_default();
         Ok(Tool {
             input_schema: Value::from_json_text(spec.input_schema().0.into_owned())?,
@@ -118,20 +118,20 @@ pub(super) async fn list(caller: Caller, query: ListQuery, (): ()) -> Paged<Tool
             nodes: tool.nodes,
         })
     });
-    page(tools, found.next_page_token)
+    page(tools, tool_page.next_page_token)
 }
 
 pub(super) async fn describe(caller: Caller, _: Nothing, (): ()) -> Result<Json<Value>> {
-    let found = fetch_tools(&caller, String::new()).await?;
-    let described = tasks::spawn_blocking(move || {
-        let specs = found.tools.into_iter().filter_map(|tool| tool.spec);
+    let tool_page = fetch_tools(&caller, String::new()).await?;
+    let document_task = tasks::spawn_blocking(move || {
+        let specs = tool_page.tools.into_iter().filter_map(|tool| tool.spec);
         let mut document = openapi::describe(&ROUTES, specs);
-        if !found.next_page_token.is_empty() {
+        if !tool_page.next_page_token.is_empty() {
             document["info"]["description"] =
                 "Some tools were omitted to limit the size of this document. GET /v1/tools lists them all.".into();
         }
         Value::from_json_text(document.to_string())
     });
-    let panicked = |error: JoinError| Status::internal(error.to_string());
-    described.await.map_err(panicked)?.map(Json)
+    let panic_to_status = |error: JoinError| Status::internal(error.to_string());
+    document_task.await.map_err(panic_to_status)?.map(Json)
 }

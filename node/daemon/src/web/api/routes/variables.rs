@@ -174,10 +174,10 @@ pub(super) async fn list(mut caller: Caller, query: ListQuery, (): ()) -> Paged<
         page_token: query.page,
         without_values: query.without_values,
     };
-    let found = caller.read(request, list_variables).await?;
+    let listing = caller.read(request, list_variables).await?;
     let convert = |variable| Variable::new(variable, caller.etags);
-    let variables = found.variables.into_iter().map(convert);
-    page(variables, found.next_page_token)
+    let variables = listing.variables.into_iter().map(convert);
+    page(variables, listing.next_page_token)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -260,26 +260,26 @@ pub(super) async fn items(caller: Caller, query: ItemsQuery, (): ()) -> Paged<Va
         page_token: String::new(),
     };
     // When paging forwards, the token holds the number of items before the page and the list's ETag.
-    let mut first_tag = None;
+    let mut first_page_etag = None;
     let token = query.page.split_once('-');
     match token.map(|(from, tag)| (from.parse(), tag)) {
         Some((Ok(from), tag)) if !query.newest_first => {
-            (request.from, first_tag) = (from, Some(tag))
+            (request.from, first_page_etag) = (from, Some(tag))
         }
         _ => request.page_token.clone_from(&query.page),
     }
     let from = request.from;
-    let mut part = caller.read(request, read_list).await?;
-    let tag = caller.etags.etag(&part.variable_id, part.version);
-    if first_tag.is_some_and(|first| !matches_any(&tag, first)) {
+    let mut list_page = caller.read(request, read_list).await?;
+    let tag = caller.etags.etag(&list_page.variable_id, list_page.version);
+    if first_page_etag.is_some_and(|first| !matches_any(&tag, first)) {
         let message = "the list has changed since the first page; hint: start over, or use newest_first=true, which \
             reads all pages from one version";
         return Err(Problem::conflict(message));
     }
-    let end = from.saturating_add(part.items.len() as u64);
-    if !query.newest_first && end < part.length {
-        part.next_page_token = format!("{end}-{}", tag.trim_matches('"'));
+    let end = from.saturating_add(list_page.items.len() as u64);
+    if !query.newest_first && end < list_page.length {
+        list_page.next_page_token = format!("{end}-{}", tag.trim_matches('"'));
     }
-    let items = Value::items(&part.items)?;
-    page(items.into_iter().map(Ok), part.next_page_token)
+    let items = Value::items(&list_page.items)?;
+    page(items.into_iter().map(Ok), list_page.next_page_token)
 }

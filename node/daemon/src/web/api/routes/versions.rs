@@ -60,7 +60,8 @@ pub(super) struct ListStep {
 }
 
 impl ListStep {
-    /// Moves the value out if it holds only the new items, so that nobody mistakes them for the whole list.
+    /// If the change is a list operation, `value` holds only the appended items. This moves them into the step, so that
+    /// clients don't mistake them for the whole list.
     fn take(
         step: Option<bridge::ListStep>,
         value: &mut Option<prost_types::Any>,
@@ -111,8 +112,8 @@ pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Page
         limit: query.limit.0.into(),
         before_version: query.page.unwrap_or(0),
     };
-    let found = caller.read(request, get_variable_history).await?;
-    let versions = found.entries.into_iter().map(|mut entry| {
+    let history_page = caller.read(request, get_variable_history).await?;
+    let versions = history_page.entries.into_iter().map(|mut entry| {
         let list_change = ListStep::take(entry.list_step, &mut entry.value)?;
         let value = entry
             .value
@@ -127,7 +128,7 @@ pub(super) async fn history(caller: Caller, query: HistoryQuery, (): ()) -> Page
             position: entry.position,
         })
     });
-    let next = non_default(found.next_before_version).map(|version| version.to_string());
+    let next = non_default(history_page.next_before_version).map(|version| version.to_string());
     page(versions, next.unwrap_or_default())
 }
 
@@ -151,7 +152,7 @@ pub(super) async fn roll_back(
         target_version: target.version.get(),
         ..Default::default()
     };
-    let if_version =
+    let with_expected_version =
         |request: RollbackVariableRequest, expected: ExpectedVersion| RollbackVariableRequest {
             variable_identifier: expected.variable_id,
             expected_version: expected.version,
@@ -161,11 +162,12 @@ pub(super) async fn roll_back(
     let response = match condition {
         Condition::None => caller.write(session, request, handle).await?,
         Condition::Exact(expected) => {
-            let request = if_version(request, expected);
+            let request = with_expected_version(request, expected);
             caller.write(session, request, handle).await?
         }
         Condition::Etags(etag_condition) => {
-            let handle = |scope, request, expected| handle(scope, if_version(request, expected));
+            let handle =
+                |scope, request, expected| handle(scope, with_expected_version(request, expected));
             etag_condition
                 .write(caller, session, request, handle)
                 .await?
@@ -207,8 +209,8 @@ pub(super) struct Update {
     author: Option<Author>,
 }
 
-/// An event id has a position and a log index. The index lets a restored cluster notice that the client has seen
-/// changes that were undone.
+/// Converts a watch update into an event, whose id consists of a position and a log index. When a client resumes, the
+/// index lets a restored cluster notice that the client has seen changes that were undone.
 fn event(
     WatchUpdate { update, job }: WatchUpdate,
     index: u64,
@@ -249,8 +251,10 @@ pub(super) async fn watch(mut caller: Caller, query: WatchQuery, (): ()) -> Resu
     };
     let (index, started) = caller.read(request, start).await?;
     let (count, position, etags) = (started.initial_count, started.position, caller.etags);
-    let ready_after =
-        move |sent| (sent == count).then(|| Ok(Event::ready(format!("{position}.{index}"))));
+    // The `ready` event follows the last initial value.
+    let ready_after = move |sent_count| {
+        (sent_count == count).then(|| Ok(Event::ready(format!("{position}.{index}"))))
+    };
     let updates = ReceiverStream::new(started.updates).enumerate();
     let updates = updates.flat_map(move |(number, update)| {
         let update = update.map_err(Into::into);

@@ -336,10 +336,10 @@ fn encoded_len(character: char) -> usize {
 
 /// The byte length of the longest prefix that fits in `bytes_max` once it is encoded for the header.
 fn prefix_len_within(characters: impl Iterator<Item = char>, bytes_max: usize) -> usize {
-    let mut encoded = 0;
+    let mut encoded_bytes = 0;
     let fits = |character: &char| {
-        encoded += encoded_len(*character);
-        encoded <= bytes_max
+        encoded_bytes += encoded_len(*character);
+        encoded_bytes <= bytes_max
     };
     characters.take_while(fits).map(char::len_utf8).sum()
 }
@@ -350,13 +350,14 @@ fn truncate_middle(message: String) -> String {
     if prefix_len_within(message.chars(), MESSAGE_BYTES_MAX) == message.len() {
         return message;
     }
-    let head = prefix_len_within(message.chars(), MESSAGE_BYTES_MAX / 2);
-    let tail = message.len() - prefix_len_within(message.chars().rev(), MESSAGE_BYTES_MAX / 2);
-    let omitted_bytes = tail - head;
+    let head_end = prefix_len_within(message.chars(), MESSAGE_BYTES_MAX / 2);
+    let tail_start =
+        message.len() - prefix_len_within(message.chars().rev(), MESSAGE_BYTES_MAX / 2);
+    let omitted_bytes = tail_start - head_end;
     format!(
         "{}… ({omitted_bytes} bytes left out) …{}",
-        &message[..head],
-        &message[tail..]
+        &message[..head_end],
+        &message[tail_start..]
     )
 }
 

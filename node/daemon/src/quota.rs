@@ -73,11 +73,11 @@ impl QuotaPermit {
         let Quota { max, reserve, held } = &*self.quota;
         let mut held = held.locked();
         let held_by_user = held.by_user.get(&self.user).copied().unwrap_or(0);
-        let total = held.total + units;
-        if total > *max && total + held_by_user > max + reserve {
+        let new_total = held.total + units;
+        if new_total > *max && new_total + held_by_user > max + reserve {
             return false;
         }
-        held.total = total;
+        held.total = new_total;
         held.by_user.insert(self.user.clone(), held_by_user + units);
         self.units += units;
         true

@@ -86,7 +86,8 @@ impl Router {
         if !call.request.parameters_if_declared.is_empty() {
             Box::pin(self.add_declared_arguments(&mut call, false)).await?;
         }
-        // Checked last, because `pool` may be longer if it turned out to be an argument of the tool.
+        // Check the length of the pool's name last. If `pool` turned out to be an argument of the tool, it has been
+        // removed from the metadata, and the limit doesn't apply.
         id_from_metadata(&call.request, POOL_KEY, POOL_NAME_BYTES_MAX)?;
         Ok(call)
     }

@@ -37,8 +37,9 @@ pub(super) struct SubmittedJob {
 impl Router {
     /// Whether a call has an idempotency key that already belongs to a job.
     ///
-    /// This reads without a barrier, which would slow down every call with a key. The answer only matters after a deploy
-    /// has changed the tool, and new code takes longer to arrive than a row.
+    /// This reads without a barrier, which would slow down every call with a key. A stale read is safe, because the
+    /// result only matters after a deploy has changed whether the tool is durable, and new code takes longer to reach
+    /// this node than the job's row does.
     pub(super) fn has_job_for_key(&self, call: &ToolCall) -> Result<bool, Failure> {
         Ok(!call.idempotency_key.is_empty()
             && self.has_job(call, call.session_id(), &job_name_for_key(call))?)
@@ -52,14 +53,14 @@ impl Router {
         }
         // A job without a session is stored in one of two internal sessions, depending on its submitter.
         let user = call.principal.name.split('/').next().unwrap_or_default();
-        let is_own = |job: &JobRow| {
+        let belongs_to_caller = |job: &JobRow| {
             // Someone else may have retried the job, which changes its principal.
             job.principal == call.principal
                 || (call.principal.verified && job.user != user && job.submitter() == user)
         };
         for owner in ["local", if user == "local" { "local_" } else { user }] {
             let job = rows.job(&format!("{JOBS_PREFIX}{owner}"), name)?;
-            if job.is_some_and(|job| job.without_session && is_own(&job)) {
+            if job.is_some_and(|job| job.without_session && belongs_to_caller(&job)) {
                 return Ok(true);
             }
         }
@@ -82,13 +83,13 @@ impl Router {
         let response = self.jobs.job_response(context, &job.id, call.deadline);
         let mut response = response.await?;
         if job.may_exist {
-            let is_own = self.replica.read_blocking(move |state| {
+            let submitted_by_this_call = self.replica.read_blocking(move |state| {
                 let job = state.rows().job(&job.id.session, &job.id.name)?;
                 let submit = job.map(|job| event_at(state, job.submitted)).transpose()?;
                 Ok(submit.is_none_or(|event| event.cause.request_id == request_id))
             });
             // The tool has run, so return its response even if this lookup failed.
-            response.recorded = matches!(is_own.await, Ok(false));
+            response.recorded = matches!(submitted_by_this_call.await, Ok(false));
         }
         Ok(response)
     }
@@ -122,15 +123,15 @@ impl Router {
             .catalog
             .resolve_serial_flags_unvalidated(vec![submit], has_session)
             .await?;
-        let submitted = self.jobs.submit_jobs(context, &session_id, submits).await;
-        let (index, session_id) = match submitted {
+        let submit_result = self.jobs.submit_jobs(context, &session_id, submits).await;
+        let (index, session_id) = match submit_result {
             Err(Failure::Rejected(rejection))
                 if rejection.kind == RejectionKind::AlreadyExists
                     && !call.idempotency_key.is_empty() =>
             {
                 return Err(key_reused_error());
             }
-            submitted => submitted?,
+            submit_result => submit_result?,
         };
         Ok(SubmittedJob {
             id: JobId::new(name, session_id),
@@ -167,23 +168,26 @@ impl Router {
             let parts: [&[u8]; 4] = [b"request", principal.as_bytes(), id.as_bytes(), &digest];
             Ok::<_, Failure>(stable_hash(&parts))
         };
-        let name_by_text = job_name_for(&normalized).await?;
-        if self.has_job(call, session_id, &name_by_text)?
+        // Older releases derive the name from the JSON text as it was sent. Use that name if such a job exists or the
+        // cluster isn't upgraded yet. Otherwise, derive it from the canonical JSON.
+        let text_digest_name = job_name_for(&normalized).await?;
+        if self.has_job(call, session_id, &text_digest_name)?
             || !supports_value_digests(&self.replica, context).await
         {
-            return Ok(Some(name_by_text));
+            return Ok(Some(text_digest_name));
         }
         canonical::rewrite(normalized.parameters.values_mut());
         canonical::rewrite(normalized.parameters_if_declared.values_mut());
-        let name_by_value = job_name_for(&normalized).await?;
-        // The call may have been accepted without a barrier.
-        if name_by_value != name_by_text && call.read_index == 0 && !session_id.is_empty() {
+        let value_digest_name = job_name_for(&normalized).await?;
+        // If the call was accepted without a barrier, this node may not have an earlier attempt's job yet. Catch up,
+        // and look for it again.
+        if value_digest_name != text_digest_name && call.read_index == 0 && !session_id.is_empty() {
             self.replica.barrier(context).await?;
-            if self.has_job(call, session_id, &name_by_text)? {
-                return Ok(Some(name_by_text));
+            if self.has_job(call, session_id, &text_digest_name)? {
+                return Ok(Some(text_digest_name));
             }
         }
-        Ok(Some(name_by_value))
+        Ok(Some(value_digest_name))
     }
 }
 

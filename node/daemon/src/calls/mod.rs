@@ -93,9 +93,9 @@ impl Router {
         Ok(self.dispatcher.convert_arrays(response, arrays).await)
     }
 
-    /// Runs a call with an idempotency key. It didn't wait for its tool before it was planned, because the log may already
-    /// have its response. If the key is unused and the tool turns out to be durable, the pool refuses the call, and it is
-    /// submitted as a job after all.
+    /// Runs a call with an idempotency key. Such a call is planned without waiting for its tool to be known, because
+    /// the log may already have its response. If the key is unused and the tool turns out to be durable, the pool
+    /// refuses the call, and it is submitted as a job after all.
     async fn run_with_idempotency_key(
         self: &Arc<Self>,
         call: ToolCall,
@@ -124,10 +124,10 @@ impl Router {
         match journal {
             Journal::Off => self.transactions.run(&call, &mut CompletionLog::Off).await,
             Journal::Outcome => {
-                let mut end =
+                let mut completion =
                     CompletionLog::Record(CallRecorder::start(&self.journal, &call).into());
-                let result = self.transactions.run(&call, &mut end).await;
-                if let CompletionLog::Record(recorder) = end {
+                let result = self.transactions.run(&call, &mut completion).await;
+                if let CompletionLog::Record(recorder) = completion {
                     recorder.record(&result);
                 }
                 result

@@ -16,24 +16,24 @@ use crate::telemetry::warnings;
 use crate::tools::placement::candidates;
 
 impl Router {
-    /// Turns the optional arguments that the tool declares into ordinary ones, and drops the rest. If the tool is
-    /// unknown and the call's key is already in the log, they are left unresolved instead of waiting for the tool,
-    /// unless `must_run` is set.
+    /// Turns the optional arguments that the tool declares into ordinary ones, and drops the rest. This normally waits
+    /// until the tool is known. But if the call's idempotency key is already in the log, the call may not need to run,
+    /// so an unknown tool's arguments are left unresolved, unless `must_run` is set.
     pub(super) async fn add_declared_arguments(
         &self,
         call: &mut ToolCall,
         must_run: bool,
     ) -> Result<(), Failure> {
-        let mut optional = std::mem::take(&mut call.request.parameters_if_declared);
+        let mut optional_values = std::mem::take(&mut call.request.parameters_if_declared);
         if is_resumed(call) {
             // A resumed stream takes its arguments from the log.
             return Ok(());
         }
-        optional.retain(|name, _| !call.request.parameters.contains_key(name));
+        optional_values.retain(|name, _| !call.request.parameters.contains_key(name));
         if !call.idempotency_key.is_empty() {
-            call.optional_arguments.clone_from(&optional);
+            call.optional_arguments.clone_from(&optional_values);
         }
-        let is_unknown_pool = optional.contains_key(POOL_KEY)
+        let is_unknown_pool = optional_values.contains_key(POOL_KEY)
             && !call.pool.is_empty()
             && !self.catalog.has_pool(&call.pool).await?;
         let unknown_pool = is_unknown_pool.then(|| std::mem::take(&mut call.pool));
@@ -42,7 +42,7 @@ impl Router {
             && self.catalog.tool_spec(call.tool(), &call.pool).is_none()
             && self.is_key_used(call).await?
         {
-            call.request.parameters_if_declared = optional;
+            call.request.parameters_if_declared = optional_values;
             if let Some(pool) = unknown_pool {
                 call.pool = pool;
             }
@@ -51,13 +51,13 @@ impl Router {
         // Both waits are needed: the first records a failure in the journal, but skips calls with an idempotency key.
         self.wait_for_pool(call).await?;
         self.catalog.wait_for_called_tool(call).await?;
-        let declared = self.declared_names(call, |name| optional.contains_key(name));
+        let declared = self.declared_names(call, |name| optional_values.contains_key(name));
         match unknown_pool {
             Some(_) if declared.contains(POOL_KEY) => drop(call.request.metadata.remove(POOL_KEY)),
             Some(pool) => call.pool = pool,
             None => {}
         }
-        for (name, value) in optional {
+        for (name, value) in optional_values {
             if declared.contains(&name) {
                 warnings::warn_shared_option(call.tool(), &name);
                 call.request.parameters.entry(name).or_insert(value);

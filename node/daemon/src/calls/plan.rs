@@ -81,7 +81,7 @@ impl Router {
     /// Whether a stream is a job, for a client that can follow one. Only such streams may have an idempotency key.
     async fn is_job_stream(&self, call: &ToolCall) -> Result<bool, Failure> {
         let has_key = !call.idempotency_key.is_empty();
-        let mut must_wait = Some(false);
+        let mut needs_job = Some(false);
         if !is_resumed(call) {
             self.wait_for_pool(call).await?;
             // `wait_for_pool` skips calls with a key. Unless the job already exists, the tool must be known, so wait
@@ -89,14 +89,14 @@ impl Router {
             if has_key && !self.has_job_for_key(call)? {
                 Box::pin(self.catalog.wait_for_called_tool(call)).await?;
             }
-            must_wait = self.is_serial_or_rate_limited(call);
+            needs_job = self.is_serial_or_rate_limited(call);
         }
-        match must_wait {
+        match needs_job {
             Some(false) if has_key => Err(Failure::Invalid(format!(
                 "tool {} is not serial, so its stream cannot have an idempotency key; hint: omit the key, or submit a job and stream that",
                 call.tool()
             ))),
-            known => Ok(known.unwrap_or(has_key)),
+            flag => Ok(flag.unwrap_or(has_key)),
         }
     }
 

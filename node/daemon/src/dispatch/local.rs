@@ -19,7 +19,7 @@ impl Dispatcher {
         mut call: ToolCall,
     ) -> Result<ExecuteToolResponse, Failure> {
         let (call_id, started) = (call.call_id.clone(), Instant::now());
-        let event =
+        let event_fields =
             events::listened().then(|| (call.tool().to_owned(), call.correlation_id.clone()));
         let span = start_span(&mut call, "ToolCall");
         let atomic_tool = (call.read_index > 0).then(|| call.tool().to_owned());
@@ -29,7 +29,7 @@ impl Dispatcher {
         let result = self.pools.call(call).await;
         // A bounced call isn't over: it continues on another node.
         let has_ended = !matches!(result, Err(CallError::NoneFree { .. }));
-        if let Some((tool, correlation_id)) = event.filter(|_| has_ended) {
+        if let Some((tool, correlation_id)) = event_fields.filter(|_| has_ended) {
             emit_executed(&tool, &call_id, &correlation_id, started.elapsed(), &result);
         }
         match result {

@@ -35,7 +35,7 @@ const READ_BYTES: usize = 1 << 20;
 struct StartedCall {
     /// The call, without its arguments.
     call: ToolCall,
-    /// When the call was first found missing, and whether its node was reachable then.
+    /// When a check first failed to find the call running on its node, and whether its node was reachable then.
     missing_since: Option<(Instant, bool)>,
 }
 
@@ -92,10 +92,13 @@ impl BackwardScan {
     fn add(&mut self, event: Event) {
         match event.payload {
             Payload::CallEnded(end) => drop(self.ended.insert(end.call_id)),
-            Payload::CallKeyHeld(held) if held.released => drop(self.ended.insert(held.call_id)),
+            Payload::CallKeyHeld(key_event) if key_event.released => {
+                drop(self.ended.insert(key_event.call_id))
+            }
             Payload::CallStarted(start) => {
-                // Job attempts have no such event: only the runner and the leader's sweeper end them. Starts written by
-                // earlier releases don't name the call as their cause. Skip those, so that old sessions open unchanged.
+                // Job attempts never appear here, because they log no `CallStarted` event; the runner and the leader's
+                // sweeper end them. Skip a call that has ended, and one whose start doesn't name the call as its cause.
+                // An earlier release wrote such a start, and its session must not gain new events.
                 if self.ended.remove(&start.call_id) || event.cause.call_id != start.call_id {
                     return;
                 }
@@ -121,7 +124,7 @@ impl BackwardScan {
 impl Dispatcher {
     /// Searches for lost calls after each outage.
     pub(super) async fn watch_lost_calls(self: Arc<Self>) {
-        let (mut open, mut handled_outage) = (OpenCalls::default(), None);
+        let (mut open_calls, mut handled_outage) = (OpenCalls::default(), None);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let status = self.replica.group.status();
@@ -130,7 +133,7 @@ impl Dispatcher {
             if status.leader.is_none() || handled_outage == Some(outage) {
                 continue;
             }
-            match self.log_lost_calls(&mut open, is_leader).await {
+            match self.log_lost_calls(&mut open_calls, is_leader).await {
                 Ok(is_done) => handled_outage = is_done.then_some(outage),
                 Err(failure) => tracing::debug!(?failure, "cannot search for lost calls now"),
             }
@@ -139,17 +142,21 @@ impl Dispatcher {
 
     /// Logs the completion of each call that was already missing at an earlier check. Returns false if another check is
     /// needed.
-    async fn log_lost_calls(&self, open: &mut OpenCalls, is_leader: bool) -> Result<bool, Failure> {
+    async fn log_lost_calls(
+        &self,
+        open_calls: &mut OpenCalls,
+        is_leader: bool,
+    ) -> Result<bool, Failure> {
         // A node logs a call's end before it forgets the call, so after this barrier we see the end of any call that
         // finished normally.
         let context = self.replica.internal_context(&Principal::default())?;
         self.replica.barrier(&context).await?;
-        self.find_open_calls(open).await;
+        self.find_open_calls(open_calls).await;
         let mut is_done = true;
         for StartedCall {
             call,
             missing_since,
-        } in open.calls.values_mut()
+        } in open_calls.calls.values_mut()
         {
             let is_running = match call.origin {
                 node if node == self.replica.id() => Some(self.has_call(&call.call_id)),
@@ -170,12 +177,12 @@ impl Dispatcher {
                     }
                     // If the node is merely frozen, it will log the real outcome later, under a different request id.
                     let request_id = format!("call:{}:lost", call.call_id);
-                    let logged = self.journal.log_completion_or_warn(
+                    let write_completion = self.journal.log_completion_or_warn(
                         call,
                         &request_id,
                         completion_for_lost_node(),
                     );
-                    is_done &= logged.await.is_ok();
+                    is_done &= write_completion.await.is_ok();
                 }
                 _ => (*missing_since, is_done) = (Some((Instant::now(), is_reachable)), false),
             }
@@ -183,24 +190,24 @@ impl Dispatcher {
         Ok(is_done)
     }
 
-    /// Updates `open` with the events since the last search.
-    async fn find_open_calls(&self, open: &mut OpenCalls) {
-        let last = self.replica.state.head().position;
+    /// Updates `open_calls` with the events since the last search.
+    async fn find_open_calls(&self, open_calls: &mut OpenCalls) {
+        let last_position = self.replica.state.head().position;
         let mut search = BackwardScan {
-            next: last,
-            scanned_through: open.position,
+            next: last_position,
+            scanned_through: open_calls.position,
             ..BackwardScan::default()
         };
-        let mut has_more = last > open.position;
+        let mut has_more = last_position > open_calls.position;
         while has_more {
             let state = self.replica.state.clone();
             let read = tasks::spawn_blocking(move || (search.read(&state), search));
-            let Ok((result, returned)) = read.await else {
+            let Ok((result, updated_search)) = read.await else {
                 // The node is shutting down.
-                return open.calls.clear();
+                return open_calls.calls.clear();
             };
-            search = returned;
-            // For example, this node may not have an archived segment yet.
+            search = updated_search;
+            // A read can fail, for example if this node doesn't have an archived segment yet.
             has_more = result.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the search for lost calls stopped early");
                 false
@@ -208,11 +215,12 @@ impl Dispatcher {
         }
         // If the search skipped events, they may include the completions of calls that we consider open.
         let is_complete = search.next <= search.scanned_through;
-        open.calls
+        open_calls
+            .calls
             .retain(|call_id, _| is_complete && !search.ended.contains(call_id));
         for call in search.open {
             let missing_since = None;
-            open.calls.insert(
+            open_calls.calls.insert(
                 call.call_id.clone(),
                 StartedCall {
                     call,
@@ -220,6 +228,6 @@ impl Dispatcher {
                 },
             );
         }
-        open.position = last;
+        open_calls.position = last_position;
     }
 }

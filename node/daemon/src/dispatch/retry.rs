@@ -37,24 +37,27 @@ enum RetryDecision {
 impl Dispatcher {
     /// Runs a call on a suitable worker. Returns its response and the number of attempts.
     ///
-    /// `run` makes one attempt on the given node, where `None` is this node. `first` overrides the target of the first
-    /// attempt.
+    /// `run` makes one attempt on the given node, where `None` is this node. `first_target` overrides the target of the
+    /// first attempt.
     pub(crate) async fn run_with_retries<T, F>(
         &self,
         call: &ToolCall,
-        first: Option<Target>,
+        first_target: Option<Target>,
         run: impl Fn(Option<u64>, ToolCall) -> F,
     ) -> Result<(T, u32), Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
         let mut attempts = 1;
-        match self.run_until_done(call, first, run, &mut attempts).await {
+        match self
+            .run_until_done(call, first_target, run, &mut attempts)
+            .await
+        {
             Ok(response) => Ok((response, attempts)),
             // The earlier attempts were lost, so they may have run.
             Err(failure) if attempts > 1 && !failure.maybe_done() => {
-                let last = self.replica.status(failure);
-                Err(Failure::Remote(status_after_lost_attempt(&last)))
+                let last_status = self.replica.status(failure);
+                Err(Failure::Remote(status_after_lost_attempt(&last_status)))
             }
             Err(failure) => Err(failure),
         }
@@ -64,7 +67,7 @@ impl Dispatcher {
     async fn run_until_done<T, F>(
         &self,
         call: &ToolCall,
-        mut first: Option<Target>,
+        mut first_target: Option<Target>,
         run: impl Fn(Option<u64>, ToolCall) -> F,
         attempts: &mut u32,
     ) -> Result<T, Failure>
@@ -74,12 +77,12 @@ impl Dispatcher {
         let mut history = History::default();
         let (mut reroutes, mut rebinds, mut first_bounce) = (0, 0, None);
         loop {
-            let target = match first.take() {
+            let target = match first_target.take() {
                 Some(target) => target,
                 None => self.select_target(call, &history).await?,
             };
-            // Check this up front: if the call is lost, its pool may be gone too, and another pool may have a different
-            // tool with the same name.
+            // Look up whether the tool is idempotent before running it: if the call is lost, its pool may be gone too,
+            // and another pool may have a different tool with the same name.
             let was_idempotent = self.catalog.is_marked_idempotent(call.tool(), &call.pool);
             let failure = match run(target.node, call_for_target(call, &target)).await {
                 Ok(response) => {
@@ -108,7 +111,8 @@ impl Dispatcher {
                 {
                     reroutes += 1;
                 }
-                // The caller didn't ask for this pool, and it has just been removed.
+                // Placement chose a pool that has just been removed. The caller didn't ask for that pool, so another
+                // one will do.
                 RetryDecision::InAnotherPool
                     if reroutes < REROUTES_MAX
                         && call.pool.is_empty()
@@ -130,7 +134,8 @@ impl Dispatcher {
                     if !is_unbound || !target.newly_bound || rebinds == REBINDS_MAX {
                         return Err(failure);
                     }
-                    // The binding was new, so no session state was lost with the worker.
+                    // This call created the binding, so the worker had no session state to lose. Try again with another
+                    // worker.
                     rebinds += 1;
                     continue;
                 }
@@ -194,8 +199,8 @@ impl Dispatcher {
         if let Some(node) = target.node {
             self.peers.remove_worker(node, &target.pool, &target.worker);
         }
-        let unbound = self.unbind(call, &target.pool, &target.worker).await;
-        if let Err(failure) = &unbound {
+        let unbind_result = self.unbind(call, &target.pool, &target.worker).await;
+        if let Err(failure) = &unbind_result {
             let session_id = call.session_id();
             tracing::warn!(
                 session_id,
@@ -203,7 +208,7 @@ impl Dispatcher {
                 "cannot remove the binding to an exited worker yet"
             );
         }
-        unbound.is_ok()
+        unbind_result.is_ok()
     }
 }
 
@@ -251,11 +256,11 @@ fn classify_retry(failure: &Failure) -> RetryDecision {
 
 /// Exponential backoff with jitter, capped at `retry_backoff_max_ms`.
 fn backoff(settings: &PoolSettings, attempts: u32) -> Duration {
-    let doubled = settings
+    let exponential_ms = settings
         .retry_backoff_ms
         .saturating_mul(1 << (attempts.saturating_sub(1)).min(30));
-    let longest = doubled.min(settings.retry_backoff_max_ms) as f64;
-    Duration::from_secs_f64(longest * (1.0 - JITTER_FRACTION * rand::random::<f64>()) / 1000.0)
+    let capped_ms = exponential_ms.min(settings.retry_backoff_max_ms) as f64;
+    Duration::from_secs_f64(capped_ms * (1.0 - JITTER_FRACTION * rand::random::<f64>()) / 1000.0)
 }
 
 #[cfg(test)]

@@ -183,17 +183,17 @@ impl Gate {
                 status_with_metadata(Code::Unimplemented, ErrorKind::Invalid, false, reason);
             return Err(status);
         }
-        let has_token = request.headers().contains_key(headers::CALL_TOKEN);
+        let has_call_token = request.headers().contains_key(headers::CALL_TOKEN);
         // A worker's `Connect` isn't part of a call. It authenticates with a separate token in its first message.
-        let needs_token = !matches!(permission, Permission::Public | Permission::OfferTools);
-        if self.tools_only && !has_token && needs_token {
+        let needs_call_token = !matches!(permission, Permission::Public | Permission::OfferTools);
+        if self.tools_only && !has_call_token && needs_call_token {
             return Err(denied(
                 Code::PermissionDenied,
                 "this address accepts only requests from running tool calls; hint: connect to the node's client address",
             ));
         }
-        // The node's own workers run as its Unix user, so they could reach any session as a client anyway. External
-        // workers must not get that access.
+        // Only the node's own workers may ask for access to all sessions. They run as its Unix user, so they could
+        // reach any session as a client anyway, which external workers can't.
         let wants_all = RequestOptions::wants_all_sessions(request.headers());
         if wants_all && !self.tools_only {
             let reason = format!(
@@ -202,15 +202,19 @@ impl Gate {
             );
             return Err(denied(Code::PermissionDenied, reason));
         }
-        let lists_all = wants_all && path == "/snakepit.cluster.v1.Cluster/ListSessions";
-        if has_token && !is_granted_to_tools(permission) && !lists_all {
+        let lists_all_sessions = wants_all && path == "/snakepit.cluster.v1.Cluster/ListSessions";
+        if has_call_token && !is_granted_to_tools(permission) && !lists_all_sessions {
             let reason = format!(
                 "a tool may only read and write its session and call tools, so it may not call {path}"
             );
             return Err(denied(Code::PermissionDenied, reason));
         }
-        // Workers may only use this service to list sessions. Its other methods expose pool settings, for example.
-        if self.tools_only && !lists_all && path.starts_with("/snakepit.cluster.v1.Cluster/") {
+        // Workers may only use the `Cluster` service to list sessions. Its other methods expose pool settings, for
+        // example.
+        if self.tools_only
+            && !lists_all_sessions
+            && path.starts_with("/snakepit.cluster.v1.Cluster/")
+        {
             return Err(Status::unimplemented(format!(
                 "this address does not serve {path}; hint: connect to the node's client address"
             )));
@@ -310,13 +314,14 @@ where
         }
         match (token, &gate.users) {
             (Some(token), Some(users)) if permission != Permission::Public => {
-                // Only the original was polled for readiness, so take it and leave the clone behind.
-                let ready_service = self.inner.clone();
-                let inner = std::mem::replace(&mut self.inner, ready_service);
+                // Only `self.inner` was polled for readiness, not its clone, so use it for this request and leave the
+                // clone in its place.
+                let service_clone = self.inner.clone();
+                let inner = std::mem::replace(&mut self.inner, service_clone);
                 let users = users.clone();
-                let served =
+                let response_future =
                     serve_with_token(gate.clone(), users, inner, request, (token, permission));
-                Either::Right(Box::pin(served))
+                Either::Right(Box::pin(response_future))
             }
             _ => Either::Left(Either::Right(
                 self.inner.call(gate.with_body_quota(request, "")),
@@ -347,7 +352,8 @@ async fn serve_with_token<S>(
 where
     S: Service<Request<Body>, Response = Response<Body>>,
 {
-    // A tool has the permissions of its call. A worker on another machine must also authenticate as some user.
+    // A tool's request has the permissions of its call, so the user's roles don't matter. The user's token must still
+    // be valid, because it authenticates a worker on another machine.
     let is_tool = request.headers().contains_key(headers::CALL_TOKEN);
     if is_tool {
         permission = Permission::Public;
@@ -356,9 +362,9 @@ where
         Ok(user) => user,
         Err(status) => return Ok(gate.reject(request.uri().path(), status)),
     };
-    let revoked = || users.revocation(token, Permission::Public, user.clone());
+    let new_revocation = || users.revocation(token, Permission::Public, user.clone());
     if let Some(remote) = request.extensions().get::<Remote>()
-        && !remote.protect_connection(&user.name, revoked())
+        && !remote.protect_connection(&user.name, new_revocation())
     {
         return Ok(connection_limit_status().into_http());
     }

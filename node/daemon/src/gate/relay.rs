@@ -132,8 +132,9 @@ async fn relay(
     })
 }
 
-/// Connects to a member. Verified callers use the node key, because tokens need TLS; their token still takes
-/// precedence. Anonymous callers must not use it, or the log would record them as `node-key`.
+/// Connects to a member. For a verified caller, the connection uses the node key, because a token may only be sent over
+/// TLS. The member still identifies the caller by the token. For an anonymous caller, the connection must not use the
+/// key, or the log would record them as `node-key`.
 fn connect(replica: &Replica, node: u64, is_verified: bool) -> anyhow::Result<Channel> {
     let status = replica.group.status();
     let Some(address) = status.address_of(node) else {

@@ -103,9 +103,9 @@ impl Users {
         permission: Permission,
     ) -> Result<Arc<VerifiedUser>, Status> {
         self.refresh().await;
-        let found = self.cache.borrow().find(token, permission);
-        if found.is_ok() {
-            return found;
+        let lookup = self.cache.borrow().find(token, permission);
+        if lookup.is_ok() {
+            return lookup;
         }
         if self.replica.group.status().members.is_empty() {
             let reason = "this node has not joined a cluster, so it has no users; hint: use another node, or --node-key";
@@ -143,9 +143,9 @@ impl Users {
         let grace_end = Instant::now() + SESSIONS_GRACE;
         Box::pin(async move {
             loop {
-                let found = cache.borrow_and_update().find(token, permission);
-                match found {
-                    Ok(now) if retains_session_access(&now, &user) => {}
+                let lookup = cache.borrow_and_update().find(token, permission);
+                match lookup {
+                    Ok(current_user) if retains_session_access(&current_user, &user) => {}
                     Ok(_) if Instant::now() < grace_end => {
                         tokio::time::sleep_until(grace_end.into()).await;
                         continue;
@@ -175,19 +175,19 @@ impl Users {
     async fn reload_from_leader(&self) -> bool {
         let arrived = Instant::now();
         let mut reload_state = self.reload_state.lock().await;
-        if let Some((started, is_latest)) = reload_state.last_catch_up
+        if let Some((started, is_caught_up)) = reload_state.last_catch_up
             && started >= arrived
         {
-            return is_latest;
+            return is_caught_up;
         }
         if let Some((started, _)) = reload_state.last_catch_up {
             tokio::time::sleep_until((started + CATCH_UP_INTERVAL).into()).await;
         }
         let started = Instant::now();
-        let is_latest = self.replica.confirm_leader(CATCH_UP_TIMEOUT).await;
+        let is_caught_up = self.replica.confirm_leader(CATCH_UP_TIMEOUT).await;
         self.reload(&mut reload_state).await;
-        reload_state.last_catch_up = Some((started, is_latest));
-        is_latest
+        reload_state.last_catch_up = Some((started, is_caught_up));
+        is_caught_up
     }
 
     /// Reloads the users if the log has grown, and evicts expired tokens.
@@ -212,16 +212,16 @@ impl Users {
             return;
         };
         let confirmed_age = replica.confirmed_read_age();
-        let next = UserCache {
+        let new_cache = UserCache {
             users: index_by_token(&reload_state.rows, now.time_ms, |user| {
                 user.with_jobs_restriction(&replica.state)
             }),
             is_outdated: !is_readable || confirmed_age.is_none_or(|age| age > UNCONFIRMED_MAX),
         };
         self.cache.send_if_modified(|cache| {
-            let is_new = *cache != next;
-            *cache = next;
-            is_new
+            let has_changed = *cache != new_cache;
+            *cache = new_cache;
+            has_changed
         });
     }
 }
@@ -230,11 +230,11 @@ impl Users {
 fn index_by_token(
     rows: &BTreeMap<String, UserRow>,
     now_ms: u64,
-    complete: impl Fn(VerifiedUser) -> VerifiedUser,
+    add_restrictions: impl Fn(VerifiedUser) -> VerifiedUser,
 ) -> HashMap<TokenHash, Arc<VerifiedUser>> {
     let mut users = HashMap::new();
     for (name, row) in rows {
-        let user = Arc::new(complete(VerifiedUser::from_row(name, row)));
+        let user = Arc::new(add_restrictions(VerifiedUser::from_row(name, row)));
         for token in &row.tokens {
             if (token.expires_ms == 0 || now_ms < token.expires_ms)
                 && let Ok(hash) = token.hash.as_slice().try_into()
@@ -247,9 +247,10 @@ fn index_by_token(
 }
 
 /// Whether a user can still access every session that they could before.
-fn retains_session_access(now: &VerifiedUser, before: &VerifiedUser) -> bool {
-    let (now, before) = (&now.sessions, &before.sessions);
-    now.is_empty() || (!before.is_empty() && before.iter().all(|pattern| now.contains(pattern)))
+fn retains_session_access(current: &VerifiedUser, before: &VerifiedUser) -> bool {
+    let (current, before) = (&current.sessions, &before.sessions);
+    current.is_empty()
+        || (!before.is_empty() && before.iter().all(|pattern| current.contains(pattern)))
 }
 
 impl UserCache {
@@ -309,8 +310,8 @@ mod tests {
     }
 
     fn find(cache: &UserCache, token: &str, permission: Permission) -> Result<String, Code> {
-        let found = cache.find(TokenHash::of(token), permission);
-        found
+        let lookup = cache.find(TokenHash::of(token), permission);
+        lookup
             .map(|user| user.name.clone())
             .map_err(|status| status.code())
     }

@@ -76,9 +76,12 @@ impl Parameters {
             let hint = "use session.submit or --session, or let the tool take Session | None";
             return Some(("needs a session".to_owned(), hint.to_owned()));
         }
-        let given = submit.parameters.keys();
-        let given = given.chain(submit.binary_parameters.keys());
-        if let Some(name) = given.filter(|name| !self.names.contains(*name)).min() {
+        let argument_names = submit.parameters.keys();
+        let argument_names = argument_names.chain(submit.binary_parameters.keys());
+        if let Some(name) = argument_names
+            .filter(|name| !self.names.contains(*name))
+            .min()
+        {
             let name: String = name.chars().take(NAME_CHARS_MAX).collect();
             return Some((format!("has no parameter {name}"), self.hint(&name)));
         }
@@ -101,10 +104,10 @@ impl Parameters {
             return format!("did you mean the option {option}?");
         }
         let parameters = self.names.iter().map(|name| ("parameter", &**name));
-        let known = parameters.chain(OPTION_ALIASES.iter().map(|(name, _)| ("option", *name)));
-        let known = known.filter(|(_, name)| name.len() <= NAME_CHARS_MAX);
+        let candidates = parameters.chain(OPTION_ALIASES.iter().map(|(name, _)| ("option", *name)));
+        let candidates = candidates.filter(|(_, name)| name.len() <= NAME_CHARS_MAX);
         let distance = |name: &str| strsim::osa_distance(name, unknown);
-        match known.min_by_key(|(_, name)| distance(name)) {
+        match candidates.min_by_key(|(_, name)| distance(name)) {
             Some((kind, name)) if distance(name) <= unknown.len() / 3 => {
                 format!("did you mean the {kind} {name}?")
             }

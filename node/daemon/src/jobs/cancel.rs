@@ -37,7 +37,7 @@ impl Jobs {
         // The state machine ignores unknown jobs, so check here: a typo must not look like a job that already finished.
         let now_ms = self.replica.catch_up(context.deadline).await?.time_ms;
         let (id, requested_names) = (session_id.to_owned(), names.clone());
-        let known = self.replica.read_view(move |_, rows| {
+        let existence_check = self.replica.read_view(move |_, rows| {
             for name in &names {
                 live_session(rows, &id, name, now_ms)?;
                 rows.job(&id, name)?
@@ -53,10 +53,10 @@ impl Jobs {
             "" => format!("it was {what}"),
             name => format!("it was {what} by {name}"),
         };
-        if let Err(unknown) = known.await {
+        if let Err(not_found) = existence_check.await {
             // If this is a retry, the job may have existed when the original request ran.
-            let stored = self.replica.stored_answer(context, session_id).await?;
-            stored.ok_or(unknown)?;
+            let earlier_answer = self.replica.stored_answer(context, session_id).await?;
+            earlier_answer.ok_or(not_found)?;
         }
         let body = Body::StopJobs(StopJobs {
             outcome,
@@ -65,7 +65,7 @@ impl Jobs {
         match self.replica.propose(context, body).await? {
             (index, Answer::JobsStopped { names }) => {
                 match names.iter().find(|name| !requested_names.contains(name)) {
-                    Some(other) => Err(job_request_mismatch_error(other)),
+                    Some(unrequested_name) => Err(job_request_mismatch_error(unrequested_name)),
                     None => Ok((index, names)),
                 }
             }

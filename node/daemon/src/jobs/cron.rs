@@ -54,21 +54,21 @@ pub(super) fn normalize_schedule(text: String) -> String {
     if let Some((_, fields)) = aliases.find(|(name, _)| name.eq_ignore_ascii_case(first)) {
         return [&[*fields], &words[1..]].concat().join(" ");
     }
-    let standard = words.iter().enumerate().map(|(index, word)| {
+    let normalized = words.iter().enumerate().map(|(index, word)| {
         if index >= FIELD_COUNT || is_valid_field(index, word) {
             return (*word).to_owned();
         }
         let parts = word.split(',').map(|part| {
-            let standard = normalize_range(index, part).filter(|_| !is_valid_field(index, part));
-            standard.unwrap_or_else(|| part.to_owned())
+            let normalized = normalize_range(index, part).filter(|_| !is_valid_field(index, part));
+            normalized.unwrap_or_else(|| part.to_owned())
         });
         parts.collect::<Vec<_>>().join(",")
     });
-    let standard: Vec<_> = standard.collect();
-    if standard == words {
+    let normalized: Vec<_> = normalized.collect();
+    if normalized == words {
         text
     } else {
-        standard.join(" ")
+        normalized.join(" ")
     }
 }
 
@@ -89,10 +89,10 @@ fn normalize_range(index: usize, part: &str) -> Option<String> {
         return Some(format!("{start}-{end}{step_text}"));
     }
     let resume = first + (step - (last + 1 - start) % step) % step;
-    let rest = (resume <= end).then(|| format!(",{resume}-{end}{step_text}"));
+    let range_after_wrap = (resume <= end).then(|| format!(",{resume}-{end}{step_text}"));
     Some(format!(
         "{start}-{last}{step_text}{}",
-        rest.unwrap_or_default()
+        range_after_wrap.unwrap_or_default()
     ))
 }
 

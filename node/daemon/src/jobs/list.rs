@@ -33,8 +33,9 @@ const PAGE_BYTES: usize = 2 << 20;
 impl Jobs {
     /// Reads one page. Also returns the states that the request selects.
     ///
-    /// A prefetched job has a running attempt but is shown as ready, so a page of ready jobs includes running ones. The
-    /// caller must find out which have really started, and remove those unless `Running` is selected.
+    /// A job that a node has claimed but not started is `Running` in its row, but clients see it as ready. So if the
+    /// request selects ready jobs, the page also includes running ones. The caller must find out which of them have
+    /// really started, and remove those unless the request selects `Running` too.
     pub(crate) async fn list_jobs(
         &self,
         context: &RequestContext,
@@ -47,10 +48,10 @@ impl Jobs {
                 "a tool cannot list the jobs of all sessions; hint: name its session".into(),
             ));
         }
-        let selected = parse_states(&request.states)?;
-        let mut states = selected.clone();
+        let selected_states = parse_states(&request.states)?;
+        let mut states = selected_states.clone();
         states.extend(
-            selected
+            selected_states
                 .contains(&JobState::Ready)
                 .then_some(JobState::Running),
         );
@@ -83,7 +84,7 @@ impl Jobs {
                 break;
             }
         }
-        Ok((barrier.index, page, selected))
+        Ok((barrier.index, page, selected_states))
     }
 }
 
@@ -106,7 +107,7 @@ fn parse_states(names: &[String]) -> Result<Vec<JobState>, Failure> {
             ))
         })
     };
-    let named: Vec<_> = names
+    let named_states: Vec<_> = names
         .iter()
         .filter(|name| *name != OPEN)
         .map(state)
@@ -114,7 +115,9 @@ fn parse_states(names: &[String]) -> Result<Vec<JobState>, Failure> {
     let has_open = names.iter().any(|name| name == OPEN);
     let all = JobState::ALL.iter().copied();
     Ok(all
-        .filter(|state| names.is_empty() || named.contains(state) || (has_open && state.is_open()))
+        .filter(|state| {
+            names.is_empty() || named_states.contains(state) || (has_open && state.is_open())
+        })
         .collect())
 }
 
@@ -215,9 +218,9 @@ impl JobQuery {
     ) -> Result<Vec<ArgumentSource>, Failure> {
         let (mut budget, mut scanned, mut sources) =
             (ResponseBudget::new(self.bytes_max), 0, Vec::new());
-        let mut found = self.jobs_after(rows, &cursor)?;
+        let mut candidates = self.jobs_after(rows, &cursor)?;
         loop {
-            let Some((epoch, row)) = found.next().transpose()? else {
+            let Some((epoch, row)) = candidates.next().transpose()? else {
                 if cursor.epoch.is_some() {
                     return Ok(sources);
                 }
@@ -225,13 +228,13 @@ impl JobQuery {
                     epoch: Some(0),
                     ..Cursor::default()
                 };
-                found = self.jobs_after(rows, &cursor)?;
+                candidates = self.jobs_after(rows, &cursor)?;
                 continue;
             };
             if !self.may_list(&row.session_id) {
                 // Never end a page here, because its token would reveal another user's session.
                 let after = Cursor::after_session(&row.session_id, epoch.is_some());
-                found = self.jobs_after(rows, &after)?;
+                candidates = self.jobs_after(rows, &after)?;
                 continue;
             }
             let job = self.matches_filter(&row).then(|| job_from_row(rows, &row));
@@ -277,16 +280,16 @@ impl JobQuery {
         after: &Cursor,
     ) -> Result<JobIter<'a>, Failure> {
         let session_id = Some(&*self.request.session_id).filter(|id| !id.is_empty());
-        let wants = |is_wanted: fn(JobState) -> bool| {
+        let wants_any = |is_wanted: fn(JobState) -> bool| {
             self.request.node == 0 && self.states.iter().copied().any(is_wanted)
         };
         Ok(match after.epoch {
-            Some(epoch) if wants(|state| !state.is_open()) => {
+            Some(epoch) if wants_any(|state| !state.is_open()) => {
                 let jobs =
                     rows.ended_jobs(session_id, Some((&after.session_id, epoch, &after.name)))?;
                 Box::new(jobs.map(|job| job.map(|(epoch, job)| (Some(epoch), job))))
             }
-            None if wants(|state| matches!(state, JobState::Waiting | JobState::Ready)) => {
+            None if wants_any(|state| matches!(state, JobState::Waiting | JobState::Ready)) => {
                 let jobs = rows.open_jobs(session_id, Some((&after.session_id, &after.name)))?;
                 Box::new(jobs.map(|job| job.map(|job| (None, job))))
             }

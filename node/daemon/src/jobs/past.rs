@@ -18,7 +18,7 @@ use crate::replica::sealing::is_sealed;
 /// job that was due counts as ready.
 pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<Option<JobRow>> {
     let time_ms = event.time_ms;
-    let queued = |wake_ms| match wake_ms > time_ms {
+    let queued_place = |wake_ms| match wake_ms > time_ms {
         true => JobPlace::Timer { wake_ms },
         false => JobPlace::Ready,
     };
@@ -38,15 +38,15 @@ pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<O
     };
     let (submitted, place, ending) = match &event.payload {
         Payload::JobSubmitted(job) => match job.when_ended.len() as u32 {
-            0 => (event.position, queued(job.due_ms), None),
+            0 => (event.position, queued_place(job.due_ms), None),
             jobs => (event.position, JobPlace::Awaiting { jobs }, None),
         },
         Payload::JobStarted(start) => (start.submitted, running, None),
         Payload::JobStopRequested(stop) => (stop.submitted, running, None),
         Payload::JobPostponed(end) if end.why == Postponement::Returned.name() => {
-            (end.submitted, queued(end.due_ms), None)
+            (end.submitted, queued_place(end.due_ms), None)
         }
-        Payload::JobPostponed(end) => (end.submitted, queued(end.due_ms), ending!(end)),
+        Payload::JobPostponed(end) => (end.submitted, queued_place(end.due_ms), ending!(end)),
         Payload::JobEnded(end) => {
             let outcome = JobOutcome::from_name(&end.outcome);
             let outcome = outcome.ok_or_else(|| invalid_data("a job has an unknown outcome"))?;
@@ -96,20 +96,20 @@ pub(crate) fn job_events(
 
 /// Fills in the details of the last attempt by walking back to its start event.
 fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
-    let mut why = None;
+    let mut postponement = None;
     for event in job_events(state, row.last_event, row.submitted) {
         let event = event?;
         match event.payload {
             Payload::JobStopRequested(_) => row.order = JobRow::STOPPED,
             Payload::JobPostponed(postponed) => {
-                why = Postponement::from_name(&postponed.why);
-                if why == Some(Postponement::Cron) {
+                postponement = Postponement::from_name(&postponed.why);
+                if postponement == Some(Postponement::Cron) {
                     row.due_ms = postponed.due_ms;
                 }
             }
             Payload::JobStarted(started) => {
                 row.started_ms = event.time_ms;
-                row.attempts = match why {
+                row.attempts = match postponement {
                     Some(Postponement::Cron) => 0,
                     Some(Postponement::Returned) => started.attempt.saturating_sub(1),
                     _ => started.attempt,
@@ -137,7 +137,7 @@ pub(super) fn last_row_before_expiry(
     now_ms: u64,
 ) -> Result<Option<JobRow>, Failure> {
     let rows = state.rows();
-    let (from, mut has_expired) = match rows.session(id)? {
+    let (search_from, mut has_expired) = match rows.session(id)? {
         // A new session has reused the id, so start the search before its events.
         Some(session) if rows.is_alive(&*session, now_ms)? => {
             (state.position_at(session.created_ms)?, false)
@@ -146,7 +146,7 @@ pub(super) fn last_row_before_expiry(
         session => (u64::MAX, session.is_some()),
     };
     let (mut searched, mut is_found) = (0, false);
-    let last = find_last_event(state, id, from, |event| {
+    let last = find_last_event(state, id, search_from, |event| {
         match &event.payload {
             Payload::SessionExpired(_) => has_expired = true,
             Payload::SessionDeleted(_) => return true,
@@ -183,14 +183,15 @@ pub(super) fn pruned_dependency(
     if epochs.epoch < 2 {
         return Ok(None);
     }
-    for open in rows.open_jobs(Some(session_id), None)? {
-        let open = open?;
-        // A submit can only depend on jobs that still have rows, so only submits before the last pruning matter.
-        if open.submitted_ms <= epochs.began_ms
-            && let Payload::JobSubmitted(job) = event_at(state, open.submitted)?.payload
-            && job.when_ended.iter().any(|needed| needed == name)
+    for open_job in rows.open_jobs(Some(session_id), None)? {
+        let open_job = open_job?;
+        // A job can only be submitted with dependencies that still have rows. So only a job that was submitted before
+        // the last pruning can depend on a pruned one.
+        if open_job.submitted_ms <= epochs.began_ms
+            && let Payload::JobSubmitted(job) = event_at(state, open_job.submitted)?.payload
+            && job.when_ended.iter().any(|dependency| dependency == name)
         {
-            let from = state.position_after(open.submitted, epochs.began_ms)?;
+            let from = state.position_after(open_job.submitted, epochs.began_ms)?;
             let is_end = |event: &Event| matches!(&event.payload, Payload::JobEnded(end) if end.name == name);
             let end = find_last_event(state, session_id, from, is_end)?;
             return Ok(end.map_or(Ok(None), |end| row_after_event(state, &end))?);

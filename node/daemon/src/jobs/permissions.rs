@@ -40,22 +40,24 @@ impl Jobs {
         check_length("session_id", requested, ID_BYTES_MAX)?;
         let mut session_id = requested.to_owned();
         if requested.is_empty() || requested.starts_with(JOBS_PREFIX) {
-            let own = jobs_session(&self.resolve_user(context)?);
+            let callers_jobs_session = jobs_session(&self.resolve_user(context)?);
             if requested.is_empty() {
-                session_id.clone_from(&own);
+                session_id.clone_from(&callers_jobs_session);
             }
             if has_jobs_config(&self.replica.state, &session_id)? != Some(true) {
                 // The session may have just been created or deleted through another node.
                 self.replica.barrier(context).await?;
             }
-            let is_free = self.is_usable_for_jobs(&session_id)?;
-            if requested.is_empty() && !is_free {
-                return Err(session_id_taken_error(&own));
+            let is_usable = self.is_usable_for_jobs(&session_id)?;
+            if requested.is_empty() && !is_usable {
+                return Err(session_id_taken_error(&callers_jobs_session));
             }
             let call = context.call.as_ref();
             let has_session = call.is_some_and(|call| !call.session_id.is_empty());
-            if is_free && session_id == own && !has_session {
-                context.granted_jobs_session.get_or_init(|| own);
+            if is_usable && session_id == callers_jobs_session && !has_session {
+                context
+                    .granted_jobs_session
+                    .get_or_init(|| callers_jobs_session);
             }
         }
         context.check_session(&session_id)?;
@@ -75,16 +77,17 @@ impl Jobs {
         job: &JobRow,
     ) -> Result<(), Failure> {
         // Auditors and callers that need no token could read the values from the event log anyway. Tools can't.
-        let reads_log = |user: &VerifiedUser| user.can(Permission::Audit);
-        if (context.call.is_none() && context.user.as_deref().is_none_or(reads_log))
+        let can_read_log = |user: &VerifiedUser| user.can(Permission::Audit);
+        if (context.call.is_none() && context.user.as_deref().is_none_or(can_read_log))
             || job.belongs_to(&self.resolve_user(context)?)
         {
             return Ok(());
         }
-        // A job that another user retried still needs the results of its original submitter's other jobs.
+        // The caller may be a job that another user has retried. It still needs the results of its original submitter's
+        // other jobs.
         let rows = self.replica.state.rows();
-        let reader = rows.job_of_call(&context.origin.call_id)?;
-        if reader.is_some_and(|reader| job.belongs_to(reader.submitter())) {
+        let calling_job = rows.job_of_call(&context.origin.call_id)?;
+        if calling_job.is_some_and(|calling_job| job.belongs_to(calling_job.submitter())) {
             return Ok(());
         }
         Err(Failure::denied(format!(

@@ -96,12 +96,13 @@ pub(crate) fn job_with_reason(
 /// long reasons.
 fn describe_wait(row: &JobRow, wait: &JobWait) -> String {
     let is_between_runs = !row.cron.is_empty() && row.attempts == 0;
-    let last = row.ending.as_ref().filter(|_| is_between_runs);
-    let Some(failed) = last.filter(|ending| !ended_as(ending, LoggedOutcome::Ok)) else {
+    let last_ending = row.ending.as_ref().filter(|_| is_between_runs);
+    let Some(failed_ending) = last_ending.filter(|ending| !ended_as(ending, LoggedOutcome::Ok))
+    else {
         return wait.to_string();
     };
-    let (why, hint) = match failed.reason.as_str() {
-        "" => split_hint(&failed.call_outcome),
+    let (why, hint) = match failed_ending.reason.as_str() {
+        "" => split_hint(&failed_ending.call_outcome),
         reason => split_hint(reason),
     };
     let hint = hint.map_or_else(String::new, |hint| format!("; hint: {hint}"));
@@ -129,8 +130,8 @@ fn reason_from_events(
         Some(wait @ JobWait::Jobs(count)) => {
             for name in submit_event_at(state, row.submitted)?.when_ended {
                 // A newer job that reuses the name isn't a dependency.
-                let open = rows.open_job(&row.session_id, &name)?;
-                if open.is_some_and(|open| open.submitted < row.submitted) {
+                let dependency = rows.open_job(&row.session_id, &name)?;
+                if dependency.is_some_and(|dependency| dependency.submitted < row.submitted) {
                     return Ok(Some(match count {
                         1 => format!("{wait}: {name}"),
                         _ => format!("{wait}: {name} and {} more", count - 1),
@@ -143,8 +144,8 @@ fn reason_from_events(
     Ok(None)
 }
 
-/// Returns a job's session, unless it has expired. Jobs sessions are an implementation detail, so if one is missing,
-/// the error names the job instead.
+/// Returns a job's session, unless it has expired. A job that was submitted without a session is stored in an internal
+/// *jobs session*. Callers don't know about that one, so if it is missing, the error names the job instead.
 pub(super) fn live_session(
     rows: &impl Rows,
     session_id: &str,
@@ -233,8 +234,8 @@ impl Jobs {
         (row, job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
         let subject = Some(subject).filter(|subject| !subject.is_empty());
-        let visible = self.check_may_read_values(context, &row);
-        let key = self.key_if_visible(visible, subject).await;
+        let permission_check = self.check_may_read_values(context, &row);
+        let key = self.key_if_visible(permission_check, subject).await;
         let request = GetJobRequest {
             with_submit: true,
             ..GetJobRequest::default()
@@ -246,10 +247,10 @@ impl Jobs {
     /// is passed on.
     pub(super) async fn key_if_visible(
         &self,
-        visible: Result<(), Failure>,
+        permission_check: Result<(), Failure>,
         subject: Option<&str>,
     ) -> Result<Option<Arc<Key>>, Failure> {
-        visible?;
+        permission_check?;
         match subject {
             Some(subject) => self.replica.key_of_subject(subject).await.map(Some),
             None => Ok(None),
@@ -264,7 +265,7 @@ impl Jobs {
         request: &GetJobRequest,
         (row, mut job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
-        let values = match key {
+        let decoder = match key {
             Ok(key) => Some(ValueDecoder { key }),
             Err(Failure::Rejected(rejection)) => {
                 job.refusal_kind = rejection.kind.name().to_owned();
@@ -274,39 +275,41 @@ impl Jobs {
             Err(failure) => return Err(failure),
         };
         let ending = row.ending.as_ref().filter(|_| row.attempt_id().is_none());
-        // A lost attempt's output only appears with the history, so that waiting clients don't mistake it for a result.
+        // Only return a lost attempt's output if the request asks for the history, so that waiting clients don't
+        // mistake it for a result.
         let ending = ending.filter(|it| request.with_history || !ended_as(it, LoggedOutcome::Lost));
         let result_position = ending.map_or(0, |ending| ending.call_position);
         let (with_submit, with_history) = (request.with_submit, request.with_history);
         if !with_submit && !with_history {
-            let Some(values) = values.as_ref().filter(|_| result_position > 0) else {
+            let Some(decoder) = decoder.as_ref().filter(|_| result_position > 0) else {
                 return Ok(job);
             };
             let cached =
                 cached_event_at(&self.replica.state, result_position).map(|event| event.payload);
             if let Some(Payload::CallEnded(ended)) = cached {
-                job.result = values.response(&ended)?;
+                job.result = decoder.response(&ended)?;
                 return Ok(job);
             }
         }
         let allows_partial = (with_submit || with_history) && request.wait_ms == 0;
-        let add = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
-            if let Some(values) = values.as_ref().filter(|_| result_position > 0) {
-                job.result = values.response(&call_ended_at(state, result_position)?)?;
+        // `part` names what is currently being loaded, for the message in `refusal`.
+        let load_details = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
+            if let Some(decoder) = decoder.as_ref().filter(|_| result_position > 0) {
+                job.result = decoder.response(&call_ended_at(state, result_position)?)?;
             }
             *part = "arguments";
             if with_submit {
-                job.submit = Some(load_submit(state, &row, values.as_ref())?);
+                job.submit = Some(load_submit(state, &row, decoder.as_ref())?);
             }
             *part = "earlier attempts";
             if with_history {
-                add_history(state, &row, values.as_ref(), &mut job.history)?;
+                add_history(state, &row, decoder.as_ref(), &mut job.history)?;
             }
             Ok::<_, Failure>(())
         };
         let read = move |state: &StateStore| {
             let mut part = "result and arguments";
-            match add(state, &mut job, &mut part) {
+            match load_details(state, &mut job, &mut part) {
                 Err(Failure::Storage(error)) if allows_partial && is_unavailable(&error) => {
                     if job.refusal.is_empty() {
                         job.refusal = format!("its {part} are unavailable: {error}");
@@ -393,12 +396,13 @@ fn call_ended_at(state: &StateStore, position: u64) -> io::Result<stored::CallEn
 fn load_submit(
     state: &StateStore,
     row: &JobRow,
-    values: Option<&ValueDecoder>,
+    decoder: Option<&ValueDecoder>,
 ) -> Result<Submit, Failure> {
     let submitted = submit_event_at(state, row.submitted)?;
-    let arguments = values.map(|values| values.arguments(&row.session_id, &row.name, &submitted));
+    let arguments =
+        decoder.map(|decoder| decoder.arguments(&row.session_id, &row.name, &submitted));
     let arguments = arguments.transpose()?.unwrap_or_default();
-    let has_time = row.cron.is_empty() && submitted.due_ms != row.submitted_ms;
+    let has_start_time = row.cron.is_empty() && submitted.due_ms != row.submitted_ms;
     Ok(Submit {
         name: submitted.name,
         tool: submitted.tool,
@@ -409,7 +413,7 @@ fn load_submit(
         pool: submitted.pool,
         replace: false,
         delay_ms: 0,
-        start_at_ms: if has_time { submitted.due_ms } else { 0 },
+        start_at_ms: if has_start_time { submitted.due_ms } else { 0 },
         cron: submitted.cron,
         when_ended: submitted.when_ended,
         idempotent: row.options.idempotent,
@@ -423,7 +427,7 @@ fn load_submit(
 fn add_history(
     state: &StateStore,
     row: &JobRow,
-    values: Option<&ValueDecoder>,
+    decoder: Option<&ValueDecoder>,
     attempts: &mut Vec<JobAttempt>,
 ) -> Result<(), Failure> {
     let mut bytes = 0;
@@ -434,7 +438,7 @@ fn add_history(
         && bytes <= RESULTS_BYTES_MAX
         && let Some(event) = events.next().transpose()?
     {
-        let ended = |outcome, reason| JobAttempt {
+        let ended_attempt = |outcome, reason| JobAttempt {
             ended_ms: event.time_ms,
             outcome,
             reason,
@@ -443,13 +447,15 @@ fn add_history(
         let started = match event.payload {
             Payload::JobStarted(started) => started,
             Payload::JobEnded(end) => {
-                (attempt, call_position) =
-                    (Some(ended(end.call_outcome, end.reason)), end.call_position);
+                (attempt, call_position) = (
+                    Some(ended_attempt(end.call_outcome, end.reason)),
+                    end.call_position,
+                );
                 continue;
             }
             Payload::JobPostponed(end) => {
                 let has_begun = end.why != Postponement::Returned.name();
-                attempt = has_begun.then(|| ended(end.call_outcome, end.reason));
+                attempt = has_begun.then(|| ended_attempt(end.call_outcome, end.reason));
                 call_position = end.call_position;
                 continue;
             }
@@ -461,8 +467,8 @@ fn add_history(
         if call_position > 0 {
             let call = call_ended_at(state, call_position)?;
             bytes += call.result.len();
-            if let Some(values) = values.filter(|_| !call.error_type.is_empty()) {
-                let message = values.response(&call)?.unwrap_or_default().error_message;
+            if let Some(decoder) = decoder.filter(|_| !call.error_type.is_empty()) {
+                let message = decoder.response(&call)?.unwrap_or_default().error_message;
                 attempt.error_message = truncate_message(message);
             }
             (attempt.worker, attempt.error_type) = (call.worker, call.error_type);

@@ -25,8 +25,8 @@ impl Jobs {
     ) -> Result<u64, Failure> {
         let replica = &self.replica;
         check_job_name(name)?;
-        // If this request is a retry, the original may reopen the job at any moment and make this one fail. So check
-        // for a stored answer both before and after.
+        // If the client has resent this request, its first attempt may reopen the job at any moment, which would make
+        // this attempt fail. So look for a stored answer both before resubmitting and after a rejection.
         let (index, answer) = match replica.stored_answer(context, session_id).await? {
             Some(stored) => stored,
             None => match self.resubmit(context, session_id, name, position).await {

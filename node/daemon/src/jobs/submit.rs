@@ -79,26 +79,33 @@ impl Jobs {
         session_id: &str,
         submits: Vec<ResolvedSubmit>,
     ) -> Result<(u64, String), Failure> {
-        let submit = self.new_jobs(context, session_id, submits).await?;
+        let prepared_jobs = self.new_jobs(context, session_id, submits).await?;
 
-        let stored_in = self.resolve_session(context, session_id).await?;
-        if session_id.is_empty() && has_jobs_config(&self.replica.state, &stored_in)?.is_none() {
-            self.create_jobs_session(context, &stored_in).await?;
+        let storage_session_id = self.resolve_session(context, session_id).await?;
+        if session_id.is_empty()
+            && has_jobs_config(&self.replica.state, &storage_session_id)?.is_none()
+        {
+            self.create_jobs_session(context, &storage_session_id)
+                .await?;
         }
-        let first = submit.first().map(|job| JobId::new(&job.name, &stored_in));
-        let body = submit_command(&stored_in, submit);
-        let copy = session_id.is_empty().then(|| body.clone());
-        let committed = match (self.replica.commit_jobs(context, body).await, copy) {
+        let first_job_id = prepared_jobs
+            .first()
+            .map(|job| JobId::new(&job.name, &storage_session_id));
+        let body = submit_command(&storage_session_id, prepared_jobs);
+        // The jobs session may disappear before the commit. Keep a copy of the command, to recreate it and try again.
+        let retry_body = session_id.is_empty().then(|| body.clone());
+        let commit_result = match (self.replica.commit_jobs(context, body).await, retry_body) {
             (Err(Failure::Rejected(rejection)), Some(body))
                 if rejection.missing_session().is_some() =>
             {
-                self.create_jobs_session(context, &stored_in).await?;
+                self.create_jobs_session(context, &storage_session_id)
+                    .await?;
                 self.replica.commit_jobs(context, body).await
             }
-            (committed, _) => committed,
+            (commit_result, _) => commit_result,
         };
-        match committed.map_err(|failure| add_job_id_to_error(failure, first))? {
-            (index, Answer::Committed { .. }) => Ok((index, stored_in)),
+        match commit_result.map_err(|failure| add_job_id_to_error(failure, first_job_id))? {
+            (index, Answer::Committed { .. }) => Ok((index, storage_session_id)),
             _ => Err(request_id_reused()),
         }
     }
@@ -175,20 +182,23 @@ impl Jobs {
             return Ok(());
         };
         let attempt = self.replica.state.rows().attempt(id)?;
-        let Some(own) = attempt.filter(|attempt| attempt.session_id == session_id) else {
+        let Some(running_attempt) = attempt.filter(|attempt| attempt.session_id == session_id)
+        else {
             return Ok(());
         };
         let ends_job = is_from_atomic_tool && id == call_id;
         // A cron job may resubmit itself, because it stays open anyway.
         let is_allowed = |submit: &Submit| {
-            submit.name != own.name || !submit.cron.is_empty() || (submit.replace && ends_job)
+            submit.name != running_attempt.name
+                || !submit.cron.is_empty()
+                || (submit.replace && ends_job)
         };
         if submits.iter().all(is_allowed) {
             return Ok(());
         }
         Err(Failure::Invalid(format!(
             "job {} cannot submit its own name while it runs; hint: give the next job another name, or use replace_job in an atomic tool",
-            own.name
+            running_attempt.name
         )))
     }
 
@@ -242,8 +252,8 @@ impl Jobs {
         Ok(barrier.await?.time_ms)
     }
 
-    /// Validates a submit and merges it into the template `job`. The job gets the text digest, and the alternative
-    /// digests are returned alongside it.
+    /// Validates a submit and merges it into the template `job`. The job gets the *text digest*, which hashes its
+    /// arguments exactly as they were sent. Also returns the other digests that [`choose_digests`] may pick instead.
     fn new_job(
         &self,
         context: &RequestContext,
@@ -259,7 +269,8 @@ impl Jobs {
         let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE].into_iter();
         job.metadata
             .extend(ids.filter_map(|key| submit.metadata.remove_entry(key)));
-        // Older versions of the state machine would derive different rows from this.
+        // Only mark the job as provisionally serial if the cluster supports that. Older versions of the state machine
+        // would derive different rows from the marker.
         if serial == Serial::Provisional && self.replica.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
@@ -273,12 +284,12 @@ impl Jobs {
         let reads_json = context
             .reads_json
             .then(|| (READS_JSON.into(), String::new()));
-        let optional = ExecuteToolRequest {
+        let undigested_fields = ExecuteToolRequest {
             metadata: reads_json.into_iter().collect(),
             parameters_if_declared: take(&mut submit.parameters_if_declared),
             ..ExecuteToolRequest::default()
         };
-        let bytes = request.encoded_len() + optional.encoded_len();
+        let bytes = request.encoded_len() + undigested_fields.encoded_len();
         check_arguments_size(&submit.name, bytes, limits.value_bytes_max)?;
         let name = take(&mut submit.name);
         let replace = match take(&mut submit.replace) {
@@ -300,8 +311,8 @@ impl Jobs {
                 false => digest_with_caller(&digest, &job.user, &context.origin.principal.name),
             }
         });
-        // Concatenated protobuf messages decode as one.
-        arguments.extend(optional.encode_to_vec());
+        // Append the fields that weren't digested. This works because concatenated protobuf messages decode as one.
+        arguments.extend(undigested_fields.encode_to_vec());
         let job = SubmitJob {
             name,
             replace,
@@ -326,11 +337,11 @@ impl Jobs {
             cron: submit.cron,
             ..job
         };
-        let others = AlternativeDigests {
+        let alternatives = AlternativeDigests {
             without_dtypes,
             by_value,
         };
-        Ok((job, others))
+        Ok((job, alternatives))
     }
 }
 
@@ -362,8 +373,9 @@ pub(super) fn submit_command(session_id: &str, submit: Vec<SubmitJob>) -> Commit
     }
 }
 
-/// Alternatives to the text digest, which hashes the arguments exactly as sent and is the same in all releases. One
-/// omits array dtypes, and the other also canonicalizes the JSON.
+/// Alternatives to the text digest, which hashes the arguments exactly as sent and is the same in all releases.
+/// `without_dtypes` ignores the dtypes of arrays. `by_value`, the *value digest*, also ignores how the JSON is
+/// formatted.
 struct AlternativeDigests {
     without_dtypes: Vec<u8>,
     by_value: Vec<u8>,
@@ -378,24 +390,29 @@ async fn choose_digests(
     mut jobs: Vec<(SubmitJob, AlternativeDigests)>,
 ) -> Result<Vec<SubmitJob>, Failure> {
     let replica = &*job_service.replica;
-    let differs = |(job, other): &(SubmitJob, AlternativeDigests)| job.digest != other.by_value;
+    let differs =
+        |(job, alternatives): &(SubmitJob, AlternativeDigests)| job.digest != alternatives.by_value;
     if jobs.iter().any(differs) && supports_value_digests(replica, context).await {
-        let stored_in = match session_id {
+        let storage_session_id = match session_id {
             "" => job_service.resolve_session(context, "").await?,
             id => id.to_owned(),
         };
-        for (job, other) in &mut jobs {
-            let text_digests = [take(&mut job.digest), take(&mut other.without_dtypes)];
-            job.digest = take(&mut other.by_value);
-            let Some(stored) = replica.state.rows().job(&stored_in, &job.name)? else {
+        for (job, alternatives) in &mut jobs {
+            let text_digests = [
+                take(&mut job.digest),
+                take(&mut alternatives.without_dtypes),
+            ];
+            job.digest = take(&mut alternatives.by_value);
+            let Some(existing_job) = replica.state.rows().job(&storage_session_id, &job.name)?
+            else {
                 continue;
             };
-            for text in text_digests {
-                let logged = replica
-                    .digest_as_logged(context, &stored_in, text.clone())
+            for text_digest in text_digests {
+                let logged_digest = replica
+                    .digest_as_logged(context, &storage_session_id, text_digest.clone())
                     .await?;
-                if submit_digest(&stored.digest) == logged {
-                    job.digest = text;
+                if submit_digest(&existing_job.digest) == logged_digest {
+                    job.digest = text_digest;
                 }
             }
         }

@@ -36,18 +36,18 @@ impl Jobs {
     ) -> Result<(u64, Job), Failure> {
         check_job_name(&request.name)?;
         let barrier = self.replica.barrier(context).await?;
-        let mut read = match self.read_job(context, request, barrier.time_ms).await {
+        let mut row_and_job = match self.read_job(context, request, barrier.time_ms).await {
             // Only requests with `with_history` search expired sessions. Clients that wait for a job must still learn
             // that it is gone.
-            Err(Failure::Rejected(missing))
-                if request.with_history && missing.kind == RejectionKind::NotFound =>
+            Err(Failure::Rejected(not_found))
+                if request.with_history && not_found.kind == RejectionKind::NotFound =>
             {
                 let job = Box::pin(self.expired_job(context, request, barrier.time_ms)).await?;
-                return Ok((barrier.index, job.ok_or(missing)?));
+                return Ok((barrier.index, job.ok_or(not_found)?));
             }
-            read => read?,
+            row_and_job => row_and_job?,
         };
-        if request.wait_ms > 0 && read.0.state().is_open() {
+        if request.wait_ms > 0 && row_and_job.0.state().is_open() {
             context.check_may_wait()?;
             // Swap the request permit for a watch permit, or waiters could starve the requests that their jobs need in
             // order to finish.
@@ -55,11 +55,11 @@ impl Jobs {
             context.permit = None;
             let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
             let until = context.deadline.min(Instant::now() + wait);
-            let end = self.wait_until_finished(context, request, barrier.time_ms, until);
-            read = end.await?;
+            let finished_job = self.wait_until_finished(context, request, barrier.time_ms, until);
+            row_and_job = finished_job.await?;
         }
         let index = barrier.index.max(self.replica.group.applied_index().get());
-        Ok((index, self.add_values(context, request, read).await?))
+        Ok((index, self.add_values(context, request, row_and_job).await?))
     }
 
     /// Rebuilds a job from an expired session, with the values that the caller may see.
@@ -78,7 +78,7 @@ impl Jobs {
             Ok(Some((row, subject)))
         });
         let (row, subject) = match read.await {
-            Ok(Some(found)) => found,
+            Ok(Some(row_and_subject)) => row_and_subject,
             // This node may be missing the segment, and the job may never have existed, so report it as not found. An
             // unreachable archive is temporary, so that error is passed on.
             Err(Failure::Storage(error))
@@ -88,12 +88,14 @@ impl Jobs {
             }
             other => return other.map(|_| None),
         };
-        let visible = self.check_may_read_values(context, &row);
+        let permission_check = self.check_may_read_values(context, &row);
         // With the jobs session gone, this is the only check that hides its jobs from other users.
-        if visible.is_err() && row.session_id.starts_with(JOBS_PREFIX) {
+        if permission_check.is_err() && row.session_id.starts_with(JOBS_PREFIX) {
             return Ok(None);
         }
-        let key = self.key_if_visible(visible, subject.as_deref()).await;
+        let key = self
+            .key_if_visible(permission_check, subject.as_deref())
+            .await;
         let mut job = job_from_row(&self.replica.state.rows(), &row)?;
         // Drop the stored hint, which may suggest a retry.
         job.reason = match without_hint(&job.reason) {
@@ -117,9 +119,9 @@ impl Jobs {
         let id = JobId::new(&request.name, &request.session_id);
         let mut waiter = self.waiters.subscribe(&self.replica, id);
         loop {
-            let read = self.read_job(context, request, now_ms).await?;
-            if !read.0.state().is_open() || Instant::now() >= until {
-                return Ok(read);
+            let row_and_job = self.read_job(context, request, now_ms).await?;
+            if !row_and_job.0.state().is_open() || Instant::now() >= until {
+                return Ok(row_and_job);
             }
             timeout_at(until, waiter.changed())
                 .await
@@ -136,20 +138,20 @@ impl Jobs {
     ) -> Result<ExecuteToolResponse, Failure> {
         let request = get_job_request(id);
         let deadline = deadline.map(Instant::from_std);
-        let ended = async {
+        let wait_for_end = async {
             loop {
-                let latest = Instant::now() + WAIT_MAX;
-                let until = deadline.map_or(latest, |deadline| deadline.min(latest));
+                let wait_limit = Instant::now() + WAIT_MAX;
+                let until = deadline.map_or(wait_limit, |deadline| deadline.min(wait_limit));
                 let now_ms = self.replica.catch_up(until).await?.time_ms;
-                let read = self
+                let row_and_job = self
                     .wait_until_finished(context, &request, now_ms, until)
                     .await?;
-                if !read.0.state().is_open() || until < latest {
-                    return self.add_values(context, &request, read).await;
+                if !row_and_job.0.state().is_open() || until < wait_limit {
+                    return self.add_values(context, &request, row_and_job).await;
                 }
             }
         };
-        let job = ended.await.map_err(|failure: Failure| {
+        let job = wait_for_end.await.map_err(|failure: Failure| {
             let message = |message: &str| {
                 format!(
                     "{}; the call was submitted as job {id}; hint: `snakepit job wait {id}` gets its result",
@@ -171,7 +173,7 @@ impl Jobs {
 pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> {
     let id = job.id();
     let (reason, hint) = split_hint(&job.reason);
-    let ended = |how: &str| {
+    let describe_ending = |how: &str| {
         let hint = hint.unwrap_or("`snakepit job retry` runs it again");
         format!("job {id} {how}: {reason}; hint: {hint}")
     };
@@ -190,7 +192,7 @@ pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> 
         _ if is_cancelled => (
             Code::Cancelled,
             ErrorKind::Cancelled,
-            ended("has no result"),
+            describe_ending("has no result"),
         ),
         // After a timeout or a crash, the response only shows how far the tool got, so it isn't a result.
         Some(mut response) if !matches!(outcome, Some(Deadline | Lost)) => {
@@ -203,16 +205,16 @@ pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> 
         None if !job.refusal.is_empty() => {
             (Code::FailedPrecondition, ErrorKind::Refused, job.refusal)
         }
-        _ if outcome == Some(Lost) => (Code::Unknown, ErrorKind::Lost, ended("was lost")),
+        _ if outcome == Some(Lost) => (Code::Unknown, ErrorKind::Lost, describe_ending("was lost")),
         _ if outcome == Some(Deadline) => (
             Code::DeadlineExceeded,
             ErrorKind::Deadline,
-            ended("has failed"),
+            describe_ending("has failed"),
         ),
         _ => (
             Code::FailedPrecondition,
             ErrorKind::Refused,
-            ended("has no result"),
+            describe_ending("has no result"),
         ),
     };
     let status = status_with_metadata(code, kind, is_open || job.attempt > 0, message);

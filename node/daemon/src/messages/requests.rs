@@ -95,12 +95,13 @@ pub(crate) fn commit(request: CommitRequest) -> Result<Commit, Failure> {
 }
 
 /// Like [`commit`], for a pipelined call, which may have read values from earlier calls in its pipeline. Each such
-/// value becomes a precondition. Clients can't send these, because it would let them guess values.
+/// value becomes a precondition. Clients can't send such preconditions, because they could use them to test guesses
+/// about a value.
 pub(crate) fn pipelined_commit(mut request: CommitRequest) -> Result<Commit, Failure> {
-    let chained = request
+    let pipelined_reads = request
         .seen
         .extract_if(.., |seen| seen.chained_value.is_some());
-    let conditions = chained.map(|seen| {
+    let conditions = pipelined_reads.map(|seen| {
         Ok(VariableChange {
             action: ChangeAction::Expect {
                 version: expected_version(seen.version)?,

@@ -91,7 +91,8 @@ impl PeerLoad {
     }
 }
 
-/// A guard for a call in flight to a peer. Dropping it counts the slot as free, without waiting for the next poll.
+/// A guard for a call in flight to a peer. Dropping it marks the call's slot as free in this node's estimate, without
+/// waiting for the next poll.
 #[derive(Debug)]
 struct InFlightCall {
     peer: Arc<Peer>,
@@ -128,7 +129,7 @@ impl Drop for InFlightCall {
         if load.polls == self.polls {
             load.calls_since_poll -= 1;
         } else if let Some(pool) = load.pool(&self.pool) {
-            // The last report arrived during the call, so it counts this slot as busy.
+            // The last report arrived during the call, so it counts this call's slot as busy. Correct the report.
             pool.free = (pool.free + 1).min(pool.slots);
             let is_selected = |worker: &&mut WorkerCapacity| worker.id == self.worker;
             if let Some(worker) = pool.workers.iter_mut().find(is_selected) {
@@ -168,11 +169,11 @@ impl Peers {
     }
 
     fn update_members(&self, group: &Group, message_bytes_max: usize) {
-        let known = self.all();
+        let known_peers = self.all();
         let members = group.status().members.into_iter();
         let others = members.filter(|member| member.id != group.local().id());
         let peers = others.map(|member| {
-            let peer = match known.get(&member.id) {
+            let peer = match known_peers.get(&member.id) {
                 Some(peer) if peer.address == member.address => peer.clone(),
                 _ => self.connect(group, &member, message_bytes_max),
             };
@@ -232,10 +233,10 @@ impl Peers {
     /// that can't run `tool`.
     pub fn free_slots(&self, name: &str, tool: Option<&str>) -> usize {
         let free_slots = self.read_pools(|_, load, pool| {
-            let runs = |tool| {
+            let can_run = |tool| {
                 provides_tool(pool, tool) && pool.circuits_open.iter().all(|open| open != tool)
             };
-            let is_usable = pool.name == name && pool.queued == 0 && tool.is_none_or(runs);
+            let is_usable = pool.name == name && pool.queued == 0 && tool.is_none_or(can_run);
             is_usable.then(|| pool.free.saturating_sub(load.calls_since_poll) as usize)
         });
         free_slots.into_iter().sum()
@@ -343,13 +344,13 @@ impl Peers {
     /// Returns a pool's workers on the other nodes: node id, worker id, and whether the worker is busy.
     pub fn workers(&self, name: &str) -> Vec<(u64, String, Busy)> {
         self.read_pools(|node, load, pool| {
-            let busy = |worker: &WorkerCapacity| match load.worker_calls.get(&worker.id) {
+            let busy_state = |worker: &WorkerCapacity| match load.worker_calls.get(&worker.id) {
                 Some(calls) if *calls >= worker.slots.max(1) => Busy::Yes,
                 _ if worker.free > 0 => Busy::No,
                 _ => Busy::Perhaps,
             };
             let workers = pool.workers.iter().filter(|_| pool.name == name);
-            let workers = workers.map(|worker| (node, worker.id.clone(), busy(worker)));
+            let workers = workers.map(|worker| (node, worker.id.clone(), busy_state(worker)));
             workers.collect::<Vec<_>>()
         })
     }
@@ -442,8 +443,8 @@ impl Peers {
 async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
     while let Some(peer) = peer.upgrade() {
         let mut client = peer.client.clone();
-        let known = peer.load.locked().report.as_ref().map(|it| it.tools_digest);
-        let tools_digest = known.unwrap_or(0);
+        let known_digest = peer.load.locked().report.as_ref().map(|it| it.tools_digest);
+        let tools_digest = known_digest.unwrap_or(0);
         let request = client.capacity(CapacityRequest { tools_digest });
         let response = with_timeout(RESPONSE_TIMEOUT, request).await.ok();
         {

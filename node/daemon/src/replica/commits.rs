@@ -53,14 +53,14 @@ impl Replica {
         }
         let (session_id, seen) = (body.session_id.clone(), body.seen.clone());
         let body = command(body);
-        let sealed = (is_sealed(&session_id) && is_within_size_limits(self, &body))
+        let plaintext_copy = (is_sealed(&session_id) && is_within_size_limits(self, &body))
             .then(|| (origin.clone(), body.clone()));
         let proposed = self.propose_with_origin(context, origin, body).await;
         let rejection = match proposed {
             Err(Failure::Rejected(rejection)) => rejection,
             other => return other,
         };
-        let explained = match (rejection.kind, sealed) {
+        let detailed_rejection = match (rejection.kind, plaintext_copy) {
             (RejectionKind::Conflict, _) => {
                 let view = context.view(0);
                 let read =
@@ -73,7 +73,7 @@ impl Replica {
             }
             _ => None,
         };
-        Err(explained.unwrap_or(rejection).into())
+        Err(detailed_rejection.unwrap_or(rejection).into())
     }
 
     /// Finds out why a sealed value was rejected. The log only has a generic reason, because the real one may quote the

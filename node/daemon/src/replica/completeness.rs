@@ -52,10 +52,10 @@ impl SyncProgress {
     /// left to try.
     pub fn record_attempt(&mut self, mut attempt: Self, index: u64) -> bool {
         attempt.since = (attempt.lost > 0).then(|| self.since.unwrap_or_else(Instant::now));
-        let is_early = attempt
+        let is_within_timeout = attempt
             .since
             .is_some_and(|since| since.elapsed() < UNRESPONSIVE_TIMEOUT);
-        if is_early && !attempt.unresponsive.is_empty() {
+        if is_within_timeout && !attempt.unresponsive.is_empty() {
             attempt.lost = 0;
         }
         let is_done = attempt.missing == attempt.lost;

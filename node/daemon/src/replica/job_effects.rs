@@ -134,18 +134,21 @@ impl Replica {
     ) -> Result<(), Failure> {
         let (id, origin, answer) = (session_id.to_owned(), origin.clone(), answer.clone());
         let read = self.read_blocking(move |state| {
-            let last = request_ids::find_answer_event(state, &id, &origin, &answer)?;
-            let applied_changes = changes_made_by_request(state, &last)?;
+            let last_event = request_ids::find_answer_event(state, &id, &origin, &answer)?;
+            let applied_changes = changes_made_by_request(state, &last_event)?;
             // If several submits share a name, the last one wins.
             let effects = BTreeMap::from_iter(effects.iter().map(|it| (&it.change.0, it)));
-            let unchanged = effects
+            let possible_no_ops = effects
                 .values()
                 .filter(|it| it.no_op_if != NoOpIf::Never && !applied_changes.contains(&it.change));
-            let found = jobs_at(state, &last, unchanged.map(|it| &*it.change.0))?;
+            let existing_jobs =
+                jobs_at(state, &last_event, possible_no_ops.map(|it| &*it.change.0))?;
             for (name, effect) in effects {
                 let is_done = applied_changes.contains(&effect.change)
-                    || found.get(name).is_some_and(|job| effect.is_no_op_for(job));
-                if !is_done || effect.position >= last.position {
+                    || existing_jobs
+                        .get(name)
+                        .is_some_and(|job| effect.is_no_op_for(job));
+                if !is_done || effect.position >= last_event.position {
                     return Ok(Err(job_request_mismatch_error(name)));
                 }
             }
@@ -156,51 +159,58 @@ impl Replica {
     }
 }
 
-/// Returns the job changes made by the request whose final event is `last`.
-fn changes_made_by_request(state: &StateStore, last: &Event) -> io::Result<BTreeSet<Change>> {
-    if let Some(Answer::JobsStopped { names }) = &last.answer {
-        // A stop that cancelled its job is treated as a no-op, because the job has ended.
-        let cancel = |name: &String| match last.payload {
+/// Returns the job changes made by the request whose final event is `last_event`.
+fn changes_made_by_request(state: &StateStore, last_event: &Event) -> io::Result<BTreeSet<Change>> {
+    if let Some(Answer::JobsStopped { names }) = &last_event.answer {
+        // A stop request may have cancelled its job outright. That is listed as `Cancel` here, and a retry of the stop
+        // still matches, because stopping a finished job is a no-op.
+        let to_change = |name: &String| match last_event.payload {
             Payload::JobStopRequested(_) => (name.clone(), Action::Stop),
             _ => (name.clone(), Action::Cancel),
         };
-        return Ok(names.iter().map(cancel).collect());
+        return Ok(names.iter().map(to_change).collect());
     }
     let mut changes = BTreeSet::new();
-    find_last_event(state, &last.session_id, last.position, |event| {
-        let is_own = event.raft_index == last.raft_index && event.cause == last.cause;
-        if is_own && let Payload::JobSubmitted(job) = &event.payload {
-            let action = match job.retried {
-                0 => Action::submit(&job.tool, &job.digest),
-                _ => Action::Retry,
-            };
-            changes.insert((job.name.clone(), action));
-        }
-        !is_own
-    })?;
+    find_last_event(
+        state,
+        &last_event.session_id,
+        last_event.position,
+        |event| {
+            let is_from_request =
+                event.raft_index == last_event.raft_index && event.cause == last_event.cause;
+            if is_from_request && let Payload::JobSubmitted(job) = &event.payload {
+                let action = match job.retried {
+                    0 => Action::submit(&job.tool, &job.digest),
+                    _ => Action::Retry,
+                };
+                changes.insert((job.name.clone(), action));
+            }
+            !is_from_request
+        },
+    )?;
     Ok(changes)
 }
 
-/// Looks up the jobs that had these names as of the event `last`.
+/// Looks up the jobs that had these names as of `last_event`.
 fn jobs_at<'a>(
     state: &StateStore,
-    last: &Event,
+    last_event: &Event,
     names: impl Iterator<Item = &'a str>,
 ) -> Result<BTreeMap<String, ExistingJob>, Failure> {
-    let (id, mut found) = (&last.session_id, BTreeMap::new());
+    let (id, mut existing_jobs) = (&last_event.session_id, BTreeMap::new());
     // The names to search the log for, and whether each job appears to be open so far.
     let mut unresolved = BTreeMap::new();
     for name in names {
         match state.with_view(|rows| rows.job(id, name))? {
-            Some(row) if row.submitted <= last.position => {
+            Some(row) if row.submitted <= last_event.position => {
                 let job = ExistingJob {
                     submit: Action::submit(&row.tool, &row.digest),
                     position: row.submitted,
-                    is_open: row.state().is_open() || row.position > last.position,
+                    is_open: row.state().is_open() || row.position > last_event.position,
                 };
-                found.insert(name.to_owned(), job);
+                existing_jobs.insert(name.to_owned(), job);
             }
-            // A new request would not find this job either.
+            // The session exists but has no such job, so a new request would not find it either. Don't search the log.
             None if state.rows().session(id)?.is_some() => {}
             _ => {
                 unresolved.insert(name, true);
@@ -208,10 +218,10 @@ fn jobs_at<'a>(
         }
     }
     if unresolved.is_empty() {
-        return Ok(found);
+        return Ok(existing_jobs);
     }
     let mut searched = 0;
-    find_last_event(state, id, last.position, |event| {
+    find_last_event(state, id, last_event.position, |event| {
         match &event.payload {
             Payload::SessionCreated(_) => unresolved.clear(),
             Payload::JobEnded(ended) => {
@@ -226,7 +236,7 @@ fn jobs_at<'a>(
                         position: event.position,
                         is_open,
                     };
-                    found.insert(submitted.name.clone(), job);
+                    existing_jobs.insert(submitted.name.clone(), job);
                 }
             }
             _ => {}
@@ -235,7 +245,7 @@ fn jobs_at<'a>(
         unresolved.is_empty() || searched == SEARCHED_EVENTS_MAX
     })?;
     match unresolved.keys().next() {
-        None => Ok(found),
+        None => Ok(existing_jobs),
         Some(name) => Err(io::Error::other(format!(
             "job {name} is not in the {searched} events before it"
         ))

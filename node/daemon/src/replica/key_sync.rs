@@ -35,7 +35,7 @@ impl Subjects {
     pub(crate) async fn run_key_sync(self: Arc<Self>, stop: CancellationToken) {
         let tracker = &self.replica.completeness;
         // The position of the last subject change that was checked, and when that check expires.
-        let mut checked: Option<(u64, Instant)> = None;
+        let mut last_check: Option<(u64, Instant)> = None;
         // The members that were leaving when the key files were last verified, and when that was.
         let mut last_verification = (Vec::new(), Instant::now());
         // The log's last position at the previous check.
@@ -46,8 +46,8 @@ impl Subjects {
                 || last_verification.1.elapsed() > FULL_CHECK_INTERVAL
             {
                 let keys = self.replica.keys.clone();
-                let repaired = tasks::spawn_blocking(move || keys.repair()).await;
-                if let Err(error) = repaired.map_err(io::Error::other).flatten() {
+                let repair_result = tasks::spawn_blocking(move || keys.repair()).await;
+                if let Err(error) = repair_result.map_err(io::Error::other).flatten() {
                     tracing::error!(%error, "the key files cannot be repaired");
                     continue;
                 }
@@ -55,30 +55,31 @@ impl Subjects {
             }
             let head = self.replica.state.head();
             let position = head.subjects_position;
-            let after = std::mem::replace(&mut previous_position, head.position);
-            if let Some((at, _)) = &mut checked
-                && *at != position
-                && self.already_has_new_keys(after, position).await
+            let after_position = std::mem::replace(&mut previous_position, head.position);
+            if let Some((checked_position, _)) = &mut last_check
+                && *checked_position != position
+                && self.already_has_new_keys(after_position, position).await
             {
-                *at = position;
+                *checked_position = position;
             }
-            let is_checked =
-                checked.is_some_and(|(at, until)| at == position && Instant::now() < until);
+            let is_check_current = last_check.is_some_and(|(checked_position, until)| {
+                checked_position == position && Instant::now() < until
+            });
             let may_be_recoverable =
                 tracker.missing().lost_keys > 0 && tracker.is_membership_changing();
-            if is_checked && !may_be_recoverable {
+            if is_check_current && !may_be_recoverable {
                 tracker.update(|it| it.keys.index = index);
                 continue;
             }
-            checked = None;
+            last_check = None;
             match self.sync_keys().await {
                 Ok(progress) => {
-                    let time = match progress.lost {
+                    let valid_for = match progress.lost {
                         0 => FULL_CHECK_INTERVAL,
                         _ => LOST_KEY_RETRY_INTERVAL,
                     };
                     if tracker.update(|it| it.keys.record_attempt(progress, index)) {
-                        checked = Some((position, Instant::now() + time));
+                        last_check = Some((position, Instant::now() + valid_for));
                     }
                 }
                 Err(failure) => tracing::error!(?failure, "subject keys cannot be checked"),
@@ -105,10 +106,10 @@ impl Subjects {
         };
         for batch in missing.chunks(KEYS_PER_REQUEST_MAX) {
             tracker.update(|it| it.keys.set_missing(progress.missing));
-            let lost = self
+            let unavailable_count = self
                 .replica
                 .fetch_keys(batch.to_vec(), &mut progress.unresponsive);
-            progress.missing -= (batch.len() - lost.await?) as u64;
+            progress.missing -= (batch.len() - unavailable_count.await?) as u64;
         }
         progress.lost = progress.missing;
         Ok(progress)
@@ -116,7 +117,7 @@ impl Subjects {
 
     /// Destroys the keys of erased subjects, and expired keys without a subject. Returns the ids of missing keys.
     pub(crate) async fn destroy_erased_keys(&self) -> Result<Vec<KeyId>, Failure> {
-        let mut used = BTreeSet::new();
+        let mut needed_ids = BTreeSet::new();
         let mut last_name: Option<String> = None;
         loop {
             let after_name = last_name.clone();
@@ -131,7 +132,7 @@ impl Subjects {
                     continue;
                 };
                 if row.erased_ms == 0 {
-                    used.insert(id);
+                    needed_ids.insert(id);
                 } else if self.replica.keys.destroy(&id)? {
                     tracing::info!(subject = row.name, key = %id, "a key was destroyed");
                 }
@@ -140,12 +141,14 @@ impl Subjects {
                 break;
             }
         }
-        let mut unused = self.replica.keys.list();
-        unused.retain(|id| !used.remove(id));
-        for id in self.expired_keys(unused) {
+        // Split the ids: `unused_ids` keeps the stored keys that no subject needs, and `needed_ids` keeps the needed
+        // keys that aren't stored.
+        let mut unused_ids = self.replica.keys.list();
+        unused_ids.retain(|id| !needed_ids.remove(id));
+        for id in self.expired_keys(unused_ids) {
             self.replica.keys.destroy(&id)?;
         }
-        Ok(used.into_iter().collect())
+        Ok(needed_ids.into_iter().collect())
     }
 
     /// The keys that have had no subject for [`UNUSED_KEY_AGE_MAX`]. Empty if this node's rows may be stale, because a

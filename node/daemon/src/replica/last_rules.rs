@@ -113,13 +113,13 @@ impl LatestAccessRules {
 
     /// Reads the next batch of events. Returns `false` if there are none.
     fn read_next_batch(&mut self, state: &StateStore) -> Result<bool, Failure> {
-        let stored = state.session_events(
+        let batch = state.session_events(
             &self.session_id,
             self.read_position + 1,
             READ_EVENTS,
             READ_BYTES,
         )?;
-        for event in &stored {
+        for event in &batch {
             self.read_position = event.position;
             match decode_event(event)?.payload {
                 Payload::VariableRegistered(body) => {
@@ -137,6 +137,6 @@ impl LatestAccessRules {
                 _ => {}
             }
         }
-        Ok(!stored.is_empty())
+        Ok(!batch.is_empty())
     }
 }

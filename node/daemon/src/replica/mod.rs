@@ -235,26 +235,30 @@ impl Replica {
             // retry unlikely.
             Box::pin(oversized::catch_up(self, context)).await?;
         }
-        // Only clone the origin if there is no copy to take it from.
+        // The origin is needed below to check a stored answer. Only clone it if `retry_copy` doesn't already have it.
         let origin =
             (has_client_request_id && retry_copy.is_none()).then(|| command.origin.clone());
         let mut uses_scoped_id = false;
         let proposed = loop {
-            let prepared = self.prepare_command(context, command).await?;
-            let effects = JobEffect::all_from_command(&prepared.body);
-            let screened = match oversized::is_within_size_limits(self, &prepared.body) {
-                true => ScreeningResult::Propose(prepared),
-                false => Box::pin(oversized::screen(self, context, prepared)).await?,
+            let prepared_command = self.prepare_command(context, command).await?;
+            let effects = JobEffect::all_from_command(&prepared_command.body);
+            let screening = match oversized::is_within_size_limits(self, &prepared_command.body) {
+                true => ScreeningResult::Propose(prepared_command),
+                false => Box::pin(oversized::screen(self, context, prepared_command)).await?,
             };
-            // The proposal is queued when it is first polled, and `join` polls this future right afterwards.
-            let queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
-            let proposed = match screened {
+            // Signal that the command is in the proposal queue. It gets there when the proposal is first polled, and
+            // `join` polls this future right afterwards.
+            let signal_queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
+            let proposed = match screening {
                 ScreeningResult::Propose(command) => {
                     let proposed = self.group.propose(command, context.deadline);
-                    join(proposed, queued).await.0?
+                    join(proposed, signal_queued).await.0?
                 }
-                ScreeningResult::Decided(decided) => decided,
+                ScreeningResult::Decided(local_outcome) => local_outcome,
             };
+            // A stored answer means that the request id was used before. If another principal used it, propose again
+            // under an id that is scoped to the caller. Otherwise, check that the earlier request had the same effects
+            // on jobs.
             if let (true, Ok(answer)) = (
                 proposed.is_stored && has_client_request_id,
                 &proposed.outcome,
@@ -263,8 +267,8 @@ impl Replica {
                 .map(|retry_copy| &retry_copy.origin)
                 .or(origin.as_ref())
             {
-                let stored = (proposed.index, answer);
-                if !Box::pin(self.is_answer_for_caller(context, &session_id, origin, stored))
+                let stored_answer = (proposed.index, answer);
+                if !Box::pin(self.is_answer_for_caller(context, &session_id, origin, stored_answer))
                     .await?
                 {
                     let retry_copy = retry_copy.as_mut().filter(|_| !uses_scoped_id);

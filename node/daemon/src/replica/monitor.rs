@@ -22,8 +22,8 @@ const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 /// The state behind the cluster membership metrics.
 #[derive(Default)]
 struct MemberMetrics {
-    /// How many entries each member is behind. Metrics can't be removed, so this is reset to 0 when the member leaves
-    /// or this node stops leading.
+    /// How many log entries each member is behind. A metric can't be removed, so a member's count is reset to 0 when
+    /// the member leaves or this node stops leading.
     lag_by_member: BTreeMap<u64, u64>,
     /// When this process first saw the current membership change.
     changing_since: Option<Instant>,
@@ -138,14 +138,14 @@ fn check_session_count(replica: &Replica, sessions: u64, warned: &mut bool) {
     let offset_ms = replica.group.status().clock_offset_ms;
     metrics::gauge!("snakepit_clock_offset_seconds").set(offset_ms as f64 / 1_000.0);
     metrics::gauge!("snakepit_sessions_used_ratio").set(sessions as f64 / sessions_max as f64);
-    let warn = sessions.saturating_mul(100)
+    let is_near_limit = sessions.saturating_mul(100)
         >= sessions_max.saturating_mul(replica.settings.session.warn_percent);
-    if warn && !*warned {
+    if is_near_limit && !*warned {
         tracing::warn!(
             sessions,
             sessions_max,
             "the cluster is close to its session limit; hint: delete some, shorten their TTL, or raise limits.sessions_max"
         );
     }
-    *warned = warn;
+    *warned = is_near_limit;
 }

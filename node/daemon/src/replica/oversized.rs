@@ -19,8 +19,8 @@ pub(super) enum ScreeningResult {
 
 /// Whether a command is within the size limits, as far as this node can tell without asking the leader.
 pub(super) fn is_within_size_limits(replica: &Replica, body: &Body) -> bool {
-    let own = || replica.settings.limits.machine_limits();
-    body.fits(&replica.group.leader_limits().unwrap_or_else(own))
+    let local_limits = || replica.settings.limits.machine_limits();
+    body.fits(&replica.group.leader_limits().unwrap_or_else(local_limits))
 }
 
 /// Catches up with the leader. Returns the cluster time and the leader's limits, which are `None` if the leader just
@@ -61,15 +61,15 @@ pub(super) async fn screen(
             limits: &limits,
         };
         let point = LogPoint { index: 0, term: 0 };
-        let stepped = step(&mut Overlay::new(rows), point, stamp, &command)?;
-        Ok((stepped, command))
+        let dry_run = step(&mut Overlay::new(rows), point, stamp, &command)?;
+        Ok((dry_run, command))
     });
-    let (stepped, command) = decide.await?;
-    Ok(match stepped.events.is_empty() {
+    let (dry_run, command) = decide.await?;
+    Ok(match dry_run.events.is_empty() {
         true => ScreeningResult::Decided(Proposed {
             index: replica.group.applied_index().get(),
-            outcome: stepped.outcome,
-            is_stored: stepped.is_stored,
+            outcome: dry_run.outcome,
+            is_stored: dry_run.is_stored,
         }),
         false => ScreeningResult::Propose(command),
     })

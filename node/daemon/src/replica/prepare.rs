@@ -66,8 +66,9 @@ impl Replica {
                 Ok((prepared, command))
             });
             let result = tokio::time::timeout_at(context.deadline, check).await;
-            let (outcome, returned) = result.map_err(|_| Failure::Read(ReadError::Deadline))??;
-            (prepared, command) = (outcome?, returned);
+            let (outcome, checked_command) =
+                result.map_err(|_| Failure::Read(ReadError::Deadline))??;
+            (prepared, command) = (outcome?, checked_command);
             if prepared == Prepared::Fully {
                 return Ok(command);
             }
@@ -93,7 +94,8 @@ pub(crate) fn copy_for_retry(command: &Command, has_client_request_id: bool) -> 
             values.map(|value| value.map_or(0, Value::size_bytes)).sum()
         }
         Body::RollbackVariable(body) => body.value.size_bytes(),
-        // Always copy commits, however large: two callers creating the same variable concurrently must not fail one.
+        // Always copy commits, however large: if two callers create the same variable concurrently, the second commit
+        // must be retried rather than fail.
         Body::Commit(_) => 0,
         Body::CommitJobs(body) if !body.commit.changes.is_empty() => 0,
         body if has_client_request_id => body.size_bytes() as u64,

@@ -144,14 +144,14 @@ impl Replica {
     ) -> Result<(u64, T), Failure> {
         let (index, view) = self.start_read(context, session_id).await?;
         let now_ms = view.now_ms;
-        let cached = {
+        let cached_result = {
             let rows = self.state.cached_rows();
             let result = read_live_session(&rows, session_id, &view, |session| {
                 read(&rows, session, &view)
             });
             (!rows.missed()).then_some(result)
         };
-        let (session, result) = match cached {
+        let (session, result) = match cached_result {
             Some(result) => result?,
             None => {
                 let id = session_id.to_owned();
@@ -236,7 +236,8 @@ impl Replica {
             });
             let deadline = tokio::time::Instant::now() + TOUCH_TIMEOUT;
             match group.propose(Command { origin, body }, deadline).await {
-                // Stay in flight until the touch is applied locally, or each read would start another one.
+                // Keep the session in `touches` until this node has applied the touch, or each read would start another
+                // one.
                 Ok(proposed) => {
                     let mut applied = group.applied_index();
                     let applied = applied.reach(proposed.index);

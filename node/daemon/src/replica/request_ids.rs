@@ -63,15 +63,17 @@ impl Replica {
                     answers.extend(rows.kept_answer(&id, session.answers, request_id)?);
                 }
             }
-            let end = rows.kept_answer("", rows.head()?.answers, &ended_session(&id))?;
-            Ok((answers, end.is_some()))
+            let session_end = rows.kept_answer("", rows.head()?.answers, &ended_session(&id))?;
+            Ok((answers, session_end.is_some()))
         });
         let (answers, has_ended) = read.await?;
         for answer in answers {
-            let stored = (barrier.index, &answer);
-            let is_own = self.is_answer_for_caller(context, session_id, origin, stored);
-            if is_own.await? {
-                // The first attempt may have taken effect after the barrier.
+            let indexed_answer = (barrier.index, &answer);
+            let is_for_caller =
+                self.is_answer_for_caller(context, session_id, origin, indexed_answer);
+            if is_for_caller.await? {
+                // Return the applied index rather than the barrier's, because the first attempt may have taken effect
+                // after the barrier.
                 return Ok(Some((self.group.applied_index().get(), answer)));
             }
         }
@@ -116,10 +118,10 @@ pub(super) fn find_answer_event(
     answer: &Answer,
 ) -> Result<Event, Failure> {
     let ids = [origin.request_id.clone(), origin.personal_request_id()];
-    let found = find_last_event(state, session_id, u64::MAX, |event| {
+    let search_result = find_last_event(state, session_id, u64::MAX, |event| {
         ids.contains(&event.cause.request_id) && event.answer.as_ref() == Some(answer)
     });
-    Ok(found?.ok_or_else(|| io::Error::other("no event has the stored answer"))?)
+    Ok(search_result?.ok_or_else(|| io::Error::other("no event has the stored answer"))?)
 }
 
 /// Compares principals by name. For callers with the node key, releases that predate users recorded only the declared

@@ -229,22 +229,23 @@ impl Replica {
         if matches!(value, Value::String(text) if text.len() > 64) || untyped_row()?.is_none() {
             return Ok(());
         }
-        let converted = || {
+        let convert_value = || {
             let Some(row) = untyped_row()? else {
                 return Ok(value.clone());
             };
-            let current = self
+            let current_value = self
                 .decryptor()
                 .open(&variable_aad(session_id, &row.name), &row.value)?;
-            Ok::<_, Failure>(types::like(&current, value.clone()))
+            Ok::<_, Failure>(types::like(&current_value, value.clone()))
         };
-        // The caller's own last write must be visible. A full barrier would slow down every such write.
-        let own_writes = self.last_sealed_write.load(Ordering::Relaxed);
-        self.wait_until_applied(context, own_writes).await?;
-        if converted()? != *value {
+        // The conversion must see the caller's own last write, so wait for the last sealed write through this node. A
+        // full barrier would slow down every write to an untyped variable.
+        let last_write_index = self.last_sealed_write.load(Ordering::Relaxed);
+        self.wait_until_applied(context, last_write_index).await?;
+        if convert_value()? != *value {
             // Never convert based on a stale value: catch up, and decide again.
             self.catch_up(context.deadline).await?;
-            *value = converted()?;
+            *value = convert_value()?;
         }
         Ok(())
     }
@@ -336,23 +337,26 @@ impl Replica {
             if ids.is_empty() || unresponsive.contains(&member) {
                 continue;
             }
-            let Ok(found) = self.peers.get_keys(member, &ids).await else {
+            let Ok(fetched_keys) = self.peers.get_keys(member, &ids).await else {
                 unresponsive.insert(member);
                 continue;
             };
-            let found = found.iter().filter_map(|bytes| Key::from_bytes(bytes));
-            let found: Vec<_> = found.filter(|key| ids.contains(key.id())).collect();
-            ids.retain(|id| found.iter().all(|key| key.id() != id));
+            let fetched_keys = fetched_keys
+                .iter()
+                .filter_map(|bytes| Key::from_bytes(bytes));
+            let fetched_keys: Vec<_> = fetched_keys.filter(|key| ids.contains(key.id())).collect();
+            ids.retain(|id| fetched_keys.iter().all(|key| key.id() != id));
             let keys = self.keys.clone();
-            let stored = tasks::spawn_blocking(move || keys.put_all(found)).await;
-            stored.map_err(io::Error::other)??;
+            let store_result = tasks::spawn_blocking(move || keys.put_all(fetched_keys)).await;
+            store_result.map_err(io::Error::other)??;
         }
         Ok(ids.len())
     }
 }
 
-/// Encrypts one update in a batch. If the value is invalid and the batch has no others, returns its error. In larger
-/// batches, the error is redacted to [`Rejection::unquoted_invalid_value`].
+/// Encrypts one update in a batch. If its value is invalid and it is the batch's only update, returns that error. In a
+/// larger batch, the error goes into the log, so one that might quote the value is replaced with
+/// [`Rejection::unquoted_invalid_value`].
 fn seal_update(
     key: &Key,
     session_id: &str,

@@ -164,7 +164,8 @@ pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Re
     }
 }
 
-/// Returns the position of the lowest version in the row's chain that is at least `target`.
+/// Returns the event position at which to start searching for `target`. `row.chain` holds the positions of the current
+/// version and of the versions that its skip links lead to, and this picks the lowest one that is at least `target`.
 fn start_position(row: &VariableRow, target: u64) -> Option<u64> {
     if target == 0 || target > row.version {
         return None;

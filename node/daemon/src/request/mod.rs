@@ -85,8 +85,9 @@ pub struct RequestContext {
     pub(crate) value_bytes_max: u64,
     /// Maximum size of a response, in bytes.
     pub(crate) message_bytes_max: usize,
-    /// Counts the request against the concurrency limit. `None` for requests that skip admission, and for
-    /// those from this node or a running tool: work that already holds a permit needs them in order to finish.
+    /// Counts the request against the concurrency limit. `None` for requests that skip admission. Also `None` for
+    /// requests from this node or from a running tool, because work that already holds a permit depends on them to
+    /// finish.
     pub(crate) permit: Option<RequestPermit>,
     /// Signalled once the command is in the proposal queue, so that the next command of a pipeline can follow it.
     pub(crate) queued: Option<CancellationToken>,
@@ -120,7 +121,7 @@ impl RequestContext {
         if self
             .granted_jobs_session
             .get()
-            .is_some_and(|own| own == session_id)
+            .is_some_and(|granted_id| granted_id == session_id)
         {
             return Ok(());
         }

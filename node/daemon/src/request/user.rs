@@ -104,8 +104,9 @@ impl VerifiedUser {
             && !self.is_other_users_jobs_session(session_id)
     }
 
-    /// Whether the user may access a session's jobs. Their own jobs session is only accessible in this way, because an
-    /// ordinary session may once have had its id, and that history is still readable.
+    /// Whether the user may access a session's jobs. This includes the user's own jobs session, even if
+    /// [`Self::may_use`] denies it. Only its jobs are accessible then, because an ordinary session may once have had
+    /// the same id, and that session's history is still readable.
     pub(crate) fn may_use_jobs(&self, session_id: &str) -> bool {
         self.may_use(session_id)
             || (session_id == jobs_session(&self.name)

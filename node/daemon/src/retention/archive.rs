@@ -70,10 +70,10 @@ impl Archive {
                 // Reclaim the previous segment's space before writing the next one.
                 self.move_events().await?;
             }
-            let seal = self.replica.read_blocking(move |state| {
+            let write_segment = self.replica.read_blocking(move |state| {
                 Ok(state.seal_next(first, through, SEGMENT_BYTES_MAX)?)
             });
-            let segment = match seal.await {
+            let segment = match write_segment.await {
                 Err(failure) if is_disk_full(&failure) => {
                     return Err(self.disk_full_error(archived, first));
                 }
@@ -106,7 +106,8 @@ impl Archive {
             || self.replica.disk_space().0 >= DiskSpace::Low)
     }
 
-    /// Builds the error for a request that started after position `archived` and ran out of space at `first`.
+    /// Builds the error for a request that ran out of disk space at position `first`. `archived` is the last position
+    /// that was already archived before the request.
     fn disk_full_error(&self, archived: u64, first: u64) -> Failure {
         let failure = Failure::Refused(format!(
             "node {} has too little disk space to archive the events from {first} on; hint: add space, or set \
@@ -147,6 +148,8 @@ impl Archive {
         let (mut last_reclaim, mut verified_departures) = (None, Vec::new());
         while let Some(index) = tracker.next_check(&stop).await {
             let leaving = tracker.leaving_members();
+            // A member that is leaving may have the only intact copy of a segment, so verify this node's files once
+            // before it stops.
             if leaving.iter().any(|id| !verified_departures.contains(id)) {
                 if let Err(failure) = segments::find_damaged(&self.replica).await {
                     tracing::error!(?failure, "the archive cannot be read");
@@ -155,9 +158,10 @@ impl Archive {
                 verified_departures = leaving;
             }
             let archived = self.replica.state.head().archived;
-            let is_checked =
-                last_check.is_some_and(|(at, until)| at == archived && Instant::now() < until);
-            if is_checked && !tracker.is_membership_changing() {
+            let is_check_current = last_check.is_some_and(|(checked_position, until)| {
+                checked_position == archived && Instant::now() < until
+            });
+            if is_check_current && !tracker.is_membership_changing() {
                 tracker.update(|it| it.segments.index = index);
             } else {
                 let is_done = self.sync_segments(index).await;
@@ -186,9 +190,9 @@ impl Archive {
         let segments: Vec<(SegmentStanding, SegmentRow)> = read.await?;
         // An operator may have replaced a damaged file with an intact one.
         if !tracker.current().damaged.is_empty() && !tracker.is_membership_changing() {
-            let known = tracker.current().damaged.clone();
+            let known_damaged = tracker.current().damaged.clone();
             let mut rows: Vec<SegmentRow> = segments.iter().map(|(_, row)| row.clone()).collect();
-            rows.retain(|row| known.contains(&row.first));
+            rows.retain(|row| known_damaged.contains(&row.first));
             let read = self
                 .replica
                 .read_blocking(|state| Ok(state.damaged_among(rows)?));
@@ -223,20 +227,20 @@ impl Archive {
     async fn move_events(&self) -> Result<bool, Failure> {
         let replica = &self.replica;
         let _moving = self.move_lock.lock().await;
-        let stored = replica.read_blocking(|state| {
+        let segments_in_store = replica.read_blocking(|state| {
             let mut rows = state.segments()?;
             rows.retain(|row| row.last > state.dropped() && state.holds(row.first, row.last));
             Ok(rows)
         });
         let (mut is_done, mut has_moved) = (true, false);
-        for row in stored.await? {
+        for row in segments_in_store.await? {
             if has_moved && self.is_short_of_space().await? {
                 reclaim_space(replica).await;
                 has_moved = false;
             }
             let (first, last) = (row.first, row.last);
-            let moved = replica.read_blocking(move |state| Ok(state.move_out(&row)?));
-            match moved.await {
+            let move_segment = replica.read_blocking(move |state| Ok(state.move_out(&row)?));
+            match move_segment.await {
                 Ok(()) => {
                     tracing::info!(first, last, "events were moved to the archive");
                     has_moved = true;

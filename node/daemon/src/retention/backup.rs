@@ -66,16 +66,18 @@ impl BackupReports {
     /// Persists the times from a backup's report.
     pub(crate) async fn record(&self, request: LogBackupRequest) -> io::Result<()> {
         let _writing = self.writing.lock().await;
-        let (before, now_ms) = (self.reported(), self.now_ms());
-        let mut new = before;
-        new.keys_copied_ms = new.keys_copied_ms.max(request.keys_copied_ms.min(now_ms));
+        let (previous_times, now_ms) = (self.reported(), self.now_ms());
+        let mut updated_times = previous_times;
+        updated_times.keys_copied_ms = updated_times
+            .keys_copied_ms
+            .max(request.keys_copied_ms.min(now_ms));
         if request.is_second && request.position > 0 {
-            new.second_backup_ms = now_ms;
+            updated_times.second_backup_ms = now_ms;
         }
-        if new != before {
-            let (path, bytes) = (self.path.clone(), serde_json::to_vec(&new)?);
+        if updated_times != previous_times {
+            let (path, bytes) = (self.path.clone(), serde_json::to_vec(&updated_times)?);
             tasks::spawn_blocking(move || replace(&path, &bytes, Readers::Owner)).await??;
-            *self.reported.locked() = new;
+            *self.reported.locked() = updated_times;
         }
         Ok(())
     }
@@ -89,16 +91,16 @@ impl BackupReports {
     /// Updates the metrics periodically. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let (state, settings) = (&self.replica.state, &self.replica.settings.archive);
-        let (mut scanned, mut oldest_ms) = (None, None);
+        let (mut scanned_inputs, mut oldest_ms) = (None, None);
         loop {
             let (reported, began) = (self.reported(), std::time::Instant::now());
             let inputs = Some((state.head().subjects_position, reported.keys_copied_ms));
-            if scanned != inputs {
+            if scanned_inputs != inputs {
                 let scan = move |state: &StateStore| {
                     oldest_key_without_backup(state, reported.keys_copied_ms)
                 };
                 if let Ok(oldest) = self.replica.read_blocking(scan).await {
-                    (scanned, oldest_ms) = (inputs, oldest);
+                    (scanned_inputs, oldest_ms) = (inputs, oldest);
                 }
             }
             let lag_ms = oldest_ms.map_or(0, |ms: u64| self.now_ms().saturating_sub(ms).max(1));
@@ -118,10 +120,10 @@ fn oldest_key_without_backup(state: &StateStore, copied_ms: u64) -> Result<Optio
     loop {
         let mut rows =
             state.with_view(|view| view.list_subjects(after.as_deref(), ROWS_PER_READ))?;
-        let new = rows
+        let without_backup = rows
             .iter()
             .filter(|row| row.erased_ms == 0 && row.created_ms > copied_ms);
-        oldest = new.map(|row| row.created_ms).chain(oldest).min();
+        oldest = without_backup.map(|row| row.created_ms).chain(oldest).min();
         match rows.pop() {
             Some(last) => after = Some(last.name),
             None => return Ok(oldest),

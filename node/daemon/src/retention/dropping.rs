@@ -60,15 +60,15 @@ impl HistoryPruner {
     /// Returns the ranges of dropped events that are missing from the archive or damaged there, up to [`LOSSES_MAX`].
     /// Losses that no operator has accepted come first.
     pub(crate) fn lost_events(&self) -> Vec<LostEvents> {
-        let mut lost = self.replica.state.lost_events();
-        lost.sort_by_key(|loss| loss.is_accepted);
-        let lost = lost.into_iter().map(|loss| LostEvents {
+        let mut losses = self.replica.state.lost_events();
+        losses.sort_by_key(|loss| loss.is_accepted);
+        let losses = losses.into_iter().map(|loss| LostEvents {
             first: loss.first,
             last: loss.last,
             is_damaged: loss.is_damaged,
             is_accepted: loss.is_accepted,
         });
-        lost.take(LOSSES_MAX).collect()
+        losses.take(LOSSES_MAX).collect()
     }
 
     /// Drops events until `stop`. This runs even if dropping isn't configured, because the node may have received a
@@ -76,42 +76,43 @@ impl HistoryPruner {
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let state = &self.replica.state;
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
-        let retry = interval.min(RETRY_INTERVAL);
-        // The last dropped position at the last successful check, and the time of that check.
-        let mut checked: Option<(u64, Instant)> = None;
-        let (mut pause, mut backoff) = (Duration::ZERO, retry);
+        let retry_interval = interval.min(RETRY_INTERVAL);
+        // How far events had been dropped at the last successful check, and the time of that check.
+        let mut last_check: Option<(u64, Instant)> = None;
+        let (mut pause, mut backoff) = (Duration::ZERO, retry_interval);
         // The end position of the last segment that was reread, and when.
-        let (mut reread, mut reread_at) = (None, Instant::now());
+        let (mut reread_position, mut reread_at) = (None, Instant::now());
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             pause = POLL_INTERVAL;
             let dropped = state.dropped();
-            let is_checked = checked.is_some_and(|(through, at)| {
-                through == dropped && (dropped == 0 || at.elapsed() < interval * CHECK_INTERVALS)
+            let is_check_current = last_check.is_some_and(|(through, checked_at)| {
+                through == dropped
+                    && (dropped == 0 || checked_at.elapsed() < interval * CHECK_INTERVALS)
             });
             if self.replica.check_in_service().is_err() {
                 continue;
             }
             if dropped > 0 && reread_at.elapsed() >= interval * CHECK_INTERVALS {
                 // Start at a random segment, so that different nodes and restarts cover different ones.
-                let after = reread.unwrap_or_else(|| rand::random_range(0..dropped));
+                let after = reread_position.unwrap_or_else(|| rand::random_range(0..dropped));
                 let schedule_reread =
                     move |state: &StateStore| Ok(state.doubt_segment_after(after)?);
-                reread = self.replica.read_blocking(schedule_reread).await.ok();
+                reread_position = self.replica.read_blocking(schedule_reread).await.ok();
                 reread_at = Instant::now();
             }
             // `doubts_archive` means that a read found an archive file missing or damaged.
-            let is_due = !is_checked || state.doubts_archive();
+            let is_due = !is_check_current || state.doubts_archive();
             let Some(result) = self.run_round(is_due, stop.clone()).await else {
                 continue;
             };
             if stop.is_cancelled() {
                 return;
             }
-            checked = result.is_ok().then(|| (state.dropped(), Instant::now()));
+            last_check = result.is_ok().then(|| (state.dropped(), Instant::now()));
             let is_damage = |error: &io::Error| error.kind() == io::ErrorKind::InvalidData;
             backoff = match result.as_ref().is_err_and(is_damage) {
                 true => (backoff * 2).min(BACKOFF_MAX),
-                false => retry,
+                false => retry_interval,
             };
             self.report(result);
             if state.dropped() > dropped {
@@ -132,16 +133,16 @@ impl HistoryPruner {
         }
         let state = self.replica.state.clone();
         // The other nodes may have dropped a segment before this one could fetch it.
-        let has_lost = self.replica.completeness.missing().lost_segments > 0;
+        let has_lost_segments = self.replica.completeness.missing().lost_segments > 0;
         let work = tasks::spawn_blocking(move || {
             let target = match bytes_max {
                 0 => 0,
-                _ if has_lost => state.drop_target(bytes_max)?.max(state.last_missing()?),
+                _ if has_lost_segments => state.drop_target(bytes_max)?.max(state.last_missing()?),
                 _ => state.drop_target(bytes_max)?,
             };
             let is_due = is_due || target > state.dropped();
-            let drop = || state.drop_through(target, &|| stop.is_cancelled());
-            is_due.then(drop).transpose()
+            let drop_events = || state.drop_through(target, &|| stop.is_cancelled());
+            is_due.then(drop_events).transpose()
         });
         let result = work.await.unwrap_or_else(|error| Err(error.into()));
         result.transpose()
@@ -151,15 +152,15 @@ impl HistoryPruner {
         let problem = result.err().map(|error| error.to_string());
         let is_failing = f64::from(u8::from(problem.is_some()));
         metrics::gauge!("snakepit_dropping_failing").set(is_failing);
-        let mut known = self.problem.locked();
-        let known = known.get_or_insert_default();
+        let mut previous_problem = self.problem.locked();
+        let previous_problem = previous_problem.get_or_insert_default();
         match &problem {
-            Some(problem) if *problem != *known => {
+            Some(problem) if *problem != *previous_problem => {
                 tracing::error!(problem, "dropping events has stopped");
             }
-            None if !known.is_empty() => tracing::info!("dropping events has resumed"),
+            None if !previous_problem.is_empty() => tracing::info!("dropping events has resumed"),
             _ => {}
         }
-        *known = problem.unwrap_or_default();
+        *previous_problem = problem.unwrap_or_default();
     }
 }

@@ -34,7 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum backoff after failed transfers, each of which may waste a whole segment's traffic.
 const BACKOFF_MAX: Duration = Duration::from_secs(900);
-/// Without new events, the leader lists the archive once per this many intervals, to detect missing files.
+/// While there are no new events, the leader still lists the archive's files once per this many upload intervals, to
+/// detect missing ones.
 const IDLE_CHECK_INTERVALS: u32 = 10;
 /// The timeout for a quorum to confirm this node's leadership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,10 +84,10 @@ impl Uploads {
                 Some(position) => position,
                 None => replica.last_backup().await.position,
             };
-            let oldest = replica
+            let read_oldest = replica
                 .read_blocking(move |state| Ok(oldest_pending_ms(state, uploaded_position)?));
             let now_ms = self.reports.now_ms();
-            let oldest_ms = oldest.await.unwrap_or_else(|_| {
+            let oldest_ms = read_oldest.await.unwrap_or_else(|_| {
                 if status.problem.is_empty() {
                     status.problem =
                         "the leader cannot read the next event; hint: run `snakepit log verify`"
@@ -106,12 +107,15 @@ impl Uploads {
     pub(crate) async fn finish(&self, task: JoinHandle<()>) {
         self.shutdown.cancel();
         let is_idle = |status: ArchiveStatus| status.position.is_some() && status.lag_ms == 0;
-        let last = async {
+        let wait_for_final_upload = async {
             if !self.status().await.is_none_or(is_idle) {
                 let _ = task.await;
             }
         };
-        if timeout(LAST_UPLOAD_TIMEOUT, last).await.is_err() {
+        if timeout(LAST_UPLOAD_TIMEOUT, wait_for_final_upload)
+            .await
+            .is_err()
+        {
             tracing::warn!("the last upload did not finish within {LAST_UPLOAD_TIMEOUT:?}");
         }
         self.abort.cancel();
@@ -187,8 +191,8 @@ impl Uploads {
             shutdown: self.shutdown.clone(),
             abort: self.abort.clone(),
         };
-        let fresh = UploadSession::new(self.replica.settings.archive.local_bytes_max);
-        let mut owned_session = mem::replace(session, fresh);
+        let placeholder = UploadSession::new(self.replica.settings.archive.local_bytes_max);
+        let mut owned_session = mem::replace(session, placeholder);
         let work = tasks::spawn_blocking(move || {
             let mut round = Round::default();
             let result = owned_session.upload(&source, &mut round);
@@ -207,32 +211,37 @@ impl Uploads {
     /// Uploads until the term ends or the node stops.
     async fn upload_during_term(&self, term: u64, session: &mut UploadSession) {
         let interval = Duration::from_secs(self.replica.settings.archive.interval_s);
-        // The log position before the last round that caught up, and when that round started.
-        let mut checked: Option<(u64, Instant)> = None;
-        let mut next = Instant::now();
+        // If the last round uploaded everything: the log's position when that round started, and its start time.
+        let mut last_complete_round: Option<(u64, Instant)> = None;
+        let mut next_round_at = Instant::now();
         let mut backoff = Backoff::default();
         let is_leading =
             || leading_term(&self.replica) == Some(term) && !self.shutdown.is_cancelled();
         while is_leading() {
-            // Keep running rounds while events are lost, because only a round detects that their files are back.
-            let lost = self.replica.state.lost_events();
-            if session.bases.collect_finished() || lost.iter().any(|loss| !loss.is_accepted) {
-                checked = None;
+            // Don't go idle after an attempt to build a base has finished, or while events are lost and no operator has
+            // accepted the loss. Only a round can detect that their files are back in the archive.
+            let losses = self.replica.state.lost_events();
+            if session.bases.collect_finished() || losses.iter().any(|loss| !loss.is_accepted) {
+                last_complete_round = None;
             }
             let (position, now) = (self.replica.state.head().position, Instant::now());
-            let is_idle = checked.is_some_and(|(last, began)| {
-                last == position && now < began + interval * IDLE_CHECK_INTERVALS
+            let is_idle = last_complete_round.is_some_and(|(round_position, began)| {
+                round_position == position && now < began + interval * IDLE_CHECK_INTERVALS
             });
-            if now < next || is_idle {
+            if now < next_round_at || is_idle {
                 let poll = now + POLL_INTERVAL;
-                self.wait_until(if is_idle { poll } else { next.min(poll) })
-                    .await;
+                self.wait_until(if is_idle {
+                    poll
+                } else {
+                    next_round_at.min(poll)
+                })
+                .await;
                 continue;
             }
             let (round, result) = self.run_round(Some(term), session).await;
             let is_done = result.is_ok() && !round.is_behind && round.gap.is_none();
-            checked = is_done.then_some((position, now));
-            next = match &result {
+            last_complete_round = is_done.then_some((position, now));
+            next_round_at = match &result {
                 Ok(()) if round.is_behind => now,
                 Ok(()) => now + interval,
                 Err(_) => Instant::now() + backoff.after_failure(&round, interval),
@@ -309,11 +318,11 @@ fn leading_term(replica: &Replica) -> Option<u64> {
     (status.role == Role::Leader).then_some(status.term)
 }
 
-/// Returns the time of the first event past `after` that needs uploading. Backup records don't count, or each upload
-/// would trigger the next.
-fn oldest_pending_ms(state: &StateStore, after: u64) -> io::Result<Option<u64>> {
+/// Returns the time of the first event past `after_position` that needs uploading. Backup records don't count, or each
+/// upload would trigger the next.
+fn oldest_pending_ms(state: &StateStore, after_position: u64) -> io::Result<Option<u64>> {
     // Skip dropped events. After a URL change they are pending too, but reading them would need the archive.
-    for position in after.max(state.dropped()) + 1..=state.head().position {
+    for position in after_position.max(state.dropped()) + 1..=state.head().position {
         let event = event_at(state, position)?;
         if !matches!(event.payload, Payload::BackupMade(_)) {
             return Ok(Some(event.time_ms));
@@ -344,7 +353,7 @@ impl UploadSession {
     fn upload(&mut self, source: &UploadSource, round: &mut Round) -> io::Result<()> {
         let (replica, settings) = (&source.replica, &source.replica.settings);
         let url = Path::new(&settings.archive.url);
-        // Don't create it: if a share isn't mounted, the backup would end up on this node's own disk.
+        // Don't create the directory: if a share isn't mounted, the backup would end up on this node's own disk.
         if !snakepit_bucket::is_url(url) && !url.is_dir() {
             return Err(io::Error::other(format!(
                 "{} is not a directory; hint: create it, and check that its share is mounted on every node",
@@ -360,7 +369,7 @@ impl UploadSession {
         };
         let mut history = history.clone();
         for beginning in &mut history.beginnings {
-            // Manifests only contain the ids, so that they are the same no matter who writes them.
+            // Clear the positions and keep only the ids, so that a manifest is the same no matter who writes it.
             (beginning.position, beginning.index) = (0, 0);
         }
         let members = replica.group.status().members.into_iter();

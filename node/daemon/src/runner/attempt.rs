@@ -29,7 +29,8 @@ use crate::telemetry::warnings;
 use crate::tools::supports_prefetch;
 use crate::transactions::PREFETCH_CONFLICTS_MAX;
 
-/// After this many consecutive requeues, a very short timeout fails the attempt even though the tool never started.
+/// A job whose timeout passes before its tool starts is normally requeued. If the timeout is very short, that could
+/// repeat forever, so the attempt fails after this many consecutive requeues.
 const TINY_TIMEOUT_REQUEUES_MAX: u32 = 2;
 
 impl JobExecutor {
@@ -69,6 +70,7 @@ impl JobExecutor {
                 reservation.free_slot();
                 permit = Box::pin(self.transactions.wait_in_queue(&call)).await;
             }
+            // Choose the log index for the prefetched variables. 0 turns prefetching off, after too many conflicts.
             call.read_index = match (
                 attempt.runs,
                 permit.as_ref().map_or(0, |permit| permit.index),
@@ -125,7 +127,8 @@ impl JobExecutor {
                     (Some(job), _) if job.is_loss_excused() => {
                         Err(Stop::Interrupted(without_hint(&failure.to_string()).into()))
                     }
-                    // The tool's last output can only be stored by committing an outcome.
+                    // Return an outcome instead of a `Stop`, because only a committed outcome can store the tool's last
+                    // output.
                     (Some(job), Stop::Lost(reason)) if job.last_output().is_some() => {
                         Ok(AttemptOutcome::from_error(call, failure, reason))
                     }
@@ -154,23 +157,25 @@ impl JobExecutor {
             record_wait(started.waited_ms);
         }
         let mut request = self.load_request(row).await?;
-        let mut optional = std::mem::take(&mut request.parameters_if_declared);
+        let mut optional_arguments = std::mem::take(&mut request.parameters_if_declared);
         let read = |provider: Provider<'_>| {
             let parameters = provider.spec.iter().flat_map(|spec| &spec.parameters);
             let names = parameters.map(|parameter| &parameter.name);
-            let declared = names.filter(|name| optional.contains_key(*name)).cloned();
+            let declared_names = names
+                .filter(|name| optional_arguments.contains_key(*name))
+                .cloned();
 
             let yields = provider.spec.is_some_and(ToolSpec::yields);
             (
-                declared.collect::<Vec<_>>(),
+                declared_names.collect::<Vec<_>>(),
                 supports_prefetch(provider),
                 yields,
             )
         };
-        let tool = self.pools.providers(&row.tool, pool, read).pop();
-        let (declared, uses_prefetch, yields) = tool.unwrap_or_default();
-        let take = |name| optional.remove_entry(name);
-        for (name, value) in declared.iter().filter_map(take) {
+        let tool_info = self.pools.providers(&row.tool, pool, read).pop();
+        let (declared_names, uses_prefetch, yields) = tool_info.unwrap_or_default();
+        let take_argument = |name| optional_arguments.remove_entry(name);
+        for (name, value) in declared_names.iter().filter_map(take_argument) {
             warnings::warn_shared_option(&row.tool, &name);
             request.parameters.entry(name).or_insert(value);
         }

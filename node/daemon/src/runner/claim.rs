@@ -43,11 +43,12 @@ impl JobExecutor {
     /// Describes which jobs a pool can take. A `JobRoom` is the pool's capacity for jobs.
     fn build_offer(&self, capacity: JobRoom) -> PoolOffer {
         let pool = capacity.pool;
-        // Jobs go to the same pools as calls. Otherwise, an external process could take a real pool's jobs.
+        // Apply the placement rules of direct calls to jobs too. Otherwise, an external process could take the jobs of
+        // a pool that the nodes run themselves.
         let is_candidate = |tool: &str, named: &str| {
             let loads = candidates(&*self.catalog, tool, named);
-            let mut own = loads.iter().filter(|load| load.node == self.replica.id());
-            own.any(|load| load.pool == pool)
+            let mut local_loads = loads.iter().filter(|load| load.node == self.replica.id());
+            local_loads.any(|load| load.pool == pool)
         };
         let is_default = |tool: &str| is_candidate(tool, "") && !self.may_belong_to_idle_pool(tool);
         let rate_of = |tool: &str| self.pools.providers(tool, &pool, rate_limit).pop();
@@ -59,12 +60,12 @@ impl JobExecutor {
         };
         let mut tools: Vec<_> = capacity.tools.into_iter().map(offer).collect();
         if tools.iter().any(|tool| tool.name == ANY_TOOL) {
-            let mut others = self.wanted_tools.locked().clone();
+            let mut other_tools = self.wanted_tools.locked().clone();
             for tool in &tools {
-                others.remove(&tool.name);
+                other_tools.remove(&tool.name);
             }
-            others.retain(|name| is_candidate(name, &pool));
-            tools.extend(others.into_iter().map(|name| ToolOffer {
+            other_tools.retain(|name| is_candidate(name, &pool));
+            tools.extend(other_tools.into_iter().map(|name| ToolOffer {
                 is_default: is_default(&name),
                 name,
                 running_max: 0,
@@ -78,8 +79,9 @@ impl JobExecutor {
         }
     }
 
-    /// Whether a pool that currently has no workers might provide a tool. It would take precedence over external
-    /// processes and wildcard adapters, so they must not run the job instead: their result would be final.
+    /// Whether a pool that currently has no workers might provide a tool. Such a pool takes precedence over external
+    /// processes and wildcard adapters. They must not run its jobs in the meantime, because their result would be
+    /// final.
     fn may_belong_to_idle_pool(&self, tool: &str) -> bool {
         let peers = &self.catalog.peers;
         !peers.have_all_been_polled()
@@ -89,7 +91,7 @@ impl JobExecutor {
             || !self.catalog.starting_pools("").is_empty()
     }
 
-    /// `None` if the pool no longer has the tool.
+    /// The rules for a job's attempt, or `None` if the pool no longer has the tool.
     fn job_rules(&self, job: &ReadyJob) -> Option<JobRules> {
         let read = |provider: Provider<'_>| merge_rules(&provider, &job.row.options);
         self.pools.providers(&job.row.tool, &job.pool, read).pop()
@@ -110,15 +112,15 @@ impl JobExecutor {
     async fn needs_other_version(&self, job: &ReadyJob) -> bool {
         let row = &job.row;
         let read = |provider: Provider<'_>| provider.spec.cloned();
-        let Some(Some(own)) = self.pools.providers(&row.tool, &job.pool, read).pop() else {
+        let Some(Some(local_spec)) = self.pools.providers(&row.tool, &job.pool, read).pop() else {
             return false;
         };
-        let differs = |spec: &&ToolSpec| spec.input_schema_json != own.input_schema_json;
+        let differs = |spec: &&ToolSpec| spec.input_schema_json != local_spec.input_schema_json;
         let read =
             |provider: Provider<'_>| provider.spec.filter(differs).map(Parameters::from_spec);
-        let others = self.catalog.read_providers(&row.tool, &row.pool, read);
-        let others: Vec<_> = others.flatten().collect();
-        if others.is_empty() {
+        let other_versions = self.catalog.read_providers(&row.tool, &row.pool, read);
+        let other_versions: Vec<_> = other_versions.flatten().collect();
+        if other_versions.is_empty() {
             return false;
         }
         let Ok(request) = self.load_request(row).await else {
@@ -133,7 +135,7 @@ impl JobExecutor {
         let accepts = |version: &Option<Parameters>| {
             arguments::check(&submit, !row.without_session, version.as_slice()).is_ok()
         };
-        !accepts(&Parameters::from_spec(&own)) && others.iter().any(accepts)
+        !accepts(&Parameters::from_spec(&local_spec)) && other_versions.iter().any(accepts)
     }
 
     /// Decides whether to claim, skip, fail or cancel a ready job. An error means that this node can't decide right
@@ -163,8 +165,8 @@ impl JobExecutor {
         }
         let next_ms = match row.cron.as_str() {
             "" => 0,
-            // If this node doesn't know the time zone, leave the job to another node. Claiming it with 0 would end its
-            // schedule for good.
+            // If this node doesn't know the time zone, leave the job to another node. Claiming it without a next run
+            // time would end its schedule for good.
             text => cron::next_run_ms(text, replica.group.now_ms().max(row.due_ms))?,
         };
         Ok(Start::Claim { rules, next_ms })
@@ -201,25 +203,29 @@ impl KnownTools {
     /// empty.
     pub(super) fn start(data_dir: &Path, pools: &Pools, stop: &CancellationToken) -> Self {
         let path = data_dir.join("tools.json");
-        let stored = std::fs::read(&path).ok();
-        let stored = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let names = Arc::new(Mutex::new(stored.unwrap_or_default()));
+        let saved_names = std::fs::read(&path).ok();
+        let saved_names = saved_names.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let names = Arc::new(Mutex::new(saved_names.unwrap_or_default()));
         let (known, pools) = (Self(Arc::clone(&names)), pools.clone());
         tasks::spawn_until(stop, async move {
             let mut changes = pools.changes();
             loop {
-                let before: ToolNamesByPool = names.locked().clone();
-                let current = |(pool, tools): (String, Option<_>)| {
-                    let tools = tools.or_else(|| before.get(&pool).cloned())?;
+                let previous_names: ToolNamesByPool = names.locked().clone();
+                let current_or_previous = |(pool, tools): (String, Option<_>)| {
+                    let tools = tools.or_else(|| previous_names.get(&pool).cloned())?;
                     Some((pool, tools))
                 };
-                let now: ToolNamesByPool =
-                    pools.tool_names().into_iter().filter_map(current).collect();
-                if now != before {
-                    names.locked().clone_from(&now);
+                let current_names: ToolNamesByPool = pools
+                    .tool_names()
+                    .into_iter()
+                    .filter_map(current_or_previous)
+                    .collect();
+                if current_names != previous_names {
+                    names.locked().clone_from(&current_names);
                     let path = path.clone();
-                    let written = tasks::spawn_blocking(move || write_json(&path, &now));
-                    if let Ok(Err(error)) = written.await {
+                    let write_task =
+                        tasks::spawn_blocking(move || write_json(&path, &current_names));
+                    if let Ok(Err(error)) = write_task.await {
                         tracing::warn!(%error, "cannot save the list of tools");
                     }
                 }

@@ -83,8 +83,8 @@ impl JobExecutor {
                 1 => outcome.reject(&rejection, "the tool has run, but its result was refused"),
                 // Try once more, without the error's details.
                 2 => {}
-                // For example, the session's key was erased. The last command contained no values, so it is safe to
-                // quote the rejection.
+                // Even that was rejected, for example because the session's key was erased. The last command contained
+                // no values, so the rejection can't reveal any and is safe to quote.
                 _ => {
                     let reason = format!("the tool has run, but its end was refused: {rejection}");
                     return Ending::Stop(Stop::Failed(reason));
@@ -113,13 +113,13 @@ impl JobExecutor {
             outcome.result.as_ref().ok(),
             end_request_id(&attempt.call_id),
         );
-        let built =
+        let commit_parts =
             self.transactions
                 .build_commit(&outcome.call, response, changes, request_id, None);
-        let (context, mut body) = built.await?;
-        let ended = self.build_completion(row, outcome).await;
-        body.end = Some(self.decide_retry(attempt, outcome, &ended.error_type));
-        body.commit.call = Some(CommittedCall::End(ended.into()));
+        let (context, mut body) = commit_parts.await?;
+        let completion = self.build_completion(row, outcome).await;
+        body.end = Some(self.decide_retry(attempt, outcome, &completion.error_type));
+        body.commit.call = Some(CommittedCall::End(completion.into()));
         if let Some(permit) = &mut outcome.permit {
             permit.report.record_variables(&body.commit);
         }
@@ -132,24 +132,24 @@ impl JobExecutor {
 
     /// The command that logs the attempt's call, with its result or with a report of what went wrong.
     async fn build_completion(&self, row: &JobRow, outcome: &AttemptOutcome) -> EndCall {
-        let mut ending = completion_with_result(&outcome.result);
+        let mut result_fields = completion_with_result(&outcome.result);
         if let Some(report) = self.timeout_report(outcome).await {
-            ending.result = report;
+            result_fields.result = report;
         } else if LoggedOutcome::from_result(&outcome.result) == LoggedOutcome::Lost
             && let Some(report) = self.crash_report(outcome)
         {
-            (ending.result, ending.error_type) = (report, String::new());
+            (result_fields.result, result_fields.error_type) = (report, String::new());
         }
-        let mut ended = EndCall {
+        let mut completion = EndCall {
             session_id: row.session_id.clone(),
             of_session: row.session_id.clone(),
             node: self.replica.id(),
-            ..build_end_command(&outcome.call, ending)
+            ..build_end_command(&outcome.call, result_fields)
         };
         if outcome.rejections > 1 {
-            ended.result = Vec::new();
+            completion.result = Vec::new();
         }
-        ended
+        completion
     }
 
     /// The stack trace and the output of a tool that timed out, as an encoded response.
@@ -208,8 +208,8 @@ fn decode_changes(row: &JobRow, outcome: &AttemptOutcome) -> Result<Changes, Fai
     Changes::parse(&row.session_id, request, false)
 }
 
-/// Returns the rejection if an outcome can never be committed. Full disks are temporary, although they show up as a
-/// rejection when other commands in the same batch are accepted.
+/// Returns the rejection if an outcome can never be committed. A rejection for lack of disk space doesn't count,
+/// because it is temporary. A full disk is reported that way when other commands in the same batch are accepted.
 fn non_retryable_rejection(failure: &Failure) -> Option<Rejection> {
     permanent_rejection(failure).filter(|rejection| !rejection.is_without_space())
 }

@@ -40,7 +40,8 @@ const JITTER_FRACTION: f64 = 0.1;
 const POSTPONEMENTS_MAX: u32 = 1_000;
 /// The longest delay of a postponed job.
 const POSTPONED_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// After this many consecutive conflicts, a generator uses a retry, because each run probably pays for a model call.
+/// After this many consecutive conflicts, a generator's attempt fails and uses up a retry, because each run probably
+/// pays for a model call.
 const GENERATOR_RUNS_MAX: u32 = 3;
 /// After this many consecutive requeues, a job is delayed for longer, because each requeue adds events to the log.
 pub(super) const QUICK_REQUEUES_MAX: u32 = 5;
@@ -54,30 +55,30 @@ impl JobExecutor {
         outcome: &AttemptOutcome,
         error_type: &str,
     ) -> EndAttempt {
-        let (row, logged) = (
+        let (row, logged_outcome) = (
             &attempt.job.row,
             LoggedOutcome::from_result(&outcome.result),
         );
         let initial_delay_ms = self.retry_delay_ms(attempt);
         let mut decision = EndAttempt {
             call_id: attempt.call_id.clone(),
-            outcome: logged.as_str().to_owned(),
+            outcome: logged_outcome.as_str().to_owned(),
             retry_after_ms: outcome.retry_after_ms(initial_delay_ms, row.failures),
             reason: match outcome.reason.as_str() {
-                "" if logged == LoggedOutcome::Raised => {
+                "" if logged_outcome == LoggedOutcome::Raised => {
                     format!("the tool has raised {error_type}")
                 }
                 reason => reason.to_owned(),
             },
         };
         // The earlier attempts that counted as neither a failure nor a loss.
-        let postponed = row.attempts.saturating_sub(row.failures + row.losses + 1);
+        let postponement_count = row.attempts.saturating_sub(row.failures + row.losses + 1);
         // Beyond the limit, or in an older cluster, a postponement is an ordinary failure.
         if outcome.wants_postponement()
-            && postponed < POSTPONEMENTS_MAX
+            && postponement_count < POSTPONEMENTS_MAX
             && self.replica.machine_version() >= PACING_SINCE
         {
-            let delay_ms = outcome.retry_after_ms(initial_delay_ms, postponed);
+            let delay_ms = outcome.retry_after_ms(initial_delay_ms, postponement_count);
             decision.retry_after_ms = delay_ms.map(|ms| ms.min(POSTPONED_MS_MAX));
             EndAttempt::LATER.clone_into(&mut decision.outcome);
         }
@@ -99,8 +100,8 @@ impl JobExecutor {
     pub(super) async fn consecutive_requeues(&self, attempt: &Attempt) -> u32 {
         let position = attempt.job.row.last_event;
         let count = move |state: &StateStore| {
-            let returned = postponements(state, position).take_while(is_requeue);
-            Ok(returned.take(QUICK_REQUEUES_MAX as usize).count() as u32)
+            let requeues = postponements(state, position).take_while(is_requeue);
+            Ok(requeues.take(QUICK_REQUEUES_MAX as usize).count() as u32)
         };
         self.replica.read_blocking(count).await.unwrap_or(0)
     }
@@ -109,7 +110,7 @@ impl JobExecutor {
 impl AttemptOutcome {
     /// The delay before a retry. `None` if the run succeeded, or if a retry wouldn't help.
     fn retry_after_ms(&self, initial_delay_ms: u64, failures: u32) -> Option<u64> {
-        let wanted = match &self.result {
+        let requested_delay_ms = match &self.result {
             Ok(response) if response.success => return None,
             Ok(response) => match &response.error {
                 Some(error) if error.no_retry => return None,
@@ -118,7 +119,7 @@ impl AttemptOutcome {
             Err(Failure::Call(CallError::DeadlineExceeded { .. })) => None,
             Err(_) => return None,
         };
-        wanted.or_else(|| Some(backoff_ms(initial_delay_ms, failures)))
+        requested_delay_ms.or_else(|| Some(backoff_ms(initial_delay_ms, failures)))
     }
 
     fn wants_postponement(&self) -> bool {
@@ -143,7 +144,7 @@ impl AttemptOutcome {
         }
     }
 
-    /// Replaces the result with an error that uses a retry.
+    /// Replaces the result with an error that counts against the job's retries.
     fn fail_after_conflicts(&mut self) {
         let reason = "another caller kept changing what the tool had read, so its changes were discarded; hint: while the job runs, don't write or append to the variables that it reads; submit such writes as serial jobs";
         self.reject(&Rejection::new(RejectionKind::Conflict, reason), reason);
@@ -151,12 +152,12 @@ impl AttemptOutcome {
     }
 }
 
-/// Handles a run whose reads turned out to be stale. As in a direct call, the tool runs again. If conflicts persist,
-/// the attempt counts as lost.
+/// Handles a run whose reads turned out to be stale. As in a direct call, the tool runs again. If the conflicts
+/// persist, the attempt counts as lost.
 ///
-/// Returns `None` if it has turned `outcome` into an error that the caller must commit. That happens for a rate-limited
-/// tool, which needs a new claim for each run and must wait for it without a slot, and for a generator whose conflicts
-/// persist, which counts as a failure.
+/// Returns `None` if it has turned `outcome` into an error that the caller must commit. That happens in two cases. A
+/// rate-limited tool needs a new claim for each run, so its job is postponed and waits without holding a slot. And a
+/// generator whose conflicts persist fails, which uses one of its retries.
 pub(super) async fn resolve_conflict(
     replica: &Replica,
     attempt: &Attempt,
@@ -172,11 +173,11 @@ pub(super) async fn resolve_conflict(
         .as_ref()
         .map_or(0, |last| last.execution_time_us);
     // Assume a minimum running time, so that even the fastest tool eventually gives up.
-    let last = Duration::from_micros(last_us).max(Duration::from_millis(10));
-    let has_time = last * (runs + 1) <= Duration::from_millis(attempt.rules.timeout_ms);
+    let run_time = Duration::from_micros(last_us).max(Duration::from_millis(10));
+    let has_time = run_time * (runs + 1) <= Duration::from_millis(attempt.rules.timeout_ms);
     let is_generator = outcome.is_from_generator();
     let may_run = has_time && (!is_generator || runs < GENERATOR_RUNS_MAX);
-    let backoff = backoff_after_conflict(&outcome.call, runs, last * runs).filter(|_| may_run);
+    let backoff = backoff_after_conflict(&outcome.call, runs, run_time * runs).filter(|_| may_run);
     outcome.has_conflict = backoff.is_some();
     Some(match backoff {
         Some(_) if is_rate_limited => {
@@ -244,9 +245,9 @@ pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt) -> Stop {
 
 /// Exponential backoff with jitter. The result is never shorter than `initial_delay_ms`.
 fn backoff_ms(initial_delay_ms: u64, failures: u32) -> u64 {
-    let doubled = initial_delay_ms.saturating_mul(1 << failures.min(40));
-    let spread = doubled as f64 * (1.0 + JITTER_FRACTION * rand::random::<f64>());
-    (spread as u64)
+    let exponential_ms = initial_delay_ms.saturating_mul(1 << failures.min(40));
+    let jittered_ms = exponential_ms as f64 * (1.0 + JITTER_FRACTION * rand::random::<f64>());
+    (jittered_ms as u64)
         .min(RETRY_DELAY_MS_MAX)
         .max(initial_delay_ms)
 }

@@ -37,11 +37,13 @@ impl Catalog {
         read: impl Fn(Provider<'_>) -> T,
     ) -> impl Iterator<Item = T> {
         let read = |provider: Provider<'_>| (provider.priority(), read(provider));
-        let mut found = self.pools.providers(tool, pool, read);
-        found.extend(self.peers.providers(tool, pool, read));
-        let highest = found.iter().map(|(priority, _)| *priority).max();
-        let found = found.into_iter();
-        found.filter_map(move |(priority, value)| (Some(priority) == highest).then_some(value))
+        let mut results = self.pools.providers(tool, pool, read);
+        results.extend(self.peers.providers(tool, pool, read));
+        let highest_priority = results.iter().map(|(priority, _)| *priority).max();
+        let results = results.into_iter();
+        results.filter_map(move |(priority, value)| {
+            (Some(priority) == highest_priority).then_some(value)
+        })
     }
 
     /// The tool's spec in each eligible pool, or `None` for a wildcard adapter, which accepts any tool name.
@@ -73,26 +75,30 @@ impl Catalog {
     pub(crate) fn tool_version(&self, call: &ToolCall) -> String {
         let version = |provider: Provider<'_>| provider.mark("version").map(str::to_owned);
         let versions = self.read_providers(call.tool(), &call.pool, version);
-        let agreed = versions.reduce(|one, other| one.filter(|one| Some(one) == other.as_ref()));
-        agreed.flatten().unwrap_or_default()
+        let common_version =
+            versions.reduce(|one, other| one.filter(|one| Some(one) == other.as_ref()));
+        common_version.flatten().unwrap_or_default()
     }
 
     /// The journal setting for a call, and whether its tool is durable (`None` if no pool currently has the tool).
     pub(crate) fn journal_and_durability(&self, call: &ToolCall) -> (Journal, Option<bool>) {
         let read = |provider: Provider<'_>| (provider.journal, provider.durable().is_some());
-        let known = self.read_providers(call.tool(), &call.pool, read);
-        // During a rollout, only a job works with both versions of the tool, so one durable version is enough.
-        if let Some((journal, is_durable)) = known.reduce(|one, other| (one.0, one.1 || other.1)) {
+        let per_pool = self.read_providers(call.tool(), &call.pool, read);
+        // During a rollout, only one version of the tool may be durable. Treat the tool as durable then, because a job
+        // can run either version, but a direct call can't.
+        if let Some((journal, is_durable)) = per_pool.reduce(|one, other| (one.0, one.1 || other.1))
+        {
             return (journal, Some(is_durable));
         }
-        // Any of the starting pools may end up with the call.
+        // No pool has the tool yet, and any starting pool may get the call. Use their journal setting if they all
+        // agree.
         let starting = self.starting_pools(&call.pool);
         let journals = starting.iter().map(|pool| pool.journal);
-        let common = |one, other| match one == other {
+        let shared_or_default = |one, other| match one == other {
             true => one,
             false => Journal::default(),
         };
-        (journals.reduce(common).unwrap_or_default(), None)
+        (journals.reduce(shared_or_default).unwrap_or_default(), None)
     }
 
     /// All tools, sorted by name. `copy` extracts the parts of a spec that the caller needs.
@@ -126,8 +132,8 @@ impl Catalog {
         starting.retain(|starting| pool.is_empty() || starting.name == pool);
         // Once a pool has reported its tools on one node, assume the same tools on the others.
         if !starting.is_empty() {
-            let started = [self.pools.with_tools(), self.peers.with_tools()].concat();
-            starting.retain(|pool| !started.contains(&pool.name));
+            let pools_with_tools = [self.pools.with_tools(), self.peers.with_tools()].concat();
+            starting.retain(|pool| !pools_with_tools.contains(&pool.name));
         }
         starting
     }

@@ -117,8 +117,8 @@ impl ClusterPools {
                 .is_empty()
                 .then_some(pool))
         };
-        let wanted = merge_pool_settings(&settings.pools, rows, labels);
-        self.releases.apply(wanted, &releases, place);
+        let wanted_pools = merge_pool_settings(&settings.pools, rows, labels);
+        self.releases.apply(wanted_pools, &releases, place);
         Ok(releases)
     }
 
@@ -177,13 +177,16 @@ impl ClusterPools {
             .replica
             .read_blocking(|state| Ok(state.rows().releases()?));
         let row = row.await?;
-        let current = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
-        let deployed = current.and_then(|it| parse_pool(&pool.name, &it.definition_json).ok());
+        let current_release = row.pools.get(&pool.name).and_then(|it| it.current.as_ref());
+        let deployed_settings =
+            current_release.and_then(|it| parse_pool(&pool.name, &it.definition_json).ok());
         let code_source = |it: &PoolSettings| {
             let code = (it.adapter.clone(), it.env.get("PYTHONPATH").cloned());
             (code, it.interpreter(), it.cwd.clone(), it.command.clone())
         };
-        if deployed.is_some_and(|deployed| code_source(&deployed) != code_source(pool)) {
+        if deployed_settings
+            .is_some_and(|deployed_settings| code_source(&deployed_settings) != code_source(pool))
+        {
             return Err(Failure::Refused(format!(
                 "pool {} is deployed, so its release decides adapter, python, venv, cwd, command and env.PYTHONPATH; hint: change them in pyproject.toml, and deploy",
                 pool.name
@@ -196,9 +199,9 @@ impl ClusterPools {
     pub(crate) async fn list_pools(&self) -> Result<Vec<cluster::Pool>, Failure> {
         let rows = self.catalog.pool_rows().await?;
         let pending = self.is_pending();
-        let stats = self.pools.stats().into_iter();
+        let local_pools = self.pools.stats().into_iter();
         let mut pools: BTreeMap<String, cluster::Pool> =
-            stats.map(|pool| (pool.name.clone(), pool)).collect();
+            local_pools.map(|pool| (pool.name.clone(), pool)).collect();
         for row in rows {
             let pool = pools
                 .entry(row.name.clone())
@@ -253,8 +256,8 @@ fn normalize(definition: &str, pool: &PoolSettings) -> Result<String, Failure> {
     Ok(value.to_string())
 }
 
-/// Periodically tells the pools which tools have ready jobs, so that they can detect starvation. They can't see this
-/// themselves, because they only receive jobs that can start.
+/// Periodically tells the pools which tools have ready jobs, so that they can detect starvation. The pools can't tell
+/// on their own, because they only receive the jobs that they have room for.
 async fn sample_starvation(replica: Arc<Replica>, pools: Pools) {
     loop {
         let (pools, node) = (pools.clone(), replica.id());

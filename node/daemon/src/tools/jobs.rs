@@ -38,17 +38,18 @@ impl Catalog {
         let resolved = self
             .resolve_serial_flags_unvalidated(submits, has_session)
             .await?;
-        let mut known = BTreeMap::new();
+        let mut parameters_by_tool = BTreeMap::new();
         let submits = resolved.iter().map(|resolved| &resolved.submit);
         for submit in submits.filter(|submit| submit.pool.is_empty()) {
-            let versions = known.entry(&submit.tool);
+            let versions = parameters_by_tool.entry(&submit.tool);
             let versions = versions.or_insert_with(|| self.deployed_parameters(&submit.tool));
             arguments::check(submit, has_session, versions)?;
         }
         Ok(resolved)
     }
 
-    /// The parameters of each deployed version of a tool. Empty if any version accepts arbitrary arguments.
+    /// The parameters of each deployed version of a tool. The result is empty if any version accepts arbitrary
+    /// arguments.
     fn deployed_parameters(&self, tool: &str) -> Vec<Parameters> {
         let mut specs: Vec<_> = self.specs(tool, "").collect();
         specs.dedup();
@@ -66,18 +67,18 @@ impl Catalog {
         has_session: bool,
     ) -> Result<Vec<ResolvedSubmit>, Failure> {
         let deadline = Instant::now() + START_WAIT_MAX;
-        let mut known = BTreeMap::new();
+        let mut serial_by_tool_and_pool = BTreeMap::new();
         let mut resolved = Vec::with_capacity(submits.len());
         for submit in submits {
             let key = (submit.tool.clone(), submit.pool.clone());
-            let serial = match known.get(&key) {
+            let serial = match serial_by_tool_and_pool.get(&key) {
                 Some(serial) => *serial,
                 None => {
                     self.resolve_serial(&submit.tool, &submit.pool, deadline)
                         .await?
                 }
             };
-            known.insert(key, serial);
+            serial_by_tool_and_pool.insert(key, serial);
             resolved.push(ResolvedSubmit {
                 submit,
                 serial: if has_session { serial } else { Serial::No },
@@ -173,8 +174,8 @@ impl Catalog {
         is_limiting.then(|| format!("{WAITS_FOR_RATE} of {tool}, which is {rate}"))
     }
 
-    /// Whether a tool is now known not to be serial. A wildcard adapter doesn't settle this while another pool could
-    /// still provide the tool.
+    /// Whether a tool is now known not to be serial. If only a wildcard adapter accepts the tool, that remains unknown
+    /// as long as another pool could still turn out to declare it.
     pub(crate) async fn is_known_not_serial(
         &self,
         tool: &str,
@@ -207,14 +208,15 @@ impl Catalog {
 
     /// Whether some pool has no workers on any reachable node, so that its tools are unknown.
     async fn has_pool_without_workers(&self) -> Result<bool, Failure> {
-        let defined = self.pool_rows().await?.into_iter();
-        let mut served: BTreeMap<_, _> = defined.map(|row| (row.name, false)).collect();
+        let defined_pools = self.pool_rows().await?.into_iter();
+        let mut has_workers_by_pool: BTreeMap<_, _> =
+            defined_pools.map(|row| (row.name, false)).collect();
         let local_pools = self.pools.readiness().into_iter();
         let local_pools = local_pools.map(|pool| (pool.pool, pool.ready > 0));
         for (pool, has_workers) in local_pools.chain(self.peers.served_pools()) {
-            *served.entry(pool).or_default() |= has_workers;
+            *has_workers_by_pool.entry(pool).or_default() |= has_workers;
         }
-        Ok(served.values().any(|has_workers| !has_workers))
+        Ok(has_workers_by_pool.values().any(|has_workers| !has_workers))
     }
 
     /// Like [`Self::explain_ready_jobs`], but also shows prefetched jobs as ready until their tools start.
@@ -223,16 +225,16 @@ impl Catalog {
         let is_recently_claimed = |job: &&mut Job| {
             job.is_in(JobState::Running) && now_ms < job.started_ms + CLAIM_AGE_MAX_MS
         };
-        let mut unstarted: BTreeMap<u64, HashSet<String>> = BTreeMap::new();
+        let mut unstarted_by_node: BTreeMap<u64, HashSet<String>> = BTreeMap::new();
         for job in jobs.iter_mut().filter(is_recently_claimed) {
             let node = job.node;
-            if let Entry::Vacant(entry) = unstarted.entry(node) {
+            if let Entry::Vacant(entry) = unstarted_by_node.entry(node) {
                 entry.insert(HashSet::from_iter(match node == self.replica.id() {
                     true => self.pools.unstarted_jobs(),
                     false => self.peers.unstarted_jobs(node).await,
                 }));
             }
-            if unstarted[&node].contains(&job.id().to_string()) {
+            if unstarted_by_node[&node].contains(&job.id().to_string()) {
                 JobState::Ready.name().clone_into(&mut job.state);
                 job.reason = format!("node {node} has claimed it, and it is waiting for a slot");
             }
@@ -282,10 +284,15 @@ impl Catalog {
         if pool.is_empty() || self.has_pool(pool).await? {
             return Ok(None);
         }
-        let defined = self.pool_rows().await?.into_iter();
-        let mut names: BTreeSet<_> = defined.map(|row| row.name).collect();
+        let defined_pools = self.pool_rows().await?.into_iter();
+        let mut names: BTreeSet<_> = defined_pools.map(|row| row.name).collect();
 
-        names.extend(self.pools.readiness().into_iter().map(|own| own.pool));
+        names.extend(
+            self.pools
+                .readiness()
+                .into_iter()
+                .map(|local_pool| local_pool.pool),
+        );
         names.extend(self.peers.served_pools().into_iter().map(|(name, _)| name));
         let others = match names.is_empty() {
             true => String::new(),
@@ -316,8 +323,8 @@ impl Catalog {
         let first = &loads[0];
         // Use this node's settings. Those of other nodes aren't known here, and rarely differ.
         let settings = self.pools.settings_for(tool, &first.pool);
-        let reserved = settings.unwrap_or_default().slots_for_calls;
-        let is_usable = |load: &Load| load.free > reserved.min(load.slots - 1);
+        let reserved_slots = settings.unwrap_or_default().slots_for_calls;
+        let is_usable = |load: &Load| load.free > reserved_slots.min(load.slots - 1);
         if loads.iter().any(is_usable) {
             "it is waiting for a node to start it".into()
         } else if loads.iter().any(|load| load.free > 0) {
@@ -338,7 +345,7 @@ fn with_pause_notice(pauses: &PausesRow, reason: String) -> String {
         [node] => format!("jobs are paused on node {node}"),
         nodes => format!("jobs are paused on nodes {}", nodes.join(", ")),
     };
-    // The reason may end with a hint.
+    // Put the notice first, because the reason may end with a hint.
     if reason.is_empty() {
         paused
     } else {

@@ -109,8 +109,8 @@ impl Transactions {
         if self.replica.machine_version() >= COMMITS_SINCE {
             return Ok(true);
         }
-        // Finding out the cluster's version may take a write. Skip that unless the tool could be atomic, in which case
-        // it is marked as idempotent.
+        // Finding out the cluster's version may take a write, which is only worthwhile for an atomic tool. Atomic tools
+        // are marked as idempotent, so skip it for calls that aren't.
         if !self.catalog.is_idempotent(call) {
             return Ok(false);
         }
@@ -120,9 +120,9 @@ impl Transactions {
         Ok(Box::pin(supports).await)
     }
 
-    /// Commits the response of a call that was restarted under its idempotency key, even if it has no changes. The
-    /// earlier run may still commit, and this one may have seen its changes. Both use the same request id, so the first
-    /// to commit wins.
+    /// Commits the response of a call that was restarted under its idempotency key, even if it has no changes. The run
+    /// that was declared lost may still commit, and this run may have seen its changes. Both commit under the same
+    /// request id, so the first one wins, and all callers get its response.
     pub(crate) async fn commit_response(
         self: &Arc<Self>,
         call: &ToolCall,
@@ -183,9 +183,10 @@ impl Transactions {
             CompletionLog::Idempotent(request_id) => request_id.clone(),
             _ => end_request_id(&call.call_id),
         };
-        let built = self.build_commit(call, Some(&response), changes, request_id, on_enqueued);
-        let (context, mut body) = match built.await {
-            Ok(built) => built,
+        let commit_parts =
+            self.build_commit(call, Some(&response), changes, request_id, on_enqueued);
+        let (context, mut body) = match commit_parts.await {
+            Ok(commit_parts) => commit_parts,
             Err(failure) => {
                 return Ok(CommitOutcome::Rejected(
                     permanent_rejection(&failure).ok_or(failure)?,
@@ -208,7 +209,7 @@ impl Transactions {
             && let Some(CommittedCall::End(completion)) = &mut body.commit.call
             && !std::mem::take(&mut completion.result).is_empty()
         {
-            // The result may be too large for the log. Its digest is enough.
+            // The result may have been too large for the log, so try again without it. The log still gets its digest.
             proposed = self.propose_commit(&context, body).await;
         }
         let (index, answer) = match proposed {
@@ -221,18 +222,18 @@ impl Transactions {
         };
         let completion = std::mem::replace(completion, CompletionLog::AlreadyLogged);
         let Answer::Committed {
-            call: ended,
+            call: ended_call,
             attempt: committed_attempt,
             ..
         } = answer
         else {
             return Err(already_completed_error(call));
         };
-        match (completion, ended) {
-            (CompletionLog::Idempotent(_), Some(ended)) => {
+        match (completion, ended_call) {
+            (CompletionLog::Idempotent(_), Some(ended_call)) => {
                 // Another call with the same key may have committed first.
                 self.replica.wait_until_applied(&context, index).await?;
-                if self.journal.committed_call_id(call, &ended).await? != call.call_id {
+                if self.journal.committed_call_id(call, &ended_call).await? != call.call_id {
                     let superseded = EndCall {
                         outcome: LoggedOutcome::Cancelled.as_str().to_owned(),
                         error_type: "Superseded".into(),
@@ -242,7 +243,7 @@ impl Transactions {
                     let _ = journal
                         .log_completion_or_warn(call, &request_id, superseded)
                         .await;
-                    let response = journal.committed_response(call, ended).await?;
+                    let response = journal.committed_response(call, ended_call).await?;
                     return Ok(CommitOutcome::Superseded(response.into()));
                 }
             }

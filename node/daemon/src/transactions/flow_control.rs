@@ -80,14 +80,14 @@ impl FlowControl {
     /// waiting meanwhile, on any node.
     pub(super) fn record_batch(&mut self, reports: Vec<RunReport>, was_contended: bool) {
         let has_failed = |report: &&RunReport| report.has_failed;
-        let failed = reports.iter().filter(has_failed).count();
-        let passed = reports.len() - failed;
+        let failed_count = reports.iter().filter(has_failed).count();
+        let succeeded_count = reports.len() - failed_count;
         let hit_outside_writer = |report: &RunReport| report.has_failed && !report.is_speculative;
         if reports.iter().any(hit_outside_writer) {
             // Pipelining wasn't the cause, but a shorter pipeline wastes less if it happens again.
             self.window = (self.window / 2).max(WINDOW_FLOOR.min(self.window));
-        } else if failed > 0 {
-            self.window = passed.max(self.window / 2).max(1);
+        } else if failed_count > 0 {
+            self.window = succeeded_count.max(self.window / 2).max(1);
             self.unpipelined_calls_left = if self.window == 1 {
                 UNPIPELINED_CALLS
             } else {
@@ -95,14 +95,14 @@ impl FlowControl {
             };
         } else if self.unpipelined_calls_left > 0 {
             self.unpipelined_calls_left -= 1;
-        } else if passed == self.window {
+        } else if succeeded_count == self.window {
             self.window = WINDOW_MAX.min(2 * self.window);
         }
         let mut written = BTreeSet::new();
         for report in reports {
             let was_written = |name| self.written.contains(name) || written.contains(name);
-            let depends = report.has_read_all || report.read.iter().any(was_written);
-            self.credit = match report.has_failed || (was_contended && depends) {
+            let reads_recent_write = report.has_read_all || report.read.iter().any(was_written);
+            self.credit = match report.has_failed || (was_contended && reads_recent_write) {
                 true => CREDIT_MAX.min(self.credit + CREDIT_FOR_CONFLICT),
                 false => self.credit.saturating_sub(1),
             };

@@ -75,12 +75,12 @@ impl AdvisoryLeases {
         let is_shared = queue.available_permits() == 0;
         let mut permit = pin!(queue.acquire_owned());
         loop {
-            let granted = timeout(LEASE_TTL / 4, &mut permit).await;
+            let wait_result = timeout(LEASE_TTL / 4, &mut permit).await;
             let mut table = self.0.locked();
             let Some(lease) = table.sessions.get_mut(session_id) else {
                 return is_shared;
             };
-            let Ok(permit) = granted else {
+            let Ok(permit) = wait_result else {
                 lease.expire();
                 continue;
             };

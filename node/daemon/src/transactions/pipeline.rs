@@ -136,15 +136,15 @@ impl Transactions {
         };
         let snapshot = SharedSnapshot::from(snapshot);
         let chain = NEXT_PIPELINE_ID.fetch_add(1, Ordering::Relaxed);
-        let (mut admitted, mut proposed) = (None, None);
-        let pipelined = |number| PipelinedCall {
+        let (mut last_admission, mut last_proposal) = (None, None);
+        let new_call = |number| PipelinedCall {
             position: ChainLink { chain, number },
             pool: pool.to_owned(),
             snapshot: snapshot.clone(),
-            admission: OrderGuard::after(&mut admitted),
-            proposal: OrderGuard::after(&mut proposed),
+            admission: OrderGuard::after(&mut last_admission),
+            proposal: OrderGuard::after(&mut last_proposal),
         };
-        (1..).take(count).map(pipelined).collect()
+        (1..).take(count).map(new_call).collect()
     }
 
     /// Runs a pipelined call. Returns its response and the guard that orders its commit, or `None` if it didn't run.
@@ -158,9 +158,13 @@ impl Transactions {
         let prefetcher = &self.dispatcher.prefetcher;
         call.values = prefetcher.value_source(&call, pipelined.snapshot, !is_speculative);
         pipelined.admission.wait().await;
-        // The pool admits the call when it is polled for the first time.
-        let admitted = async { drop(pipelined.admission) };
-        match join(self.dispatcher.run_locally(call), admitted).await.0 {
+        // The pool admits the call when its future is first polled. `join` polls this future right afterwards, which
+        // lets the next call follow.
+        let unblock_next_call = async { drop(pipelined.admission) };
+        match join(self.dispatcher.run_locally(call), unblock_next_call)
+            .await
+            .0
+        {
             // The pool bounced the call without running it.
             Err(Failure::Call(CallError::NoneFree { .. })) => Ok(None),
             Err(failure) => Err(failure),

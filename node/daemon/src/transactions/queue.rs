@@ -28,8 +28,8 @@ const QUEUED_RUN_TIME_MAX: Duration = Duration::from_millis(50);
 const IDLE_LINGER: Duration = Duration::from_millis(100);
 /// How long a node keeps starting batches before it lets other nodes have the lease.
 const LEASE_SLICE: Duration = Duration::from_millis(10);
-/// How long a call without a deadline waits. This is generous, because a call that leaves the queue causes conflicts
-/// for the rest.
+/// How long a call without a deadline waits in the queue. This is generous, because a call that leaves the queue causes
+/// conflicts for the rest.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A queued call.
@@ -69,8 +69,8 @@ pub(super) struct Ticket(oneshot::Receiver<QueuePermit>);
 impl Ticket {
     /// Waits for the permit. `None` if the wait times out or the queue is closed.
     pub(super) async fn permit(self, call: &ToolCall) -> Option<QueuePermit> {
-        let latest = || Instant::now() + WAIT_MAX;
-        let deadline = call.deadline.map_or_else(latest, Into::into);
+        let default_deadline = || Instant::now() + WAIT_MAX;
+        let deadline = call.deadline.map_or_else(default_deadline, Into::into);
         timeout_at(deadline, self.0).await.ok()?.ok()
     }
 }
@@ -183,8 +183,8 @@ impl Transactions {
         if !queue.tools.contains(call.tool()) {
             queue.tools.insert(call.tool().to_owned());
         }
-        let before = queue.waiters.partition_point(|other| other.since <= since);
-        queue.waiters.insert(before, waiter);
+        let insert_at = queue.waiters.partition_point(|other| other.since <= since);
+        queue.waiters.insert(insert_at, waiter);
         let arrived = queue.arrived.clone();
         drop(queues);
         arrived.notify_one();
@@ -204,7 +204,8 @@ impl Transactions {
 impl QueueTask {
     async fn run(mut self) {
         let (transactions, session_id) = (self.transactions.clone(), self.session_id.clone());
-        // Each batch needs the previous batch's commits applied locally without delay.
+        // While this guard lives, this node applies log entries as soon as they are committed. Each batch needs that,
+        // because it must see the previous batch's commits.
         let _demand = transactions.replica.group.applied_index().follow();
         while self.flow.is_useful() && self.wait_for_calls().await {
             while self.has_work() {
@@ -214,8 +215,8 @@ impl QueueTask {
                 while self.has_work() && began.elapsed() < LEASE_SLICE {
                     match self.run_batch(index, lease.is_shared).await {
                         Some(last_commit) => index = index.max(last_commit),
-                        // There was a conflict with an outside writer. A new lease comes with an index that includes
-                        // its write.
+                        // A call must run again, perhaps because of a writer outside the queue. Renew the lease,
+                        // because the new one comes with a log index that includes that write.
                         None => break,
                     }
                 }
@@ -260,7 +261,7 @@ impl QueueTask {
             calls = pipeline.await.into_iter();
         }
         let pipeline = calls.as_slice().first().map(PipelinedCall::pipeline_id);
-        let (reports, mut received) = mpsc::channel(count.max(1));
+        let (reports, mut report_receiver) = mpsc::channel(count.max(1));
         for waiter in waiters {
             let (pipelined, reports) = (calls.next(), reports.clone());
             let _ = waiter.start.send(QueuePermit {
@@ -272,11 +273,15 @@ impl QueueTask {
         }
         drop(reports);
         let mut reports = Vec::with_capacity(count);
-        while let Ok(Some(report)) = timeout(STALL_TIMEOUT, received.recv()).await {
+        while let Ok(Some(report)) = timeout(STALL_TIMEOUT, report_receiver.recv()).await {
             reports.push(report);
         }
-        if let Some(pipeline) = pipeline.filter(|_| !received.is_closed()) {
-            tasks::spawn(recall_pipeline(transactions.clone(), pipeline, received));
+        if let Some(pipeline) = pipeline.filter(|_| !report_receiver.is_closed()) {
+            tasks::spawn(recall_pipeline(
+                transactions.clone(),
+                pipeline,
+                report_receiver,
+            ));
         }
         let last_commit = reports.iter().map(|report| report.index).max();
         let has_failed = reports.iter().any(|report| report.has_failed);

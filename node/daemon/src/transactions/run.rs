@@ -25,10 +25,11 @@ use crate::locks::Locked as _;
 
 /// The total running time of a tool, across all runs, after which the caller gets the conflict.
 const RUNNING_TIME_MAX: Duration = Duration::from_secs(5);
-/// A slow tool gets at least this many runs. Every conflict means that another call succeeded, so this many concurrent
-/// calls all succeed.
+/// A slow tool gets at least this many runs, even if they exceed [`RUNNING_TIME_MAX`]. Each conflict means that a
+/// competing call succeeded, so up to this many concurrent calls will all succeed eventually.
 const RUNS_MIN: u32 = 16;
-/// A cap on those extra runs. Without a deadline, each run would get a fresh timeout.
+/// The total running time after which even a slow tool gets no more runs. This bounds a call without a deadline, each
+/// of whose runs gets a fresh timeout.
 const SLOW_RUNNING_TIME_MAX: Duration = Duration::from_secs(300);
 /// The maximum backoff before the second run. It doubles with each run, up to [`BACKOFF_MAX`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(4);
@@ -78,7 +79,7 @@ impl Transactions {
         let mut first_run = None;
         if !self.catalog.uses_prefetch(call) {
             let run = |node, mut call: ToolCall| {
-                // A read index would trigger prefetching.
+                // Clear the read index, because a call that has one gets its variables prefetched.
                 call.read_index = 0;
                 self.dispatcher.run_on(node, call)
             };
@@ -112,11 +113,13 @@ impl Transactions {
         };
         // A nested call must not queue: its parent may be ahead of it in the queue, waiting for it.
         let may_queue = runs.uses_prefetch && !call.is_nested;
-        let since = Instant::now();
+        let arrived_at = Instant::now();
         let (mut ticket, mut external_conflicts) = (None, 0);
         if may_queue && self.queues.is_queued(call) {
             Box::pin(runs.ensure_read_index()).await;
-            ticket = self.enqueue(call, since).filter(|_| runs.read_index > 0);
+            ticket = self
+                .enqueue(call, arrived_at)
+                .filter(|_| runs.read_index > 0);
         }
         loop {
             let mut permit = match ticket.take() {
@@ -124,7 +127,8 @@ impl Transactions {
                 None => None,
             };
             let pipelined = permit.as_mut().and_then(|permit| permit.pipelined.take());
-            // Unless this call passed a barrier before the batch began, the pipeline's snapshot could be stale for it.
+            // Only join the pipeline if this call has a read index, which means that it passed a barrier before the
+            // batch began. Otherwise, the pipeline's snapshot could be too old for it.
             let pipelined = pipelined.filter(|_| runs.uses_prefetch && runs.read_index > 0);
             let is_speculative = pipelined
                 .as_ref()
@@ -132,7 +136,7 @@ impl Transactions {
             runs.advance_read_index(permit.as_ref());
             let report = permit.as_mut().map(|permit| &mut permit.report);
             let run = runs.run_once(pipelined, completion, report).await?;
-            let release = |has_failed| {
+            let release_permit = |has_failed| {
                 if let Some(mut permit) = permit {
                     permit.report.is_speculative = is_speculative;
                     permit.release(has_failed);
@@ -140,12 +144,12 @@ impl Transactions {
             };
             let (conflict, is_slow) = match run {
                 RunOutcome::Done(response) => {
-                    release(false);
+                    release_permit(false);
                     return Ok(response);
                 }
                 RunOutcome::Skipped => {
-                    ticket = self.enqueue(call, since);
-                    release(true);
+                    ticket = self.enqueue(call, arrived_at);
+                    release_permit(true);
                     continue;
                 }
                 RunOutcome::Conflict { conflict, is_slow } => (conflict, is_slow),
@@ -160,13 +164,14 @@ impl Transactions {
             runs.uses_prefetch &= external_conflicts < PREFETCH_CONFLICTS_MAX;
             let may_queue = may_queue && !is_slow;
             if may_queue && (is_speculative || external_conflicts <= CONFLICTS_BEFORE_BACKOFF) {
-                // Rejoin before the batch ends, so that the call keeps its position.
-                ticket = self.enqueue(call, since);
+                // Rejoin the queue before releasing the permit, which may end the batch, so that the call keeps its
+                // position.
+                ticket = self.enqueue(call, arrived_at);
             }
-            release(true);
+            release_permit(true);
             if ticket.is_none() {
                 tokio::time::sleep(backoff).await;
-                ticket = may_queue.then(|| self.enqueue(call, since)).flatten();
+                ticket = may_queue.then(|| self.enqueue(call, arrived_at)).flatten();
             }
         }
     }
@@ -181,8 +186,8 @@ impl RunState<'_> {
         }
     }
 
-    /// A rerun must see the write that it conflicted with. A permit's index covers that write; otherwise a new barrier
-    /// is needed.
+    /// Updates the read index, so that a rerun sees the write that it conflicted with. A queue permit's index includes
+    /// that write. Without one, the read index is reset to 0, which forces a new barrier.
     fn advance_read_index(&mut self, permit: Option<&QueuePermit>) {
         match permit {
             Some(permit) if permit.index > 0 && self.read_index > 0 => {
@@ -201,7 +206,7 @@ impl RunState<'_> {
         mut report: Option<&mut RunReport>,
     ) -> Result<RunOutcome, Failure> {
         let (transactions, call) = (self.transactions, self.call);
-        let Some((mut response, order)) = self.run_tool(pipelined).await? else {
+        let Some((mut response, commit_order)) = self.run_tool(pipelined).await? else {
             return Ok(RunOutcome::Skipped);
         };
         self.running_time += Duration::from_micros(response.execution_time_us);
@@ -215,20 +220,23 @@ impl RunState<'_> {
             let conflict = Rejection::new(RejectionKind::Conflict, reason);
             return Ok(RunOutcome::Conflict { conflict, is_slow });
         }
-        if let Some(order) = &order {
-            Box::pin(order.wait()).await;
+        if let Some(commit_order) = &commit_order {
+            Box::pin(commit_order.wait()).await;
         }
         if changes.is_empty() {
             return Ok(RunOutcome::Done(response));
         }
         let request = CommitRequest::decode(changes.as_ref())?;
-        let mut changes = Changes::parse(call.session_id(), request, order.is_some())?;
+        let mut changes = Changes::parse(call.session_id(), request, commit_order.is_some())?;
         changes.commit.attempt = self.count;
         if let Some(report) = &mut report {
             report.record_variables(&changes.commit);
         }
-        let queued = order.as_ref().map(|order| order.done.clone());
-        let commit = Box::pin(transactions.commit(call, changes, &response, completion, queued));
+        let on_enqueued = commit_order
+            .as_ref()
+            .map(|commit_order| commit_order.done.clone());
+        let commit =
+            Box::pin(transactions.commit(call, changes, &response, completion, on_enqueued));
         Ok(match commit.await? {
             CommitOutcome::Committed(index) => {
                 if let Some(report) = report {
@@ -244,8 +252,8 @@ impl RunState<'_> {
         })
     }
 
-    /// Runs the tool, retrying if its worker is lost. Only the first attempt is pipelined, and returns a guard that
-    /// orders its commit. `None` if the run was skipped.
+    /// Runs the tool, retrying if its worker is lost. Only the first attempt can be pipelined. If it is, its response
+    /// comes with a guard that keeps the pipeline's commits in order. Returns `None` if the run was skipped.
     async fn run_tool(
         &mut self,
         pipelined: Option<PipelinedCall>,
@@ -262,7 +270,7 @@ impl RunState<'_> {
             true => self.read_index,
             false => 0,
         };
-        let first = pipelined.as_ref().map(PipelinedCall::target);
+        let first_target = pipelined.as_ref().map(PipelinedCall::target);
         let pipelined = Mutex::new(pipelined);
         let run = |node, mut call: ToolCall| {
             let pipelined = pipelined.locked().take();
@@ -276,8 +284,10 @@ impl RunState<'_> {
                 })
             }
         };
-        let (ran, attempts) = dispatcher.run_with_retries(self.call, first, run).await?;
-        Ok(ran.map(|(mut response, order)| {
+        let (tool_result, attempts) = dispatcher
+            .run_with_retries(self.call, first_target, run)
+            .await?;
+        Ok(tool_result.map(|(mut response, order)| {
             self.count += 1;
             response.attempts = attempts + self.count - 1;
             (response, order)

@@ -48,7 +48,7 @@ struct RoundIds {
     round: u32,
     start: String,
     end: String,
-    /// For an atomic tool's commit. It is the same in every round, so the changes are applied only once.
+    /// The request id for an atomic tool's commit. It is the same in every round, so the changes are applied only once.
     commit: String,
 }
 
@@ -120,24 +120,26 @@ impl Router {
             let this = self.clone();
             let run = this.claim_and_run(call, ids.clone(), journal == Journal::Full, user, permit);
             let owner = self.journal.spawn(run).await.flatten();
-            let other = match owner.map_err(|failure| self.adjust_round_failure(round, failure))? {
-                KeyOwner::ThisCall(response) => return Ok(*response),
-                KeyOwner::EarlierCall(this, other) => {
-                    call = *this;
-                    other
-                }
-                KeyOwner::NextRound(this) => {
-                    call = *this;
-                    call.call_id = new_call_id(&call.call_id);
-                    if let Some(reads) = &call.reads {
-                        reads.clear();
+            let earlier_call =
+                match owner.map_err(|failure| self.adjust_round_failure(round, failure))? {
+                    KeyOwner::ThisCall(response) => return Ok(*response),
+                    KeyOwner::EarlierCall(returned_call, earlier_call) => {
+                        call = *returned_call;
+                        earlier_call
                     }
-                    round += 1;
-                    continue;
-                }
-            };
-            self.check_same_arguments(&call, other.position).await?;
-            match self.wait_for_owner(&call, &ids, other).await? {
+                    KeyOwner::NextRound(returned_call) => {
+                        call = *returned_call;
+                        call.call_id = new_call_id(&call.call_id);
+                        if let Some(reads) = &call.reads {
+                            reads.clear();
+                        }
+                        round += 1;
+                        continue;
+                    }
+                };
+            self.check_same_arguments(&call, earlier_call.position)
+                .await?;
+            match self.wait_for_owner(&call, &ids, earlier_call).await? {
                 WaitOutcome::Ended(response) => return Ok(*response),
                 WaitOutcome::Lost => round += 1,
                 WaitOutcome::KeyIsFree => {}
@@ -155,7 +157,8 @@ impl Router {
         }
         let status = self.replica.status(failure);
         Failure::Remote(match status.code() {
-            // Clients only wait for a free worker if the error says that the call had no effect.
+            // Leave this error unchanged, because clients only wait for a free worker if the error says that the call
+            // had no effect.
             Code::ResourceExhausted => status,
             _ => status_after_lost_attempt(&status),
         })
@@ -163,7 +166,8 @@ impl Router {
 
     /// The prefix of the request ids for a call's key.
     async fn key_prefix(&self, call: &ToolCall) -> Result<String, Failure> {
-        // In the first release, keys were shared between principals. Its data may still hold a call by this principal.
+        // The first release didn't scope keys to principals. If the log has a call that this principal made under the
+        // unscoped key, keep using that prefix.
         let legacy_prefix = hash_key(&call.idempotency_key);
         let first = RoundIds::new(&legacy_prefix, 1);
         if let Some(Answer::CallStarted { position, .. }) =
@@ -231,8 +235,9 @@ impl Router {
             return Ok(KeyOwner::EarlierCall(Box::new(call), other));
         }
         if !call.request.parameters_if_declared.is_empty() {
-            // The key was released just now, so the optional arguments are still unresolved. The client's retry will
-            // wait for the tool and resolve them.
+            // Another call owned the key at the check above, so the optional arguments weren't resolved. That call has
+            // released the key since, but this one can't run without its arguments, so it releases the key too. The
+            // client's retry will wait for the tool and resolve them.
             self.release_key(&call, &ids).await;
             return Err(Failure::Unavailable(
                 "the tool is not known yet; hint: retry".into(),
@@ -273,30 +278,34 @@ impl Router {
             Some(result) if matches!(completion_log, CompletionLog::AlreadyLogged) => {
                 return result.map(Some);
             }
-            // The tool may only have failed because its writes were fenced. The job's next attempt must not get this
-            // response.
+            // The job attempt that made this call is over, so the tool may have failed only because its writes were
+            // fenced. Report the call as lost, so that the job's next attempt doesn't get this response.
             Some(Ok(response)) if !response.success && self.has_outlived_attempt(call).await => {
                 Err(call_lost_error(&call.call_id, LoggedOutcome::Lost.as_str()))
             }
             Some(result) => result,
             None => Err(cancelled_error()),
         };
-        let end = completion_with_result(&result);
+        let completion_record = completion_with_result(&result);
         let did_not_run = result.as_ref().is_err_and(|failure| !failure.maybe_done());
         if did_not_run && self.release_key(call, ids).await {
             // Leave the round's request id free for the key's next owner.
             let request_id = end_request_id(&call.call_id);
             let _ = self
                 .journal
-                .log_completion_or_warn(call, &request_id, end)
+                .log_completion_or_warn(call, &request_id, completion_record)
                 .await;
             return result.map(Some);
         }
         if started.elapsed() >= KEY_CHECK_INTERVAL {
-            // The stored answer for the start must not expire before the one for the completion.
+            // Renew the key, so that the state machine doesn't forget the call's start while it still remembers its
+            // completion.
             self.renew_key(call, ids).await;
         }
-        let logged = self.journal.log_completion(call, &ids.end, end).await?;
+        let logged = self
+            .journal
+            .log_completion(call, &ids.end, completion_record)
+            .await?;
         let response = result?;
         let counts_as_lost = matches!(&logged, Answer::CallEnded { outcome, .. } if LoggedOutcome::from_name(outcome) == Some(LoggedOutcome::Lost));
         Ok((!counts_as_lost || !self.catalog.is_idempotent(call)).then_some(response))
@@ -338,8 +347,8 @@ impl Router {
     async fn release_key(&self, call: &ToolCall, ids: &RoundIds) -> bool {
         match self.propose_key_update(call, ids, true).await {
             Ok(_) => true,
-            // The key may have been released, so the completion record must not use the request id that its next owner
-            // needs.
+            // If the outcome is unknown, treat the key as released, so that the completion record doesn't take the
+            // request id that the key's next owner needs.
             Err(failure) => failure.maybe_done(),
         }
     }
@@ -384,12 +393,14 @@ impl Router {
         ids: &RoundIds,
         StartedCall { call_id, node, .. }: StartedCall,
     ) -> Result<WaitOutcome, Failure> {
-        let mut other = self.new_probe(node, &call_id, call);
+        let mut owner_probe = self.new_probe(node, &call_id, call);
         loop {
             // Probe first: if the call finishes between the two checks, its completion will be in the log.
-            let may_be_running = self.may_be_running(&mut other).await;
-            let end = self.journal.logged_completion(call, &ids.end).await?;
-            if end.is_some() && self.owns_key(call, ids, &call_id).await? == Some(false) {
+            let may_be_running = self.may_be_running(&mut owner_probe).await;
+            let completion_record = self.journal.logged_completion(call, &ids.end).await?;
+            if completion_record.is_some()
+                && self.owns_key(call, ids, &call_id).await? == Some(false)
+            {
                 // The completion record belongs to another call.
                 return Ok(WaitOutcome::KeyIsFree);
             }
@@ -403,7 +414,7 @@ impl Router {
                 let response = self.journal.committed_response(call, ended).await?;
                 return Ok(WaitOutcome::Ended(Box::new(response)));
             }
-            match end {
+            match completion_record {
                 Some((outcome, result)) => match LoggedOutcome::from_name(&outcome) {
                     Some(LoggedOutcome::Ok | LoggedOutcome::Raised) if !result.is_empty() => {
                         let response = self.journal.recorded_response(call, &call_id, result);
@@ -480,18 +491,23 @@ impl Router {
     }
 
     /// Whether the probed call may still be running.
-    pub(super) async fn may_be_running(&self, call: &mut CallProbe) -> bool {
-        if call.node == self.replica.id() {
-            return self.dispatcher.has_call(&call.call_id);
+    pub(super) async fn may_be_running(&self, probe: &mut CallProbe) -> bool {
+        if probe.node == self.replica.id() {
+            return self.dispatcher.has_call(&probe.call_id);
         }
-        match self.catalog.peers.has_call(call.node, &call.call_id).await {
+        match self
+            .catalog
+            .peers
+            .has_call(probe.node, &probe.call_id)
+            .await
+        {
             Some(is_running) => {
-                call.unreachable_since = None;
+                probe.unreachable_since = None;
                 is_running
             }
             None => {
-                let since = call.unreachable_since.get_or_insert_with(Instant::now);
-                since.elapsed() < call.unreachable_max
+                let since = probe.unreachable_since.get_or_insert_with(Instant::now);
+                since.elapsed() < probe.unreachable_max
             }
         }
     }

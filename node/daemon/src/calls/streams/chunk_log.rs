@@ -39,12 +39,13 @@ impl Router {
         replay: ReplayCheck,
     ) -> Result<ResponseStream<ToolChunk>, Failure> {
         let call = Arc::new(call);
-        let open = OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
+        let open_call =
+            OpenCall::start(&self.journal, &call, self.catalog.tool_version(&call)).await?;
         let timer = StreamTimer::begin(&call, self.replica.id());
         let chunks = match self.dispatcher.start_stream(&call).await {
             Ok(chunks) => chunks,
             Err(failure) => {
-                open.end(completion_from_failure(&failure)).await?;
+                open_call.end(completion_from_failure(&failure)).await?;
                 return Err(failure);
             }
         };
@@ -55,10 +56,10 @@ impl Router {
             let logged = router.log_chunks(&call, chunks, &client, replay, &mut count);
             let result = logged.await;
             let mut end = match &result {
-                Ok(returned) => EndCall {
+                Ok(return_value) => EndCall {
                     // Store the return value here. If it were a chunk, an older node would resume it as a yielded
                     // value.
-                    result: (returned.as_ref())
+                    result: (return_value.as_ref())
                         .map_or_else(Vec::new, ExecuteToolResponse::encode_to_vec),
                     ..LoggedOutcome::Ok.into_completion("")
                 },
@@ -72,7 +73,7 @@ impl Router {
             if let Some(timer) = timer {
                 timer.add_to_completion(&mut end);
             }
-            let logged = open.end(end).await;
+            let logged = open_call.end(end).await;
             // The client only sees the end of the stream once it is logged.
             if let Some(last) = logged.and(result).transpose() {
                 let last = last.map_err(|failure| router.replica.status(failure));
@@ -93,14 +94,14 @@ impl Router {
         count: &mut u64,
     ) -> Result<Option<ExecuteToolResponse>, Failure> {
         let mut chunks = chunks.ready_chunks(ENTRY_CHUNKS_MAX);
-        let (mut batch, mut returned) = (0, None);
+        let (mut batch, mut return_value) = (0, None);
         loop {
             let results = tokio::select! {
                 results = chunks.next() => results,
                 () = client.closed() => return Err(cancelled_error()),
             };
             let Some(results) = results else {
-                return replay.check().map(|()| returned);
+                return replay.check().map(|()| return_value);
             };
             let first = *count;
             let mut new_chunks = Vec::with_capacity(results.len());
@@ -110,7 +111,7 @@ impl Router {
                     Ok(ToolChunk {
                         result: Some(result),
                         ..
-                    }) => returned = Some(*result),
+                    }) => return_value = Some(*result),
                     Ok(mut chunk) => {
                         chunk.number = *count;
                         chunk.call_id.clone_from(&call.call_id);

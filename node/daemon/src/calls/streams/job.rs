@@ -68,7 +68,7 @@ impl Router {
     }
 
     /// Submits a call as a job, and streams it. The first update carries the job's id, before any error can occur.
-    /// `job_key` is an idempotency key that only applies because the call became a job.
+    /// `job_key` becomes the call's idempotency key, unless it already has one.
     pub(super) async fn stream_as_job(
         self: &Arc<Self>,
         mut call: ToolCall,
@@ -131,18 +131,21 @@ impl Router {
 }
 
 impl JobStreamer {
-    /// Follows the job until it ends. `position` is that of its submit event, if the job has already been read.
+    /// Follows the job until it ends. `position` is the position of the job's submit event, if the job has already been
+    /// read.
     async fn run(&mut self, mut position: Option<u64>) -> Result<(), Failure> {
         let job_id = self.job.id().to_string();
         self.send(|update| update.job_id = job_id).await;
         // The attempt that `batches` is reading, and the last attempt that was read to its end.
-        let (mut running, mut finished) = (String::new(), String::new());
+        let (mut streaming_call_id, mut drained_call_id) = (String::new(), String::new());
         let mut batches = stream::empty().boxed();
         loop {
             let mut job = self.job.read().await?;
-            // A different job now has this name. Tell the client even if it has no items yet.
-            let earlier = position.replace(job.position);
-            if earlier.is_some_and(|earlier| earlier != job.position) {
+            // If the position has changed, a different job now has this name. Tell the client to restart, even if it
+            // has no items yet.
+            let previous_position = position.replace(job.position);
+            if previous_position.is_some_and(|previous_position| previous_position != job.position)
+            {
                 self.offset = Offset::default();
                 self.send(|update| update.restart = true).await;
             }
@@ -155,13 +158,13 @@ impl JobStreamer {
                     // Tell the client now that its items are invalid, because the next attempt may be hours away or
                     // never come.
                     self.switch_to(0, 0).await;
-                } else if !job.call_id.is_empty() && job.call_id != finished {
+                } else if !job.call_id.is_empty() && job.call_id != drained_call_id {
                     self.drain_attempt(&job).await?;
-                    finished.clone_from(&job.call_id);
+                    drained_call_id.clone_from(&job.call_id);
                 }
-            } else if job.call_id != running {
+            } else if job.call_id != streaming_call_id {
                 batches = self.open_attempt(&job).await;
-                running.clone_from(&job.call_id);
+                streaming_call_id.clone_from(&job.call_id);
             }
             if !is_open {
                 if let Some(result) = job.result.take() {

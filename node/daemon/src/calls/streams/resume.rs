@@ -85,12 +85,13 @@ impl Router {
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
     ) -> Result<(), Failure> {
         let mut next = from;
-        let (mut batch, mut logged) = (0, ChunkDigest::default());
-        let mut original = self.new_probe(node, call_id, &call);
+        let (mut batch, mut logged_digest) = (0, ChunkDigest::default());
+        let mut original_probe = self.new_probe(node, call_id, &call);
         loop {
-            // Check these first, so that every chunk logged before the end is found below.
-            let may_be_running = self.may_be_running(&mut original).await;
-            let end = self
+            // Check whether the call has ended before reading its chunks, so that the loop below finds every chunk that
+            // was logged before the end.
+            let may_be_running = self.may_be_running(&mut original_probe).await;
+            let completion = self
                 .journal
                 .logged_completion(&call, &end_request_id(call_id))
                 .await?;
@@ -107,7 +108,7 @@ impl Router {
                 for bytes in chunks {
                     let bytes = self.journal.decrypt(&call, call_id, bytes).await?;
                     let chunk = ToolChunk::decode(bytes.as_slice())?;
-                    logged.add(&chunk);
+                    logged_digest.add(&chunk);
                     if chunk.number < next {
                         continue;
                     }
@@ -117,7 +118,7 @@ impl Router {
                     }
                 }
             }
-            match end.map(|(outcome, result)| (LoggedOutcome::from_name(&outcome), result)) {
+            match completion.map(|(outcome, result)| (LoggedOutcome::from_name(&outcome), result)) {
                 Some((Some(LoggedOutcome::Ok), _)) => {
                     if let Some(result) = return_value(&self.journal, &call, call_id).await? {
                         let _ = client.send(Ok(ToolChunk::of_result(result))).await;
@@ -130,7 +131,7 @@ impl Router {
                     return Err(Failure::uncertain(ErrorKind::Tool, message));
                 }
                 None if may_be_running => {}
-                _ => return self.rerun(call, call_id, logged, next, client).await,
+                _ => return self.rerun(call, call_id, logged_digest, next, client).await,
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -144,7 +145,7 @@ impl Router {
         self: &Arc<Self>,
         call: ToolCall,
         call_id: &str,
-        logged: ChunkDigest,
+        logged_digest: ChunkDigest,
         next: u64,
         client: &mpsc::Sender<Result<ToolChunk, Status>>,
     ) -> Result<(), Failure> {
@@ -159,7 +160,7 @@ impl Router {
             next,
             "rerunning a lost stream to get the missing chunks"
         );
-        let replay = ReplayCheck::new(call_id, logged, next);
+        let replay = ReplayCheck::new(call_id, logged_digest, next);
         let mut chunks = self.stream_with_full_journal(call, replay).await?;
         // Watch for a disconnect too, since nothing is sent while the tool replays its earlier chunks.
         while let Some(chunk) = tokio::select! {

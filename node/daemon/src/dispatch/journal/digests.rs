@@ -36,14 +36,15 @@ pub(super) fn arguments_digest(call: &ToolCall, canonicalize: bool) -> Vec<u8> {
     )
 }
 
-/// Every digest that the original of a retried call could have logged. Earlier releases hash only the literal JSON and
-/// pass no options to tools, and the tool version that declared the options may be gone.
+/// Every digest that the original of a retried call could have logged. There are several for two reasons. Earlier
+/// releases hash the JSON exactly as it was sent. And the original may have included any subset of the options,
+/// depending on the release and on which ones its version of the tool declared.
 pub(crate) fn equivalent_digests(call: &ToolCall) -> Vec<Vec<u8>> {
     let is_sent = |name: &&str| call.optional_arguments.contains_key(*name);
-    let sent: Vec<_> = SEMANTIC_OPTIONS.into_iter().filter(is_sent).collect();
-    let mut choices = vec![&[][..]];
-    choices.extend(sent.chunks(1).chain(sent.chunks_exact(2)));
-    choices
+    let sent_options: Vec<_> = SEMANTIC_OPTIONS.into_iter().filter(is_sent).collect();
+    let mut option_subsets = vec![&[][..]];
+    option_subsets.extend(sent_options.chunks(1).chain(sent_options.chunks_exact(2)));
+    option_subsets
         .into_iter()
         .flat_map(|options| {
             [true, false].map(|canonicalize| digest_with_options(call, options, canonicalize))

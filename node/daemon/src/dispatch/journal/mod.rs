@@ -125,7 +125,8 @@ impl CallJournal {
         tasks::spawn_with_output(self.tasks.track_future(work)).map_err(|_| cancelled_error())
     }
 
-    /// Call this before logging the start, because other nodes may see the start before this node gets the response.
+    /// Marks a call as running on this node. Do this before logging its start, because other nodes may see the start
+    /// before this node gets the response.
     pub(crate) fn mark_running(self: &Arc<Self>, call_id: &str) -> RunningCall {
         self.running.locked().insert(call_id.to_owned());
         RunningCall {
@@ -153,7 +154,7 @@ impl CallJournal {
         let arguments = with_arguments.then(|| call.request.encode_to_vec());
         let mut context = self.replica.internal_context(&call.principal)?;
         // Digests are only ever compared for calls with an idempotency key.
-        let by_value = !call.idempotency_key.is_empty()
+        let uses_value_digest = !call.idempotency_key.is_empty()
             && supports_value_digests(&self.replica, &context).await;
         let start = StartCall {
             session_id: call.session_id().to_owned(),
@@ -164,13 +165,13 @@ impl CallJournal {
             tool_version: outcome::truncate_label(tool_version),
             idempotency_key: call.idempotency_key.clone(),
             arguments: arguments.unwrap_or_default(),
-            arguments_digest: arguments_digest(call, by_value),
+            arguments_digest: arguments_digest(call, uses_value_digest),
             deadline_ms: remaining.as_millis() as u64,
             attempt,
         };
         let origin = Arc::make_mut(&mut context.origin);
         request_id.clone_into(&mut origin.request_id);
-        // This tells `lost_calls` that the start wasn't written by an earlier release.
+        // Name the call as the cause of its own start. Earlier releases don't, and `lost_calls` skips their starts.
         call.call_id.clone_into(&mut origin.call_id);
         let proposed = self.replica.propose(&context, Body::StartCall(start));
         Ok(proposed.await?.1)
@@ -185,33 +186,33 @@ impl CallJournal {
     ) -> Result<Answer, Failure> {
         let mut end = build_end_command(call, end);
         let began = Instant::now();
-        let logged = loop {
-            let logged = self.propose_completion(call, request_id, &mut end).await;
-            let can_retry = logged.as_ref().is_err_and(is_temporary);
+        let log_result = loop {
+            let log_result = self.propose_completion(call, request_id, &mut end).await;
+            let can_retry = log_result.as_ref().is_err_and(is_temporary);
             if !can_retry
                 || call.idempotency_key.is_empty()
                 || began.elapsed() > LOG_COMPLETION_TIMEOUT
             {
-                break logged;
+                break log_result;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
-        logged.map_err(|failure| self.not_logged_error(call, failure))
+        log_result.map_err(|failure| self.not_logged_error(call, failure))
     }
 
-    /// Like [`Self::log_end`], but also warns about a failure, for cases where no client would see it.
+    /// Like [`Self::log_completion`], but also warns about a failure, for cases where no client would see it.
     pub(crate) async fn log_completion_or_warn(
         &self,
         call: &ToolCall,
         request_id: &str,
         end: EndCall,
     ) -> Result<(), Failure> {
-        let logged = self.log_completion(call, request_id, end).await;
-        if let Err(failure) = &logged {
+        let log_result = self.log_completion(call, request_id, end).await;
+        if let Err(failure) = &log_result {
             let call_id = &call.call_id;
             tracing::warn!(?failure, call_id, "a call's outcome is not in the log");
         }
-        logged.map(drop)
+        log_result.map(drop)
     }
 
     /// Proposes a call's completion record. If the state machine rejects a part of it, retries once without that part.
@@ -225,18 +226,18 @@ impl CallJournal {
             let body = Body::EndCall(end.clone());
             self.replica.propose_for(&call.principal, request_id, body)
         };
-        let logged = propose(end).await;
-        let Err(Failure::Rejected(rejection)) = &logged else {
-            return logged;
+        let log_result = propose(end).await;
+        let Err(Failure::Rejected(rejection)) = &log_result else {
+            return log_result;
         };
         match rejection.kind {
             // The session is gone, so log the completion outside it.
             RejectionKind::NotFound | RejectionKind::Lost if !end.session_id.is_empty() => {
                 end.session_id.clear()
             }
-            // The result is too large for the log. Its digest is enough.
+            // The result is too large for the log, so log only its digest.
             RejectionKind::Invalid if !end.result.is_empty() => end.result = Vec::new(),
-            _ => return logged,
+            _ => return log_result,
         }
         propose(end).await
     }

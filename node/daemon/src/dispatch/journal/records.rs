@@ -182,8 +182,8 @@ impl CallJournal {
         let Some(mut receiver) = receiver else { return };
         let mut records = Vec::new();
         loop {
-            let first = receiver.recv_many(&mut records, RECORDED_CALLS_MAX);
-            if stop.run_until_cancelled(first).await.is_none() {
+            let first_records = receiver.recv_many(&mut records, RECORDED_CALLS_MAX);
+            if stop.run_until_cancelled(first_records).await.is_none() {
                 break;
             }
             let delay = tokio::time::sleep(BATCH_DELAY);
@@ -211,9 +211,9 @@ impl CallJournal {
     /// Writes records to the log, with as few entries as possible.
     async fn log_records(&self, records: &mut Vec<CallRecord>) {
         let interrupted = records.extract_if(.., |record| is_interrupted(record));
-        let in_sessions = interrupted.map(|record| self.log_in_session(record));
-        let unlogged = join_all(in_sessions.collect::<Vec<_>>()).await;
-        records.extend(unlogged.into_iter().flatten());
+        let session_writes = interrupted.map(|record| self.log_in_session(record));
+        let unlogged_records = join_all(session_writes.collect::<Vec<_>>()).await;
+        records.extend(unlogged_records.into_iter().flatten());
         while !records.is_empty() {
             let rest = records.split_off(records_per_entry(records));
             let calls = std::mem::replace(records, rest);
@@ -286,12 +286,12 @@ fn truncate_name(name: &str) -> String {
     }
     let hash = blake3::hash(name.as_bytes()).to_hex();
     let end = format!("…{}", &hash[..32]);
-    let kept = name.floor_char_boundary(ID_BYTES_MAX - end.len());
-    format!("{}{end}", &name[..kept])
+    let prefix_len = name.floor_char_boundary(ID_BYTES_MAX - end.len());
+    format!("{}{end}", &name[..prefix_len])
 }
 
-/// Whether a call may have made only some of its changes. Anyone reading the session's events needs its completion
-/// record to make sense of them.
+/// Whether a call may have made only some of its changes. Such a call is recorded in its session, so that anyone who
+/// reads the session's events can tell why the changes are incomplete.
 fn is_interrupted(record: &CallRecord) -> bool {
     use LoggedOutcome::{Cancelled, Deadline, Lost};
     let outcome = LoggedOutcome::from_name(&record.outcome);

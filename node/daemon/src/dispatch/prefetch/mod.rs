@@ -67,10 +67,10 @@ impl ValueSource for PrefetchedValues {
             rest.is_some()
         };
         let [variables, tails] = [&snapshot.variables, &snapshot.tails].map(|variables| {
-            let allowed = variables
+            let readable_messages = variables
                 .iter()
                 .filter_map(|variable| self.encode(&snapshot, variable).ok());
-            allowed
+            readable_messages
                 .filter(|message| fits(message.encoded_len()))
                 .collect::<Vec<_>>()
         });
@@ -95,8 +95,8 @@ impl PrefetchedValues {
             Some(items) => convert::variable(readable, row, &readable.list(items.clone())?)?,
             None => convert::variable(readable, row, &row.value)?,
         };
-        // Access rules, constraints and locks tell the worker that it can't predict whether a change will be accepted,
-        // or who may see it.
+        // Keep the access rules, constraints and lock. If a variable has any, the worker knows that it can't predict
+        // whether a change will be accepted, or who may see it.
         Ok(Variable {
             access_control_json: row.access_json.clone(),
             constraints_json: row.constraints_json.clone(),

@@ -45,8 +45,8 @@ impl ReadSet {
                 }
             }
         }
-        let new = other.names.iter().filter(|name| !self.names.contains(name));
-        self.names = self.names.iter().chain(new).cloned().collect();
+        let new_names = other.names.iter().filter(|name| !self.names.contains(name));
+        self.names = self.names.iter().chain(new_names).cloned().collect();
     }
 }
 
@@ -64,13 +64,13 @@ struct ReadHistory {
 impl ReadHistory {
     fn learn<'a>(
         &mut self,
-        read: impl Iterator<Item = &'a str>,
+        read_names: impl Iterator<Item = &'a str>,
         tail_of: impl Fn(&str) -> Option<u32>,
     ) {
         self.calls += 1;
         let calls = self.calls;
-        let mut new = Vec::new();
-        for name in read.filter(|name| name.len() <= NAME_BYTES_MAX) {
+        let mut new_names = Vec::new();
+        for name in read_names.filter(|name| name.len() <= NAME_BYTES_MAX) {
             match (self.tails.get(name).copied(), tail_of(name)) {
                 (Some(_), None) => {
                     Arc::make_mut(&mut self.tails).remove(name);
@@ -82,20 +82,22 @@ impl ReadHistory {
             }
             match self.names.iter().position(|known| known == name) {
                 Some(index) => self.last_calls[index] = calls,
-                None if new.len() < NAMES_MAX && !new.contains(&name) => new.push(name),
+                None if new_names.len() < NAMES_MAX && !new_names.contains(&name) => {
+                    new_names.push(name)
+                }
                 None => {}
             }
         }
         let is_recent = |last_call: &u64| calls - last_call < UNUSED_CALLS_MAX;
-        if new.is_empty() && self.last_calls.iter().all(is_recent) {
+        if new_names.is_empty() && self.last_calls.iter().all(is_recent) {
             return;
         }
-        if !new.is_empty() {
+        if !new_names.is_empty() {
             self.last_miss = Some(calls);
         }
         let known = self.names.iter().cloned().zip(self.last_calls.drain(..));
         let mut names: Vec<_> = known.filter(|(_, last)| is_recent(last)).collect();
-        names.extend(new.into_iter().map(|name| (name.to_owned(), calls)));
+        names.extend(new_names.into_iter().map(|name| (name.to_owned(), calls)));
         names.sort_by_key(|(_, last_call)| calls - last_call);
         names.truncate(NAMES_MAX);
         self.last_calls = names.iter().map(|(_, last_call)| *last_call).collect();
@@ -129,14 +131,14 @@ impl ReadSetPredictor {
     pub(crate) fn learn<'a>(
         &self,
         tool: String,
-        read: impl Iterator<Item = &'a str>,
+        read_names: impl Iterator<Item = &'a str>,
         tail_of: impl Fn(&str) -> Option<u32>,
     ) {
         let mut tools = self.0.locked();
         if tools.len() == TOOLS_MAX && !tools.contains_key(&tool) {
             tools.clear();
         }
-        tools.entry(tool).or_default().learn(read, tail_of);
+        tools.entry(tool).or_default().learn(read_names, tail_of);
     }
 }
 

@@ -61,8 +61,8 @@ impl Snapshot {
 
     /// Whether the session has more variables, and is small enough to send in full.
     fn could_load_whole_session(&self) -> bool {
-        let known = (self.variables.len() + self.tails.len()) as u64;
-        (known + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
+        let loaded_count = (self.variables.len() + self.tails.len()) as u64;
+        (loaded_count + 1..=SMALL_SESSION_MAX).contains(&self.session.variables)
     }
 
     /// The current values of the same variables. `None` if reading them would need the disk.
@@ -155,10 +155,10 @@ impl Snapshot {
             session_id: &self.session.id,
             name: &row.name,
         };
-        let tail = self.tail_lengths.get(&row.name).copied().map(u64::from);
-        let tail = tail.filter(|count| *count <= TAIL_ITEMS_MAX);
+        let tail_length = self.tail_lengths.get(&row.name).copied().map(u64::from);
+        let tail_length = tail_length.filter(|count| *count <= TAIL_ITEMS_MAX);
         let mut is_whole = true;
-        let items = match (row.value.list_span(), tail) {
+        let items = match (row.value.list_span(), tail_length) {
             (Some(span), Some(count)) => {
                 is_whole = span.length() <= count;
                 let skip = span.length().saturating_sub(count);
@@ -175,12 +175,12 @@ impl Snapshot {
             .map_or(row.value.size_bytes(), ListItems::bytes);
         if bytes <= bytes_left {
             self.bytes += bytes;
-            let sent = if is_whole {
+            let destination = if is_whole {
                 &mut self.variables
             } else {
                 &mut self.tails
             };
-            sent.push(LoadedVariable { row, items });
+            destination.push(LoadedVariable { row, items });
         }
         Ok(())
     }

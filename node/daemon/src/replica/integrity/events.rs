@@ -78,13 +78,13 @@ impl Scrubber {
 
 /// Checks the next batch of events against their hashes. Returns any damage that fetching a segment can't repair.
 pub(super) async fn scrub_next_batch(replica: &Replica, scrubber: &mut Scrubber) -> Option<Damage> {
-    let mut running = std::mem::take(scrubber);
+    let mut owned_scrubber = std::mem::take(scrubber);
     let result = replica.read_blocking(move |state| {
-        let result = running.run(state, ROUND_BYTES, Instant::now());
-        Ok((running, result))
+        let result = owned_scrubber.run(state, ROUND_BYTES, Instant::now());
+        Ok((owned_scrubber, result))
     });
-    let (running, result) = result.await.ok()?;
-    *scrubber = running;
+    let (owned_scrubber, result) = result.await.ok()?;
+    *scrubber = owned_scrubber;
     let error = result.err()?;
     if error.kind() != io::ErrorKind::InvalidData {
         if error.kind() == io::ErrorKind::NotFound {
@@ -124,16 +124,17 @@ pub(super) async fn repair(replica: &Replica, damage: &Damage) {
         .members
         .iter()
         .filter(|other| other.id != replica.id());
-    let scrubber = others.map(|other| async move {
+    let copy_checks = others.map(|other| async move {
         let client = CopyClient::new(replica.group.local(), other.id, &other.address);
         let is_intact = client.has_intact_copy(damage.position, purged).await;
         is_intact.then_some(other.id)
     });
-    let intact: Vec<u64> = join_all(scrubber).await.into_iter().flatten().collect();
-    // A node is only safe to copy from if it has all committed entries. Winning an election proves that.
+    let intact_nodes: Vec<u64> = join_all(copy_checks).await.into_iter().flatten().collect();
+    // A node is only safe to copy from if it has all committed entries. So a damaged leader first hands over to an
+    // intact node, which proves this by winning the election.
     let can_heal = match status.role {
-        Role::Leader => transfer_leadership(replica, &intact).await,
-        _ => !intact.is_empty(),
+        Role::Leader => transfer_leadership(replica, &intact_nodes).await,
+        _ => !intact_nodes.is_empty(),
     };
     if !can_heal {
         return become_read_only(replica, damage, status.members.len()).await;

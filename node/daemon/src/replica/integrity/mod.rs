@@ -144,13 +144,13 @@ async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String
         // Confirm the verdict before taking the node out of service.
         verdict = compare_with_voters(replica).await;
     }
-    let differing = match &verdict {
+    let differing_count = match &verdict {
         Verdict::AllAgree => 0,
         Verdict::OthersDiffer(nodes)
         | Verdict::NoMajority(nodes)
         | Verdict::LocalDiffers(nodes) => nodes.len(),
     };
-    metrics::gauge!("snakepit_log_differs").set(differing as f64);
+    metrics::gauge!("snakepit_log_differs").set(differing_count as f64);
     if let Verdict::OthersDiffer(nodes) = &verdict {
         tracing::error!(
             ?nodes,
@@ -172,7 +172,8 @@ async fn apply_verdict(replica: &Replica, mut verdict: Verdict) -> Option<String
                 "this node's log may be damaged; hint: start all nodes, or verify them with `snakepit log verify`"
             );
             replica.integrity.update(IntegrityStatus::Suspect(reason));
-            // Otherwise a third node could copy the wrong log, and the correct log would be in the minority.
+            // Tell the Raft group that this node's data is in doubt. Otherwise, a third node could copy the wrong log,
+            // which would put the correct log in the minority.
             replica.group.set_trust(Trust::InDoubt).await;
             None
         }
@@ -196,12 +197,13 @@ async fn compare_with_voters(replica: &Replica) -> Verdict {
     };
     let mut heads = tree_heads(&others, size).await;
     heads.retain(|head| head.size == size);
-    let own = replica.read_blocking(move |state| Ok((state.head(), state.tree_root(size)?)));
-    let Ok((head, root)) = own.await else {
+    let read_local_tree =
+        replica.read_blocking(move |state| Ok((state.head(), state.tree_root(size)?)));
+    let Ok((head, root)) = read_local_tree.await else {
         // Damaged data is reported by `scrub_next_batch`.
         return Verdict::AllAgree;
     };
-    let own = TreeHead {
+    let local_head = TreeHead {
         node_id: replica.id(),
         size,
         root,
@@ -209,7 +211,7 @@ async fn compare_with_voters(replica: &Replica) -> Verdict {
         position: head.position,
         out_of_service: false,
     };
-    majority_verdict(&own, &heads, voters.len())
+    majority_verdict(&local_head, &heads, voters.len())
 }
 
 /// Takes the node out of service, so that it rejects all requests, and requests a heal.

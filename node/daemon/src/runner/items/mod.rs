@@ -45,7 +45,7 @@ pub(crate) fn yielded_items(response: &ExecuteToolResponse) -> Option<(u32, u64)
 #[derive(Debug, Default)]
 pub(crate) struct ItemBuffers(Mutex<Buffers>);
 
-/// All collections are keyed by attempt id.
+/// The buffered runs and their readers. Every string in these collections is an attempt id.
 #[derive(Debug, Default)]
 struct Buffers {
     /// The latest run of each attempt.
@@ -84,11 +84,11 @@ impl Buffers {
         let Some(run) = self.runs.get_mut(id).filter(|run| run.number == number) else {
             return;
         };
-        let before = run.bytes;
+        let previous_bytes = run.bytes;
         update(run);
-        if run.bytes != before {
-            self.bytes = self.bytes - before + run.bytes;
-            self.sizes.remove(&(before, id.clone()));
+        if run.bytes != previous_bytes {
+            self.bytes = self.bytes - previous_bytes + run.bytes;
+            self.sizes.remove(&(previous_bytes, id.clone()));
             self.sizes.insert((run.bytes, id.clone()));
         }
     }
@@ -116,10 +116,10 @@ impl Buffers {
 
     /// Enforces the size limits. Finished runs are evicted first, because running ones are likely to have live readers.
     fn evict(&mut self) {
-        while let Some((largest, id)) = self.sizes.last()
-            && (*largest > RUN_BYTES_MAX || self.bytes > NODE_BYTES_MAX)
+        while let Some((largest_bytes, id)) = self.sizes.last()
+            && (*largest_bytes > RUN_BYTES_MAX || self.bytes > NODE_BYTES_MAX)
         {
-            if *largest > RUN_BYTES_MAX || self.finished.is_empty() {
+            if *largest_bytes > RUN_BYTES_MAX || self.finished.is_empty() {
                 let (id, number) = (id.clone(), self.runs[id].number);
                 self.update(&id, number, Run::evict_oldest_page);
             } else {
@@ -166,8 +166,8 @@ impl ItemBuffers {
         };
         stream::unfold((reader, true), |(mut reader, is_first)| async move {
             loop {
-                let (batch, has_moved) = reader.next_batch();
-                if is_first || has_moved {
+                let (batch, has_advanced) = reader.next_batch();
+                if is_first || has_advanced {
                     return Some((batch, (reader, false)));
                 }
                 reader.changes.changed().await.ok()?;
@@ -231,9 +231,9 @@ impl ItemReader {
             },
         };
         let position = (batch.run, batch.first + batch.items.len() as u64);
-        let has_moved = position != (request.run, request.from);
+        let has_advanced = position != (request.run, request.from);
         (request.run, request.from) = position;
-        (batch, has_moved)
+        (batch, has_advanced)
     }
 }
 

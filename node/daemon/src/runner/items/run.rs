@@ -76,9 +76,9 @@ impl Run {
                 && page.data.len() + size + 8 <= PAGE_BYTES
         };
         let fits = self.pages.back().is_some_and(fits);
-        let last = fits.then(|| self.pages.pop_back()).flatten();
-        self.bytes -= last.as_ref().map_or(0, Page::bytes);
-        let mut page = last.unwrap_or_else(|| Page {
+        let last_page = fits.then(|| self.pages.pop_back()).flatten();
+        self.bytes -= last_page.as_ref().map_or(0, Page::bytes);
+        let mut page = last_page.unwrap_or_else(|| Page {
             first,
             end: first,
             type_url: value.type_url.clone(),

@@ -20,8 +20,8 @@ pub(crate) struct History {
     pub(crate) failed_nodes: Vec<u64>,
     /// How many times a busy node bounced the call.
     pub(crate) bounces: usize,
-    /// Whether the call has been bouncing for longer than the pool's queue timeout. Each queue only measures its own
-    /// share of the wait.
+    /// Whether the call has been bouncing for longer than the pool's queue timeout. The queues can't detect this,
+    /// because each only measures the time that the call has spent in it.
     pub(crate) is_overdue: bool,
 }
 
@@ -89,14 +89,20 @@ pub(crate) fn place(
     history: &History,
 ) -> Placement {
     let loads = candidates(directory, call.tool(), &call.pool);
-    let own = directory.node_id();
+    let local_node = directory.node_id();
     let mut target = None;
     if let Some(load) = loads.first().filter(|_| !call.session_id().is_empty()) {
         match directory.affinity(&load.pool) {
             Affinity::Hint => {
                 let worker = preferred_worker(directory, call.session_id(), &load.pool);
                 target = worker.and_then(|worker| {
-                    use_preferred(own, &load.pool, worker, &loads, &history.failed_nodes)
+                    use_preferred(
+                        local_node,
+                        &load.pool,
+                        worker,
+                        &loads,
+                        &history.failed_nodes,
+                    )
                 });
             }
             Affinity::StrictQueue | Affinity::StrictFailFast => {
@@ -109,10 +115,10 @@ pub(crate) fn place(
         .or_else(|| least_loaded(directory, &loads, &history.failed_nodes))
         // The call has failed on every node, so try them again.
         .or_else(|| least_loaded(directory, &loads, &[]))
-        .or_else(|| node_of_unusable_pool(own, &loads))
+        .or_else(|| node_of_unusable_pool(local_node, &loads))
         .or_else(|| node_of_unknown_pool(directory, &call.pool))
         .unwrap_or_default();
-    let target = match history.failed_nodes.contains(&own) {
+    let target = match history.failed_nodes.contains(&local_node) {
         true => target,
         false => prefer_local_if_quick(directory, call, target, &loads),
     };
@@ -173,21 +179,22 @@ pub(crate) fn preferred_worker(
 
 /// Uses the preferred worker, unless the call would wait there while another worker is free.
 fn use_preferred(
-    own: u64,
+    local_node: u64,
     pool: &str,
     (node, worker, busy): (u64, String, Busy),
     loads: &[Load],
     failed_nodes: &[u64],
 ) -> Option<Target> {
-    let usable = |load: &&Load| load.node == node && load.pool == pool && !load.circuit_open;
-    let load = loads.iter().find(usable)?;
+    let is_usable = |load: &&Load| load.node == node && load.pool == pool && !load.circuit_open;
+    let load = loads.iter().find(is_usable)?;
     if failed_nodes.contains(&node) {
         return None;
     }
     let is_best = match busy {
         Busy::No => true,
         Busy::Yes => false,
-        // If the worker turns out to be busy, either its node bounces the call, or no other node is less loaded anyway.
+        // Try a worker that may be busy if that costs little. Either another node has a free slot, so that the worker's
+        // node can bounce the call, or no other node is less loaded anyway.
         Busy::Perhaps => {
             has_free_slot_elsewhere(loads, node, failed_nodes)
                 || !loads
@@ -196,7 +203,7 @@ fn use_preferred(
         }
     };
     is_best.then(|| Target {
-        node: (node != own).then_some(node),
+        node: (node != local_node).then_some(node),
         pool: pool.to_owned(),
         worker,
         ..Target::default()
@@ -209,10 +216,10 @@ fn least_loaded(
     loads: &[Load],
     failed_nodes: &[u64],
 ) -> Option<Target> {
-    let usable = |load: &&Load| !load.circuit_open && !failed_nodes.contains(&load.node);
+    let is_usable = |load: &&Load| !load.circuit_open && !failed_nodes.contains(&load.node);
     let (local, others): (Vec<&Load>, Vec<&Load>) = loads
         .iter()
-        .filter(usable)
+        .filter(is_usable)
         .partition(|load| load.node == directory.node_id());
     let local = local
         .into_iter()
@@ -220,8 +227,8 @@ fn least_loaded(
     if local.is_some_and(|local| local.free > 0) {
         return Some(Target::default());
     }
-    let two = directory.sample(&others);
-    let remote = two.max_by(|one, other| compare_capacity(one, other));
+    let sampled_loads = directory.sample(&others);
+    let remote = sampled_loads.max_by(|one, other| compare_capacity(one, other));
     match (local, remote) {
         (None, None) => None,
         (None, Some(remote)) => Some(Target::node(remote)),
@@ -234,8 +241,8 @@ fn least_loaded(
 
 /// If no node can run the tool right now, picks one that has the pool. It will queue the call or return a specific
 /// error.
-fn node_of_unusable_pool(own: u64, loads: &[Load]) -> Option<Target> {
-    match loads.iter().any(|load| load.node == own) {
+fn node_of_unusable_pool(local_node: u64, loads: &[Load]) -> Option<Target> {
+    match loads.iter().any(|load| load.node == local_node) {
         true => Some(Target::default()),
         false => loads.first().map(Target::node),
     }
@@ -277,10 +284,11 @@ fn has_free_slot_elsewhere(loads: &[Load], node: u64, failed_nodes: &[u64]) -> b
 /// Orders pools by spare capacity: first by having a free slot, then by fewer queued calls per slot.
 fn compare_capacity(one: &Load, other: &Load) -> Ordering {
     let has_free = |load: &Load| load.free > 0;
-    let waiting = |load: &Load| u64::from(load.waiting) * 1_000 / u64::from(load.slots.max(1));
+    let waiting_per_slot =
+        |load: &Load| u64::from(load.waiting) * 1_000 / u64::from(load.slots.max(1));
     has_free(one)
         .cmp(&has_free(other))
-        .then_with(|| waiting(other).cmp(&waiting(one)))
+        .then_with(|| waiting_per_slot(other).cmp(&waiting_per_slot(one)))
 }
 
 pub(super) fn weight(session_id: &str, worker: &str) -> u64 {

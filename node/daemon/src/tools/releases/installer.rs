@@ -50,7 +50,7 @@ pub(super) struct Installer {
 /// to the interpreter of the node's own pools, or else the one that the node was installed with.
 pub(crate) fn interpreter(node: &Settings, pool: &PoolSettings) -> String {
     let default = PoolSettings::default().python;
-    let mut named = [pool]
+    let mut configured_python = [pool]
         .into_iter()
         .chain(&node.pools)
         .map(PoolSettings::interpreter);
@@ -59,8 +59,8 @@ pub(crate) fn interpreter(node: &Settings, pool: &PoolSettings) -> String {
         let is_environment = python.parent()?.with_file_name("pyvenv.cfg").exists();
         (is_environment && default == "python3").then(|| python.display().to_string())
     };
-    let named = named.find(|python| *python != default);
-    named.or_else(next_to_binary).unwrap_or(default)
+    let configured_python = configured_python.find(|python| *python != default);
+    configured_python.or_else(next_to_binary).unwrap_or(default)
 }
 
 impl Installer {
@@ -98,13 +98,16 @@ impl Installer {
         let installed = self.install(release, &settings).await?;
         apply_release_to_settings(&mut settings, release, &installed);
         *stage.locked() = Stage::Starting { ready: 0 };
-        let count = || {
+        let count_ready_worker = || {
             if let Stage::Starting { ready } = &mut *stage.locked() {
                 *ready += 1;
             }
         };
         let (pool, env_warning) = (settings.name.clone(), settings.env_file_warning());
-        let standby = self.pools.start_standby(settings, count).await?;
+        let standby = self
+            .pools
+            .start_standby(settings, count_ready_worker)
+            .await?;
         let (replica, jobs, tools) = (&self.replica, &self.jobs, standby.tools());
         let mut warnings = open_jobs::warnings(replica, jobs, &self.pools, &pool, tools).await;
         warnings.extend(env_warning);
@@ -120,8 +123,8 @@ impl Installer {
         let pools = self.pools.tool_names().into_iter();
         let others = pools.filter(|(name, _)| name != pool);
         let overlaps = others.filter_map(|(other, tools)| {
-            let (tools, mut own) = (tools?, standby.tools().iter());
-            let tool = &own.find(|it| tools.contains(&it.name))?.name;
+            let (tools, mut candidate_tools) = (tools?, standby.tools().iter());
+            let tool = &candidate_tools.find(|it| tools.contains(&it.name))?.name;
             Some(format!("the pool {other} also has the tool {tool}"))
         });
         overlaps.collect()
@@ -187,9 +190,12 @@ impl Installer {
         result.map_err(|error: Error| {
             // Any further lines are the output of uv.
             let Error { message, hint, .. } = error;
-            let (first, log) = message.split_once('\n').unwrap_or((&message, ""));
+            let (first_line, log) = message.split_once('\n').unwrap_or((&message, ""));
             StartFailure {
-                reason: hint.map_or_else(|| first.to_owned(), |hint| join_hint(first, &hint)),
+                reason: hint.map_or_else(
+                    || first_line.to_owned(),
+                    |hint| join_hint(first_line, &hint),
+                ),
                 log: log.to_owned(),
             }
         })

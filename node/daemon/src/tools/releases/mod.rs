@@ -55,8 +55,8 @@ struct Preparation {
     rollout: String,
     desired: u32,
     stage: Arc<Mutex<Stage>>,
-    /// Tools with unfinished jobs that the release removes, as last reported before the switch. They are kept because
-    /// the deploying client may only ask afterwards.
+    /// The tools that this release removes although they have unfinished jobs, as last reported before the pool
+    /// switched to the release. The list is kept because the deploying client may not ask until after the switch.
     orphaned_tools: Mutex<Vec<String>>,
     task: Option<AbortOnDropHandle<()>>,
 }
@@ -123,50 +123,51 @@ impl Releases {
         row: &ReleasesRow,
         place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
     ) {
-        let mut all = self.preparations.locked();
+        let mut preparations_by_pool = self.preparations.locked();
         let mut supplies = BTreeMap::new();
         for settings in &mut wanted {
             // Only workers that really run a release may report its id.
             settings.env.remove(RELEASE_VARIABLE);
         }
         for name in row.pools.keys() {
-            all.entry(name.clone()).or_default();
+            preparations_by_pool.entry(name.clone()).or_default();
         }
-        let none = PoolReleases::default();
-        for (name, local) in all.iter_mut() {
-            let current = row.pools.get(name).unwrap_or(&none).current.as_ref();
+        let no_releases = PoolReleases::default();
+        for (name, pool_preparations) in preparations_by_pool.iter_mut() {
+            let current = row.pools.get(name).unwrap_or(&no_releases).current.as_ref();
             let settings = wanted.iter_mut().find(|pool| pool.name == *name);
             match current.zip(settings) {
                 Some((release, settings)) => {
-                    let supply = self.activate_current(local, release, settings);
+                    let supply = self.activate_current(pool_preparations, release, settings);
                     supplies.extend(supply.map(|supply| (name.clone(), supply)));
                 }
-                None => local.current = None,
+                None => pool_preparations.current = None,
             }
         }
         self.pools.apply_with(wanted, supplies);
-        all.retain(|name, local| {
-            let releases = row.pools.get(name).unwrap_or(&none);
-            self.prepare_candidate(name, local, releases, &place);
-            row.pools.contains_key(name) || local.candidate.is_some()
+        preparations_by_pool.retain(|name, pool_preparations| {
+            let releases = row.pools.get(name).unwrap_or(&no_releases);
+            self.prepare_candidate(name, pool_preparations, releases, &place);
+            row.pools.contains_key(name) || pool_preparations.candidate.is_some()
         });
     }
 
-    /// Points the settings at the current release. The pool has no workers until that is installed.
+    /// Makes `settings` run the current release, and starts installing it if necessary. Returns the standby workers for
+    /// the pool to take over, if there are any, or `Supply::Withheld` while the release isn't installed.
     fn activate_current(
         &self,
-        local: &mut Preparations,
+        pool_preparations: &mut Preparations,
         release: &Release,
         settings: &mut PoolSettings,
     ) -> Option<Supply> {
-        let is_for = |it: &Preparation| it.rollout == release.rollout;
+        let is_for_release = |it: &Preparation| it.rollout == release.rollout;
         let is_ready = |it: &Preparation| matches!(*it.stage.locked(), Stage::Installed(..));
-        let promoted = local.candidate.take_if(|it| is_for(it));
-        let current = promoted.filter(is_ready);
-        let current = current.or_else(|| local.current.take().filter(is_for));
+        let promoted_candidate = pool_preparations.candidate.take_if(|it| is_for_release(it));
+        let current = promoted_candidate.filter(is_ready);
+        let current = current.or_else(|| pool_preparations.current.take().filter(is_for_release));
         let current =
             current.unwrap_or_else(|| self.installer.install_current(release, settings.clone()));
-        match &mut *local.current.insert(current).stage.locked() {
+        match &mut *pool_preparations.current.insert(current).stage.locked() {
             Stage::Installed(installed, standby, _) => {
                 apply_release_to_settings(settings, release, installed);
                 standby.take().map(Supply::Standby)
@@ -183,35 +184,36 @@ impl Releases {
     fn prepare_candidate(
         &self,
         name: &str,
-        local: &mut Preparations,
+        pool_preparations: &mut Preparations,
         releases: &PoolReleases,
         place: impl Fn(&str, &str) -> Result<Option<PoolSettings>, String>,
     ) {
         let has_failed = |it: &Preparation| matches!(*it.stage.locked(), Stage::Failed(_));
         let Some(release) = releases.candidate.as_ref().filter(|it| it.is_complete()) else {
-            local.candidate.take_if(|it| !has_failed(it));
+            pool_preparations.candidate.take_if(|it| !has_failed(it));
             return;
         };
-        if (local.candidate.as_ref()).is_some_and(|it| it.rollout == release.rollout) {
+        if (pool_preparations.candidate.as_ref()).is_some_and(|it| it.rollout == release.rollout) {
             return;
         }
-        if let Some(failed) = local.candidate.take().filter(has_failed) {
-            local.failed.insert(0, failed);
-            local.failed.truncate(FAILURES_KEPT);
+        if let Some(failed) = pool_preparations.candidate.take().filter(has_failed) {
+            pool_preparations.failed.insert(0, failed);
+            pool_preparations.failed.truncate(FAILURES_KEPT);
         }
-        let failed = |reason| {
+        let failed_preparation = |reason| {
             let log = String::new();
             Preparation::new(release, 0, Stage::Failed(StartFailure { reason, log }))
         };
-        let is_not_deployed = releases.current.is_none() && self.pools.affinity(name).is_some();
-        local.candidate = match place(name, &release.definition_json) {
+        let clashes_with_existing_pool =
+            releases.current.is_none() && self.pools.affinity(name).is_some();
+        pool_preparations.candidate = match place(name, &release.definition_json) {
             _ if self.is_stopping.load(Ordering::Relaxed) => None,
-            Err(problem) => Some(failed(problem)),
+            Err(problem) => Some(failed_preparation(problem)),
             Ok(None) => {
-                local.not_placed.clone_from(&release.rollout);
+                pool_preparations.not_placed.clone_from(&release.rollout);
                 None
             }
-            Ok(Some(_)) if is_not_deployed => Some(failed(format!(
+            Ok(Some(_)) if clashes_with_existing_pool => Some(failed_preparation(format!(
                 "pool {name} exists on this node, and was not deployed; hint: rename the project"
             ))),
             Ok(Some(settings)) => Some(self.installer.stage(release, settings)),
@@ -220,20 +222,20 @@ impl Releases {
 
     /// Deletes the cached releases that are neither listed in `row` nor used by a worker.
     pub(super) async fn trim_cache(&self, row: &ReleasesRow) {
-        let listed = row.pools.values().flat_map(PoolReleases::all);
-        let listed = listed.filter_map(|release| {
+        let listed_releases = row.pools.values().flat_map(PoolReleases::all);
+        let listed_releases = listed_releases.filter_map(|release| {
             let digest = Digest::try_from(release.digest.as_slice()).ok()?;
             Some((release_id(&digest), digest))
         });
-        let listed: HashMap<_, _> = listed.collect();
-        let used = self.pools.variable_values(RELEASE_VARIABLE);
+        let listed_releases: HashMap<_, _> = listed_releases.collect();
+        let ids_in_use = self.pools.variable_values(RELEASE_VARIABLE);
         let keep: Vec<_> = {
             let mut cached = self.cached.locked();
-            let count = cached.len();
-            cached.retain(|id, _| listed.contains_key(id) || used.contains(id));
-            let has_removed = cached.len() < count;
-            cached.extend(listed);
-            if !has_removed && count > 0 || row.last_ended == 0 {
+            let previous_count = cached.len();
+            cached.retain(|id, _| listed_releases.contains_key(id) || ids_in_use.contains(id));
+            let has_removed = cached.len() < previous_count;
+            cached.extend(listed_releases);
+            if !has_removed && previous_count > 0 || row.last_ended == 0 {
                 return;
             }
             cached.values().copied().collect()
@@ -247,16 +249,18 @@ impl Releases {
             node_id: self.replica.id(),
             ..RolloutProgress::default()
         };
-        let all = self.preparations.locked();
-        let local = all.get(pool);
-        let live = local.iter().flat_map(|it| [&it.current, &it.candidate]);
-        let failed = local.iter().flat_map(|it| &it.failed);
-        let mut known = live.flatten().chain(failed);
-        let state = match known.find(|it| it.rollout == rollout) {
+        let preparations_by_pool = self.preparations.locked();
+        let pool_preparations = preparations_by_pool.get(pool);
+        let live = pool_preparations
+            .iter()
+            .flat_map(|it| [&it.current, &it.candidate]);
+        let failed = pool_preparations.iter().flat_map(|it| &it.failed);
+        let mut known_preparations = live.flatten().chain(failed);
+        let state = match known_preparations.find(|it| it.rollout == rollout) {
             _ if self.is_stopping.load(Ordering::Relaxed) => RolloutState::Stopping,
             Some(preparation) => {
                 progress.desired = preparation.desired;
-                let is_current = local.and_then(|it| it.current.as_ref());
+                let is_current = pool_preparations.and_then(|it| it.current.as_ref());
                 let is_current = is_current.is_some_and(|it| it.rollout == rollout);
                 let mut stage = preparation.stage.locked();
                 let state =
@@ -271,14 +275,16 @@ impl Releases {
                 }
                 state
             }
-            None if local.is_some_and(|it| it.not_placed == rollout) => RolloutState::NotPlaced,
+            None if pool_preparations.is_some_and(|it| it.not_placed == rollout) => {
+                RolloutState::NotPlaced
+            }
             None => RolloutState::Waiting,
         };
         progress.state = state.name().into();
         progress
     }
 
-    /// Adds the details of a stage to `progress`, and returns the name of its state.
+    /// Adds the details of a stage to `progress`, and returns the state to report for it.
     fn describe_stage(
         &self,
         pool: &str,

@@ -23,16 +23,19 @@ pub(super) async fn warnings(
     pool: &str,
     tools: &[ToolSpec],
 ) -> Vec<String> {
-    let narrowed = tools.iter().filter_map(|spec| {
+    let stricter_tools = tools.iter().filter_map(|spec| {
         let counts = replica.state.rows().tool_jobs(&spec.name).ok()?;
-        let new = Parameters::from_spec(spec).filter(|_| counts != ToolJobsRow::default())?;
+        let new_parameters =
+            Parameters::from_spec(spec).filter(|_| counts != ToolJobsRow::default())?;
         let read = |provider: Provider<'_>| Parameters::from_spec(provider.spec?);
-        let old = pools.providers(&spec.name, pool, read).pop().flatten();
-        (!old.is_some_and(|old| new.is_compatible_with(&old))).then_some((spec.name.as_str(), new))
+        let old_parameters = pools.providers(&spec.name, pool, read).pop().flatten();
+        (!old_parameters
+            .is_some_and(|old_parameters| new_parameters.is_compatible_with(&old_parameters)))
+        .then_some((spec.name.as_str(), new_parameters))
     });
-    let mut narrowed: BTreeMap<_, _> = narrowed.collect();
-    let (mut found, mut last) = (Vec::new(), None);
-    while !narrowed.is_empty() {
+    let mut stricter_tools: BTreeMap<_, _> = stricter_tools.collect();
+    let (mut messages, mut last) = (Vec::new(), None);
+    while !stricter_tools.is_empty() {
         let read = replica.read_blocking(move |state| Ok(page(state, last)?));
         let page = read.await.unwrap_or_default();
         for job in &page {
@@ -40,16 +43,16 @@ pub(super) async fn warnings(
             let will_start = job.attempt_id().is_none() || !job.cron.is_empty();
             if will_start
                 && ["", pool].contains(&job.pool.as_str())
-                && let Some(parameters) = narrowed.get(job.tool.as_str())
+                && let Some(parameters) = stricter_tools.get(job.tool.as_str())
                 && let Ok(arguments) = jobs.load_arguments(job).await
                 && let Some((problem, _)) =
                     parameters.find_mismatch(&arguments, !job.without_session)
             {
                 let (tool, id) = (job.tool.as_str(), job.id());
-                found.push(format!(
+                messages.push(format!(
                     "in this release, the tool {tool} {problem}, so unfinished jobs such as {id} will fail"
                 ));
-                narrowed.remove(tool);
+                stricter_tools.remove(tool);
             }
         }
         last = page.get(PAGE_JOBS - 1).cloned();
@@ -57,7 +60,7 @@ pub(super) async fn warnings(
             break;
         }
     }
-    found
+    messages
 }
 
 fn page(state: &StateStore, after: Option<Arc<JobRow>>) -> io::Result<Vec<Arc<JobRow>>> {

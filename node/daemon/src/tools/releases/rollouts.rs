@@ -54,11 +54,11 @@ impl Releases {
         let (mut term, mut leading_since) = (0, Instant::now());
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let latest = self.replica.state.head().pools_position;
-            if latest != position
+            let latest_position = self.replica.state.head().pools_position;
+            if latest_position != position
                 && let Ok(releases) = self.replica.state.rows().releases()
             {
-                (position, row) = (latest, releases);
+                (position, row) = (latest_position, releases);
             }
             let pools = row.pools.iter();
             let candidates = pools.filter_map(|(pool, it)| Some((pool, it.candidate.as_ref()?)));
@@ -77,18 +77,19 @@ impl Releases {
         }
     }
 
-    /// Ends a rollout if its outcome is clear. Silence from before this node became the leader doesn't count.
+    /// Ends a rollout if its outcome is clear. A member only counts as silent for the time that this node has been the
+    /// leader, `leading_for`.
     async fn end_rollout_if_decided(&self, pool: &str, candidate: &Release, leading_for: Duration) {
         let mut nodes = self.cluster_progress(pool, &candidate.rollout).await;
-        let mut absent: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
+        let mut absent_ids: Vec<_> = nodes.iter().map(|node| node.node_id).collect();
         // Don't wait for a member that is down, or is still copying the cluster's data.
         for member in self.replica.group.status().members {
             let is_silent = member
                 .silence
                 .is_some_and(|time| time.min(leading_for) > UNREACHABLE_TIMEOUT);
             if is_silent || !(member.voter || member.change.is_empty()) {
-                let lagging = [RolloutState::Unreachable, RolloutState::Waiting];
-                nodes.retain(|node| node.node_id != member.id || !is_in(node, &lagging));
+                let lagging_states = [RolloutState::Unreachable, RolloutState::Waiting];
+                nodes.retain(|node| node.node_id != member.id || !is_in(node, &lagging_states));
             }
         }
         let takes_part = |id| {
@@ -96,10 +97,10 @@ impl Releases {
                 .iter()
                 .any(|it| it.node_id == id && !is_in(it, &[RolloutState::Stopping]))
         };
-        absent.retain(|id| !takes_part(*id));
+        absent_ids.retain(|id| !takes_part(*id));
         let now_ms = self.replica.group.now_ms();
         let idle_ms = now_ms.saturating_sub(candidate.updated_ms);
-        let Some((outcome, reason)) = decide(candidate, &nodes, &absent, idle_ms) else {
+        let Some((outcome, reason)) = decide(candidate, &nodes, &absent_ids, idle_ms) else {
             return;
         };
         let end = Body::EndRollout(EndRollout {
@@ -115,11 +116,11 @@ impl Releases {
 }
 
 /// The outcome of a rollout and its reason, or `None` while it is still in progress. `idle_ms` is the time since its
-/// last upload, and `absent` lists the members that will catch up later.
+/// last upload, and `absent_ids` lists the members that will catch up later.
 fn decide(
     candidate: &Release,
     nodes: &[RolloutProgress],
-    absent: &[u64],
+    absent_ids: &[u64],
     idle_ms: u64,
 ) -> Option<(RolloutOutcome, String)> {
     let failed = |reason: String| Some((RolloutOutcome::Failed, reason));
@@ -132,16 +133,16 @@ fn decide(
     {
         return failed(format!("the release does not run on node {}", node.node_id));
     }
-    let done = [
+    let final_states = [
         RolloutState::Ready,
         RolloutState::NotPlaced,
         RolloutState::Stopping,
     ];
-    match nodes.iter().find(|node| !is_in(node, &done)) {
+    match nodes.iter().find(|node| !is_in(node, &final_states)) {
         None if nodes.iter().any(|node| is_in(node, &[RolloutState::Ready])) => {
             let mut warnings: BTreeSet<_> = nodes.iter().flat_map(rollout_warnings).collect();
-            let untested = |id| format!("node {id} cannot test the release");
-            warnings.extend(absent.iter().map(untested));
+            let untested_warning = |id| format!("node {id} cannot test the release");
+            warnings.extend(absent_ids.iter().map(untested_warning));
             if warnings.is_empty() || !candidate.rollout.ends_with(STRICT_ROLLOUT) {
                 return Some((RolloutOutcome::Deployed, String::new()));
             }
@@ -169,8 +170,8 @@ fn is_in(node: &RolloutProgress, states: &[RolloutState]) -> bool {
 
 fn start_timeout_ms(release: &Release) -> u64 {
     let settings = json::read(&release.definition_json).unwrap_or_default();
-    let given = settings["start_timeout_ms"].as_u64();
-    given.unwrap_or_else(|| PoolSettings::default().start_timeout_ms)
+    let configured_ms = settings["start_timeout_ms"].as_u64();
+    configured_ms.unwrap_or_else(|| PoolSettings::default().start_timeout_ms)
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
 
 /// Maximum number of jobs in one request.
 const SUBMITS_MAX: usize = 2_000;
-/// The TTL of jobs sessions, before clamping to the configured limits. Finished jobs expire with their session.
+/// The TTL of the implicit sessions that store jobs without a session, before clamping to the configured limits.
+/// Finished jobs expire with their session.
 const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
 /// The metadata key that marks a session as a fork made by `snakepit call replay`.
 const REPLAY_METADATA_KEY: &str = "snakepit.replay";
@@ -79,7 +80,7 @@ impl Jobs {
         session_id: &str,
         submits: Vec<ResolvedSubmit>,
     ) -> Result<(u64, String), Failure> {
-        let prepared_jobs = self.new_jobs(context, session_id, submits).await?;
+        let prepared_jobs = self.prepare_jobs(context, session_id, submits).await?;
 
         let storage_session_id = self.resolve_session(context, session_id).await?;
         if session_id.is_empty()
@@ -142,7 +143,7 @@ impl Jobs {
 
     /// Validates submits and converts them to the jobs of a command. If `session_id` is empty, their tools run without
     /// a session.
-    pub(crate) async fn new_jobs(
+    pub(crate) async fn prepare_jobs(
         &self,
         context: &RequestContext,
         session_id: &str,
@@ -161,8 +162,11 @@ impl Jobs {
         }
         let template = self.job_template(context, session_id).await?;
         let now_ms = self.now_ms(context).await?;
-        let new_job = |resolved| self.new_job(context, resolved, template.clone(), now_ms);
-        let jobs = submits.into_iter().map(new_job).collect::<Result<_, _>>()?;
+        let prepare_job = |resolved| self.prepare_job(context, resolved, template.clone(), now_ms);
+        let jobs = submits
+            .into_iter()
+            .map(prepare_job)
+            .collect::<Result<_, _>>()?;
         let mut jobs = choose_digests(self, context, session_id, jobs).await?;
         self.derive_keys(context, session_id, &mut jobs).await?;
         Ok(jobs)
@@ -254,7 +258,7 @@ impl Jobs {
 
     /// Validates a submit and merges it into the template `job`. The job gets the *text digest*, which hashes its
     /// arguments exactly as they were sent. Also returns the other digests that [`choose_digests`] may pick instead.
-    fn new_job(
+    fn prepare_job(
         &self,
         context: &RequestContext,
         ResolvedSubmit { mut submit, serial }: ResolvedSubmit,

@@ -12,8 +12,8 @@ use crate::locks::Locked as _;
 use crate::quota::{Quota, QuotaPermit};
 use crate::tasks;
 
-/// A listener allows a reserve of extra connections: an eighth of its limit, but at most this many. One such reserve
-/// keeps a single user from taking every slot, and a second one lets unidentified callers connect.
+/// A listener allows a reserve of extra connections: an eighth of its limit, but at most this many. There are two
+/// reserves of this size: one so that no user can take every slot, and one for callers that aren't identified yet.
 const RESERVE_MAX: usize = 64;
 
 /// Counts a listener's connections.
@@ -174,11 +174,11 @@ mod tests {
     #[test]
     fn the_oldest_unidentified_connection_is_evicted() {
         let limit = ConnectionLimit::new(3);
-        let [user_quota, oldest, newer] = [(); 3].map(|()| limit.acquire());
-        user_quota.claim("").unwrap();
+        let [identified, oldest, newer] = [(); 3].map(|()| limit.acquire());
+        identified.claim("").unwrap();
         let newest = limit.acquire();
         assert!(oldest.evicted().is_cancelled());
-        for slot in [&user_quota, &newer, &newest] {
+        for slot in [&identified, &newer, &newest] {
             assert!(slot.claim("").is_some() && !slot.evicted().is_cancelled());
         }
         drop(oldest);
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(refused.claim(""), None);
         drop(newer);
         assert_eq!(refused.claim(""), Some(true));
-        drop((user_quota, newest, refused));
+        drop((identified, newest, refused));
         assert_eq!(limit.slots.locked().open_count, 0);
         assert!(limit.slots.locked().evictable.is_empty());
     }
@@ -212,19 +212,19 @@ mod tests {
     #[tokio::test]
     async fn a_revoked_caller_becomes_evictable() {
         let limit = ConnectionLimit::new(2);
-        let [removed, user_quota] = [(); 2].map(|()| Arc::new(limit.acquire()));
+        let [removed, identified] = [(); 2].map(|()| Arc::new(limit.acquire()));
         let (end, access_lost) = tokio::sync::oneshot::channel::<()>();
         assert!(
             removed.claim_until("ann", access_lost)
-                && user_quota.claim_until("bob", pending::<()>())
+                && identified.claim_until("bob", pending::<()>())
         );
         drop(end);
         while limit.slots.locked().evictable.is_empty() {
             tokio::task::yield_now().await;
         }
         let newest = limit.acquire();
-        assert!(removed.evicted().is_cancelled() && !user_quota.evicted().is_cancelled());
-        drop((removed, user_quota, newest));
+        assert!(removed.evicted().is_cancelled() && !identified.evicted().is_cancelled());
+        drop((removed, identified, newest));
         assert_eq!(limit.slots.locked().open_count, 0);
     }
 }

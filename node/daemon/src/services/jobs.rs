@@ -87,7 +87,9 @@ pub(crate) async fn commit_jobs(
         return Ok((index, response));
     }
     let body = CommitJobs {
-        submit: jobs.new_jobs(context, &commit.session_id, submits).await?,
+        submit: jobs
+            .prepare_jobs(context, &commit.session_id, submits)
+            .await?,
         commit,
         end: None,
     };

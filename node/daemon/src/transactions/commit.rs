@@ -96,7 +96,7 @@ impl Transactions {
             let (jobs, session_id) = (&self.jobs, &body.commit.session_id);
             jobs.reject_self_submit(&context, session_id, &submits, true)?;
             let resolved = Box::pin(self.catalog.resolve_serial_flags(submits, true)).await?;
-            body.submit = Box::pin(jobs.new_jobs(&context, session_id, resolved)).await?;
+            body.submit = Box::pin(jobs.prepare_jobs(&context, session_id, resolved)).await?;
         }
         Ok((context, body))
     }

@@ -1,10 +1,10 @@
 //! Writes calls to the log, as their pool's `journal` setting requires, and looks them up again.
 //!
-//! - `outcome` writes one record per call, in the background after the response (`records`).
-//! - `full` writes the arguments before the call starts, and the result before the response is sent (`open_call`).
+//! - `journal = "outcome"` writes one record per call, in the background after the response (`records`).
+//! - `journal = "full"` writes the arguments before the call starts, and the result before the response (`open_call`).
 //!
-//! Each write has a request id derived from the call, so retrying it is safe. `outcome` and `digests` compute what is
-//! stored, `reads` and `stream_worker` carry it back from other nodes, and `lookup` reads it from the log.
+//! Each write has a request id derived from the call, so retrying it is safe. The modules `outcome` and `digests`
+//! build the records, `reads` and `stream_worker` carry it back from other nodes, and `lookup` reads it from the log.
 
 mod digests;
 mod lookup;
@@ -171,7 +171,7 @@ impl CallJournal {
         };
         let origin = Arc::make_mut(&mut context.origin);
         request_id.clone_into(&mut origin.request_id);
-        // Name the call as the cause of its own start. Earlier releases don't, and `lost_calls` skips their starts.
+        // Set the event's `cause.call_id` to this call. Earlier releases don't, and `lost_calls` skips their starts.
         call.call_id.clone_into(&mut origin.call_id);
         let proposed = self.replica.propose(&context, Body::StartCall(start));
         Ok(proposed.await?.1)

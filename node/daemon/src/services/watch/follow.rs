@@ -26,7 +26,7 @@ use crate::services::{Node, Reply, Scope};
 use crate::tasks;
 
 /// How far a client's log index may be ahead of the last index that this node knows from the same history.
-const UNSEEN_ENTRIES_MAX: u64 = 10_000_000;
+const CLIENT_INDEX_LEAD_MAX: u64 = 10_000_000;
 /// How many updates are buffered for the connection. Later changes wait in the hub's feed for the session.
 const UPDATE_BUFFER: usize = 16;
 /// The most variables that one request may name.
@@ -155,7 +155,7 @@ fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, F
         return Ok(None);
     }
     let history = state.history()?;
-    // Each beginning starts a period of the log: first the cluster's creation, and then each restore.
+    // The log is divided into periods: one begins when the cluster is created, and another with each restore.
     let beginnings = history.map_or(&[][..], |history| &history.beginnings);
     let has_same_restore_count = |first: &Beginning| restores_before(first.index) == restores;
     let Some(period) = beginnings.iter().position(has_same_restore_count) else {
@@ -168,7 +168,7 @@ fn last_shared_position(state: &StateStore, index: u64) -> Result<Option<u64>, F
     };
     // The same backup may have been restored twice. Each restore starts at a random log index, far from any other, so
     // the client's index only falls within this range if it comes from the same restore.
-    let indexes = beginnings[period].index..=last_index + UNSEEN_ENTRIES_MAX;
+    let indexes = beginnings[period].index..=last_index + CLIENT_INDEX_LEAD_MAX;
     Ok(match restores == 0 || indexes.contains(&index) {
         true => period_end,
         false => Some(0),

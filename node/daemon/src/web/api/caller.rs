@@ -31,7 +31,6 @@ const FORWARDED_HEADERS: [&str; 4] = [
 pub(super) struct Caller {
     pub(super) api: Arc<Api>,
     pub(super) client: WebClient,
-
     pub(super) method: Method,
     pub(super) etags: EtagCodec,
     request_headers: HeaderMap,

@@ -100,7 +100,7 @@ pub(super) async fn derive(
     let was_answered = |id: &str| {
         answered_request_ids
             .iter()
-            .any(|answered_request_ids| answered_request_ids.starts_with(id))
+            .any(|answered| answered.starts_with(id))
     };
     if was_answered(&text_based_id) {
         return Ok(text_based_id);

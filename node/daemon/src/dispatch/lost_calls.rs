@@ -80,7 +80,7 @@ impl BackwardScan {
             .iter()
             .filter(|stored| stored.position > scanned_through)
         {
-            self.add(decode_event(&stored)?);
+            self.add(decode_event(stored)?);
             self.next = stored.position - 1;
             self.events += 1;
             self.bytes += stored.bytes.len();

@@ -93,7 +93,7 @@ impl BackwardScan {
         match event.payload {
             Payload::CallEnded(end) => drop(self.ended.insert(end.call_id)),
             Payload::CallKeyHeld(key_event) if key_event.released => {
-                drop(self.ended.insert(key_event.call_id))
+                self.ended.insert(key_event.call_id);
             }
             Payload::CallStarted(start) => {
                 // Job attempts never appear here, because they log no `CallStarted` event; the runner and the leader's

@@ -9,7 +9,6 @@ import contextlib
 import json
 import os
 import random
-import shutil
 import signal
 import socket
 import subprocess
@@ -34,6 +33,7 @@ from tests.manual.examples import ROOT, Block, examples_of, read
 from tests.manual.test_chat_example import running, shell
 from tests.manual.test_models import downloading
 from tests.mcp.clients.packages import npm
+from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 
@@ -59,8 +59,8 @@ class Site:
 
 
 def copy_project(project: Path) -> None:
-    """The example with its page built. To save time, its workers use the packages of the tests."""
-    shutil.copytree(FOLDER, project, ignore=shutil.ignore_patterns(".snakepit", ".venv", "node_modules"))
+    """The example as `init` writes it, with its page built. For speed, its workers use our packages."""
+    snakepit("init", str(project), "--template", "agent")
     packages = json.loads((project / "package.json").read_text())["dependencies"]
     modules = npm(*(f"{name}@{version}" for name, version in packages.items())) / "node_modules"
     variables = {"NODE_PATH": str(modules), "PATH": f"{modules / '.bin'}{os.pathsep}{os.environ['PATH']}"}

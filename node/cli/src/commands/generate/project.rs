@@ -1,4 +1,4 @@
-//! `snakepit init`: generates a Python project with an adapter and its tests.
+//! `snakepit init`: generates a Python project, either with plain tools and their tests, or with the example agent.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,10 +26,40 @@ Start `snakepit dev` in this directory, and try them in another terminal:
     snakepit call count to=3
 """"#;
 
+macro_rules! agent_files {
+    ($($path:literal),*) => {
+        [$(($path, include_str!(concat!("../../../../../python/examples/agent/", $path)))),*]
+    };
+}
+
+/// The paths and contents of the example agent's files. Its module is `support`.
+const AGENT: [(&str, &str); 9] = agent_files!(
+    "pyproject.toml",
+    "support.py",
+    "scripted_model.py",
+    "shop.py",
+    "web.py",
+    "package.json",
+    "page/index.html",
+    "page/chat.jsx",
+    ".gitignore"
+);
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Template {
+    /// Plain functions and their tests
+    Tools,
+    /// A pydantic-ai agent with approvals and a chat page; it needs no API key
+    Agent,
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Project directory; created if it does not exist. The project is named after it
     dir: PathBuf,
+    /// Kind of project to generate
+    #[arg(long, value_enum, default_value = "tools", value_name = "KIND")]
+    template: Template,
 }
 
 pub(crate) async fn run(context: &Context, args: &Args) -> Result {
@@ -37,38 +67,52 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let absolute = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
     let absolute = absolute.map_err(Error::file("create directory", dir))?;
     let (project, module) = names(&absolute.file_name().unwrap_or_default().to_string_lossy());
-    let (tools, tests) = TOOLS;
-    let (_, code) = tools.split_once("\n\"\"\"").unwrap_or_default();
-    let fill = |template: &str| {
-        template
-            .replace("{{project}}", &project)
-            .replace("{{name}}", &module)
-            .replace("{{options}}", ", typed_results=True")
+    let (module, files) = match args.template {
+        Template::Tools => (&*module, tools_files(&project, &module)),
+        Template::Agent => ("support", agent_files(&project)),
     };
-    let mut files = vec![
-        (
-            dir.join(MANIFEST),
-            fill(include_str!("templates/project.toml")),
-        ),
-        (
-            dir.join(format!("{module}.py")),
-            fill(&format!("{DOCSTRING}{code}")),
-        ),
-        (dir.join(format!("tests/test_{module}.py")), fill(tests)),
-    ];
-    let ignore = dir.join(".gitignore");
-    if ignore.symlink_metadata().is_err() {
-        files.push((ignore, "__pycache__/\n.venv/\n.env\n".into()));
-    }
+    let files = files.into_iter().map(|(path, text)| (dir.join(path), text));
+    // A new repository often has this file already.
+    let is_kept = |path: &Path| path.ends_with(".gitignore") && path.symlink_metadata().is_ok();
+    let files: Vec<_> = files.filter(|(path, _)| !is_kept(path)).collect();
     let hint = format!(
         "choose another directory; an existing project only needs the table [tool.snakepit] in its {MANIFEST}, with a line such as adapter = \"my_tools\""
     );
     let paths = write_new(&files, &hint)?;
     let json = json!({ "name": project, "adapter": module, "files": paths });
     context.done(&format!("wrote {}", paths.join(", ")), &json)?;
-    note_next_steps(dir, &absolute).await;
-    create_environment(&absolute).await;
+    note_next_steps(dir, &absolute, args.template).await;
+    if let Template::Tools = args.template {
+        create_environment(&absolute).await;
+    }
     Ok(())
+}
+
+fn tools_files(project: &str, module: &str) -> Vec<(String, String)> {
+    let (tools, tests) = TOOLS;
+    let (_, code) = tools.split_once("\n\"\"\"").unwrap_or_default();
+    let fill = |template: &str| {
+        template
+            .replace("{{project}}", project)
+            .replace("{{name}}", module)
+            .replace("{{options}}", ", typed_results=True")
+    };
+    vec![
+        (
+            MANIFEST.into(),
+            fill(include_str!("templates/project.toml")),
+        ),
+        (format!("{module}.py"), fill(&format!("{DOCSTRING}{code}"))),
+        (format!("tests/test_{module}.py"), fill(tests)),
+        (".gitignore".into(), "__pycache__/\n.venv/\n.env\n".into()),
+    ]
+}
+
+fn agent_files(project: &str) -> Vec<(String, String)> {
+    let name = format!("\nname = \"{project}\"");
+    let file =
+        |(path, text): (&str, &str)| (path.into(), text.replace("\nname = \"support\"", &name));
+    AGENT.map(file).into()
 }
 
 /// Without this `.venv`, `uv run` would create one that lacks Snakepit, and no index has our package.
@@ -92,7 +136,7 @@ async fn create_environment(dir: &Path) {
     }
 }
 
-async fn note_next_steps(dir: &Path, absolute: &Path) {
+async fn note_next_steps(dir: &Path, absolute: &Path, template: Template) {
     let own = python::environment_in(absolute).map(|venv| format!("{venv}/bin/python"));
     let python = own.unwrap_or_else(python::default);
     if let Some(problem) = python::unusable(&python).await {
@@ -105,16 +149,24 @@ async fn note_next_steps(dir: &Path, absolute: &Path) {
         output.is_ok_and(|output| output.status.success())
     };
     let word = quoted(&python);
-    note!("\nto test it, and then run it:");
-    if !has("pytest") {
-        match has("pip") {
-            true => note!("  {word} -m pip install pytest"),
-            false => note!("  uv pip install --python {word} pytest"),
-        }
-    }
+    let install = match has("pip") {
+        true => format!("{word} -m pip install"),
+        false => format!("uv pip install --python {word}"),
+    };
     // `cd` would take a leading dash for an option.
     let is_option = dir.to_string_lossy().starts_with('-');
     let dir = quoted(&if is_option { absolute } else { dir }.to_string_lossy());
+    if let Template::Agent = template {
+        note!("\nto run it:\n  {install} 'pydantic-ai-slim[openai]' fastapi uvicorn\n  cd {dir}");
+        note!("  npm install && npm run build\n  snakepit dev");
+        return note!(
+            "then, in a second terminal, serve http://localhost:8000:\n  {word} -m uvicorn web:app"
+        );
+    }
+    note!("\nto test it, and then run it:");
+    if !has("pytest") {
+        note!("  {install} pytest");
+    }
     note!("  cd {dir}\n  {word} -m pytest\n  snakepit dev");
 }
 

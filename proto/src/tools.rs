@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde_json::{Value as Json, json};
 use snakepit_machine::json;
 
-use crate::bridge::{ExecuteToolResponse, ParameterSpec, SessionUse, ToolChunk, ToolSpec};
+use crate::bridge::{Durable, ExecuteToolResponse, ParameterSpec, SessionUse, ToolChunk, ToolSpec};
 use crate::values::any_to_json;
 
 /// The name of the tool that stands for all tools of an adapter that dispatches its calls.
@@ -25,15 +25,22 @@ pub const SESSION_ID: &str = "session_id";
 /// Maximum length of the name of a tool for MCP clients.
 const MCP_NAME_BYTES_MAX: usize = 64;
 
+impl Durable {
+    /// See [`ToolSpec::is_limited`].
+    pub fn is_limited(&self) -> bool {
+        self.serial || self.rate_runs > 0 || self.running_max > 0
+    }
+}
+
 impl ToolSpec {
     /// Whether the tool returns a stream, and never a single value.
     pub fn only_streams(&self) -> bool {
         self.supports_streaming && self.yields()
     }
 
-    /// Whether the tool's jobs run one at a time in their session. Its streams are then jobs too.
-    pub fn is_serial(&self) -> bool {
-        self.durable.as_ref().is_some_and(|durable| durable.serial)
+    /// Whether the tool is serial, or has a rate or concurrency limit. Only jobs can enforce these, so its streams are jobs.
+    pub fn is_limited(&self) -> bool {
+        self.durable.is_some_and(|it| it.is_limited())
     }
 
     /// Whether the tool's function is a generator, or returns an iterator.

@@ -24,11 +24,6 @@ pub struct Tool {
     pub nodes: Vec<u64>,
 }
 
-/// Whether the calls of a tool are queued as jobs, because it is serial or rate-limited.
-pub fn is_queued_as_job(spec: &ToolSpec) -> bool {
-    spec.is_serial() || spec.durable.as_ref().is_some_and(|it| it.rate_runs > 0)
-}
-
 impl Client {
     /// List the tools of all nodes that the current node can reach.
     pub async fn list_tools(&self) -> Result<Indexed<Vec<Tool>>> {

@@ -50,7 +50,7 @@ mod workers;
 pub use access::Access;
 pub use audit::{BaseStream, EventQuery, EventStream, decode_event};
 pub use call_list::{CallCursor, CallQuery, EndedCalls, ListedCall, OpenCalls};
-pub use catalog::{Tool, is_queued_as_job};
+pub use catalog::Tool;
 pub use client::{Client, ClientOptions, Consistency};
 pub use cluster::is_member;
 pub use commit::{Commit, Committed, ListChange, ListPart};

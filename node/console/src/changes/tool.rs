@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
-use snakepit_client::{
-    CallAnswer, CallRequest, Chunk, Client, bytes_to_json, is_queued_as_job, parse_json,
-};
+use snakepit_client::{CallAnswer, CallRequest, Chunk, Client, bytes_to_json, parse_json};
 use snakepit_proto::bridge::{SessionUse, ToolSpec};
 
 use super::arguments::{Parameter, parameters};
@@ -146,7 +144,7 @@ impl<'a> Draft<'a> {
             is_limited_by_pool: true,
             ..CallRequest::default()
         };
-        let (mut blocks, call_id) = if self.spec.only_streams() && !is_queued_as_job(&self.spec) {
+        let (mut blocks, call_id) = if self.spec.only_streams() && !self.spec.is_limited() {
             stream(client, call).await
         } else {
             // So the log has the call whatever the journal of its pool is, and reloading the page does not repeat it.

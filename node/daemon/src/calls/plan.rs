@@ -1,7 +1,8 @@
 //! Decides whether a call runs directly or as a job.
 //!
 //! - A unary call is a job if its tool is durable.
-//! - A stream is a job if its tool is serial or rate-limited. It is refused if the client can't follow jobs.
+//! - A stream is a job if its tool is serial, or has a `rate` or `running_max`. It is refused if the client can't follow
+//!   jobs.
 //! - A unary call's idempotency key keeps the plan of its first use, even if the tool has since become durable or
 //!   stopped being durable. Otherwise, a retry could run the tool a second time.
 
@@ -64,10 +65,10 @@ impl Router {
             if self.has_job_for_key(call)? || (is_durable && !self.is_key_used(call).await?) {
                 return Ok(CallPlan::Job);
             }
-        } else if is_durable && self.is_serial_or_rate_limited(call) == Some(true) {
+        } else if is_durable && self.catalog.is_limited(call.tool(), &call.pool) == Some(true) {
             // This client wouldn't notice if the job restarted.
             return Err(Failure::Refused(format!(
-                "tool {} is serial or has a rate limit, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
+                "tool {} is serial or has a rate or concurrency limit, so its stream is a job, which this client cannot follow; hint: upgrade the client, set with_job over gRPC, or call the tool without streaming",
                 call.tool()
             )));
         }
@@ -89,7 +90,7 @@ impl Router {
             if has_key && !self.has_job_for_key(call)? {
                 Box::pin(self.catalog.wait_for_called_tool(call)).await?;
             }
-            needs_job = self.is_serial_or_rate_limited(call);
+            needs_job = self.catalog.is_limited(call.tool(), &call.pool);
         }
         match needs_job {
             Some(false) if has_key => Err(Failure::Invalid(format!(
@@ -98,12 +99,6 @@ impl Router {
             ))),
             flag => Ok(flag.unwrap_or(has_key)),
         }
-    }
-
-    /// Whether a call's tool is serial or rate-limited. `None` if the tool is unknown.
-    fn is_serial_or_rate_limited(&self, call: &ToolCall) -> Option<bool> {
-        let (catalog, tool, pool) = (&self.catalog, call.tool(), &call.pool);
-        Some(catalog.is_marked_serial(tool, pool)? || catalog.rate(tool, pool).is_some())
     }
 
     /// Waits until a call's pool is known, since the pool determines the journal. A failure is recorded as the call's

@@ -156,6 +156,15 @@ impl Catalog {
         flags.reduce(|one, other| one || other)
     }
 
+    /// Whether any eligible pool limits when the tool may run, which only jobs can enforce. `None` if no pool currently has
+    /// the tool.
+    pub(crate) fn is_limited(&self, tool: &str, pool: &str) -> Option<bool> {
+        let is_limited =
+            |provider: Provider<'_>| provider.durable().is_some_and(|it| it.is_limited());
+        let flags = self.read_providers(tool, pool, is_limited);
+        flags.reduce(|one, other| one || other)
+    }
+
     /// The rate limit of a tool, if any eligible pool declares one.
     pub(crate) fn rate(&self, tool: &str, pool: &str) -> Option<Rate> {
         self.read_providers(tool, pool, rate_limit).flatten().next()

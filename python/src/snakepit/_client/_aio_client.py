@@ -187,7 +187,7 @@ class AsyncClient:
         raised. If a node fails and the pool's `journal` setting is `full`, the stream either resumes without
         gaps or duplicates, or raises an error that explains why it can't.
 
-        A serial or rate-limited tool runs as a job, which is followed as in `Job.stream`. Only this accepts
+        A tool with `serial`, `rate` or `running_max` runs as a job, as in `Job.stream`. Only this accepts
         an `idempotency_key`.
 
         Options and arguments work as in `call`; see also `stream_with`. If you pass the function instead of

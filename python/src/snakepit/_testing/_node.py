@@ -174,7 +174,7 @@ class Node:
             self._memory.answer(method, request, pb.ChangeCause())
             raise AssertionError(method.name)
         spec = self._worker.find(request.tool_name)
-        if spec is None or not (spec.durable.serial or spec.durable.rate_runs):
+        if spec is None or not (spec.durable.serial or spec.durable.rate_runs or spec.durable.running_max):
             if request.with_job and "idempotency_key" in request.metadata:
                 problem = (
                     f"tool {request.tool_name} is not serial, so its stream cannot have an idempotency key"

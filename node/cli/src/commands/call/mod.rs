@@ -5,9 +5,7 @@ mod stream;
 
 use std::time::Duration;
 
-use snakepit_client::{
-    CallAnswer, CallRequest, Chunk, ClientError, StreamPosition, is_queued_as_job,
-};
+use snakepit_client::{CallAnswer, CallRequest, Chunk, ClientError, StreamPosition};
 use snakepit_proto::bridge::ToolSpec;
 
 use crate::input::{Parameters, duration, pair};
@@ -101,7 +99,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     };
     let mut request = request(args, tool.as_ref())?;
     request.is_limited_by_pool = !context.globals.is_timeout_given;
-    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(is_queued_as_job) {
+    if is_stream && request.resume.is_none() && tool.as_ref().is_some_and(|it| it.is_limited()) {
         let id = client.submit_call(request).await.map_err(failure)?;
         let followed = tool_results::follow_job(context, &id, "");
         let Some(limit) = limit else {

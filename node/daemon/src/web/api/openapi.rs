@@ -167,8 +167,7 @@ fn add_operations(
 ) {
     let name = identifier(&tool.name);
     let is_durable = tool.durable.is_some();
-    let has_rate = tool.durable.as_ref().is_some_and(|it| it.rate_runs > 0);
-    let can_stream = tool.supports_streaming && (!is_durable || tool.is_serial() || has_rate);
+    let can_stream = tool.supports_streaming && (!is_durable || tool.is_limited());
     let modes = [
         (CALL, "call", is_durable || !tool.only_streams()),
         (STREAM, "stream", can_stream),

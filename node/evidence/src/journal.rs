@@ -49,6 +49,8 @@ pub struct JournalJob {
     pub submit_position: u64,
     /// The call that has submitted the job; empty if no tool has.
     pub submit_call_id: String,
+    /// Whether it repeats an ended job, whose steps it has inherited.
+    pub is_retry: bool,
 }
 
 /// Arguments as text, such as `mode="fast", rate=0.5`.
@@ -142,7 +144,7 @@ impl Journal {
                     id: JobId::new(start.name, &event.session_id).to_string(),
                     attempt: start.attempt,
                     submit_position: start.submitted,
-                    submit_call_id: String::new(),
+                    ..JournalJob::default()
                 });
                 (call.call_id, call.session_id) = (start.call_id, event.session_id);
                 (call.pool, call.tool, call.node) = (start.pool, start.tool, start.node);
@@ -160,7 +162,7 @@ impl Journal {
             }
             Payload::JobSubmitted(submit) => {
                 let Some(job) = &mut self.job else { return };
-                job.submit_call_id = event.cause.call_id;
+                (job.submit_call_id, job.is_retry) = (event.cause.call_id, submit.retried > 0);
                 (call.principal, self.is_verified) =
                     (event.principal.name, event.principal.verified);
                 self.origin = event.cause.node;
@@ -284,6 +286,7 @@ mod tests {
             attempt: 1,
             submit_position: 3,
             submit_call_id: "c-1".into(),
+            is_retry: false,
         };
         assert_eq!(journal.job, Some(job));
         assert_eq!((journal.start_position, journal.end_position), (5, 7));

@@ -83,6 +83,7 @@ impl Replay {
                 "call {id} cannot be replayed: its tool returns a stream; hint: replay calls that return one result"
             ));
         }
+        self.warn_of_steps(reader, id).await?;
         for key in IDENTIFYING {
             request.metadata.remove(key);
         }
@@ -131,6 +132,29 @@ impl Replay {
             differences: Ok(differences),
             json: merged(details, json),
         })
+    }
+
+    /// Warn if a call is an attempt of a job with stored steps. A replay is a new job, so it can't use them.
+    pub async fn warn_of_steps(&self, client: &Client, id: &str) -> Result<()> {
+        let journal = journal(client, id).await?;
+        let Some(job) = &journal.job else {
+            return Ok(());
+        };
+        let (name, session) = job.id.split_once('@').unwrap_or_default();
+        let first = if job.is_retry { 0 } else { job.submit_position };
+        let mut query = EventQuery::range(first, journal.end_position).in_session(session);
+        query.filter.events = vec!["JobStepStored".into()];
+        let mut events = decoded(client, query);
+        while let Some(event) = events.next().await {
+            if event?.payload.job() == Some(name) {
+                tell!(
+                    self.notes,
+                    "warning: job {name} has steps; replaying call {id} runs them again, with their side effects and under a new idempotency key"
+                );
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// As [`Self::run`], but a call that cannot run is a result, so that the next calls still run.

@@ -75,6 +75,10 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         true => selection.find(&client, print_note).await?,
         false => args.calls.clone(),
     };
+    let is_unconfirmed = args.calls.is_empty() && !args.yes;
+    for id in calls.iter().filter(|_| args.dry_run || is_unconfirmed) {
+        replay.warn_of_steps(&client, id).await?;
+    }
     if args.dry_run && context.is_json() {
         let mut plans = Vec::new();
         for id in &calls {
@@ -85,7 +89,7 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if args.dry_run {
         return context.table(&[("call", "call", |id: &String| Cell::text(id))], &calls);
     }
-    if args.calls.is_empty() && !args.yes {
+    if is_unconfirmed {
         let count = calls.len();
         return Err(Error::usage(format!("this would rerun {count} calls"))
             .hint("list them with --dry-run, then run them with --yes"));

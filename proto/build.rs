@@ -37,6 +37,8 @@ fn main() {
         .bytes(".")
         // Only the last chunk of a stream has it.
         .boxed(".snakepit.bridge.ToolChunk.result")
+        // Every response has room for an error, and few errors have this.
+        .boxed(".snakepit.bridge.ToolError.wait")
         // The channel of each open stream has room for 32 updates, and most of them have no job.
         .boxed(".snakepit.session.v1.JobUpdate.end")
         .boxed(".snakepit.session.v1.WatchUpdate.job")

@@ -86,6 +86,7 @@ impl Caller {
             wait_ms,
             with_submit: true,
             with_history: true,
+            with_steps: true,
         });
         Ok(self.jobs().get_job(request).await?.into_inner())
     }

@@ -118,11 +118,12 @@ impl Client {
         self.get_job(get_request(id)).await
     }
 
-    /// Like [`Self::job_status`], with the arguments, the options and the attempts of the job.
+    /// Like [`Self::job_status`], with the arguments, the options, the attempts and the steps of the job.
     pub async fn job_details(&self, id: &JobId) -> Result<Job> {
         let request = GetJobRequest {
             with_submit: true,
             with_history: true,
+            with_steps: true,
             ..get_request(id)
         };
         self.get_job(request).await

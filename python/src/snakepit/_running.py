@@ -6,11 +6,13 @@ import logging
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Final, Literal, Protocol
+from typing import Any, Final, Literal, Protocol
 
 Stream = Literal["stdout", "stderr"]
 # The first `node_version` of an attempt with rate limits, and with requests to other sessions.
 PACING_SINCE: Final = 11
+# The first `cluster_version` of an attempt that can wait for a variable.
+WAITS_SINCE: Final = 12
 
 
 class Attempt(Protocol):
@@ -75,6 +77,10 @@ class Running(Protocol):
 
     def set_result(self, value: object) -> None:
         """Record the result of a generator."""
+        ...
+
+    def wait_for(self, scope: Any, name: str, by: str, timeout_ms: int, default: object) -> Any:
+        """The requests of `Session.wait_for`, as `Steps`. Only for jobs."""
         ...
 
     def before_request(self) -> None:

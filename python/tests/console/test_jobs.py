@@ -56,6 +56,15 @@ def test_a_failed_job_shows_its_attempts_and_is_retried_once(page, session):
     expect(second.locator("#problem")).to_contain_text("was submitted again meanwhile")
 
 
+def test_a_waiting_job_shows_its_variable_and_its_steps(page, session):
+    session.submit("approve", job_name="refund", name="<b>ok</b>")
+    page.goto(f"/job?session={session.id}&name=refund")
+    expect(page.locator("#facts")).to_contain_text("waits for variable <b>ok</b> from staff-*")
+    session.with_options(principal="staff-eve")["<b>ok</b>"] = True
+    expect(column(page, "Step")).to_have_text(["wait_for", "wait_for answered"])
+    expect(column(page, "Result")).to_contain_text(["<b>ok</b>", "staff-eve"])
+
+
 def test_a_value_leads_to_the_attempt_the_job_and_its_submit(page, session):
     session.submit("step", job_name="first", rate=0.5).result()
     page.goto(f"/variable?session={session.id}&name=loss")

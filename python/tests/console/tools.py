@@ -66,6 +66,12 @@ def need(session: Session, name: str) -> object:
 
 
 @tool
+def approve(session: Session, name: str) -> object:
+    """Wait for a variable."""
+    return session.wait_for(name, by="staff-*", timeout_s=3600)
+
+
+@tool
 def work(session: Session) -> Iterator[str]:
     """Report progress until somebody sets `go`."""
     while "go" not in session:

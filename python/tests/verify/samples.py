@@ -629,6 +629,12 @@ KINDS = [
         '"rules":null,"next_ms":0,"waited_ms":0,"paced_until_us":7}',
     ),
     Sample(
+        "JobPostponed",
+        {"job_postponed": pb.JobPostponed(name="first", variable="approved", by="staff-*")},
+        '{"name":"first","submitted":0,"previous":0,"tool":"","why":"","call_id":"","call_outcome":"",'
+        '"call_position":0,"reason":"","due_ms":0,"variable":"approved","by":"staff-*"}',
+    ),
+    Sample(
         "JobStepStored",
         {"job_step_stored": pb.JobStepStored(name="first", submitted=3, step="ask", digest=DIGEST)},
         f'{{"name":"first","submitted":3,"step":"ask","digest":"{DIGEST.hex()}","result":null}}',

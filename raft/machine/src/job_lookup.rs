@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use crate::rows::read;
 use crate::{
-    AttemptRow, Dependent, ID_BYTES_MAX, JOB_DEPENDENTS_MAX, JobPlace, JobRow, JobSteps, PaceRow,
-    PausesRow, Row, RowKey, Rows, RowsError, SessionJobsRow, ToolJobsRow, attempt_of,
+    AttemptRow, Dependent, ID_BYTES_MAX, JOB_DEPENDENTS_MAX, JobPlace, JobRow, JobSteps,
+    JobWaiters, PaceRow, PausesRow, Row, RowKey, Rows, RowsError, SessionJobsRow, ToolJobsRow,
+    attempt_of,
 };
 
 /// Reads the rows of jobs by type.
@@ -96,6 +97,12 @@ pub trait JobRows: Rows {
         Ok(read!(self, JobSteps, key))
     }
 
+    /// The jobs that wait for a variable, if any do.
+    fn job_waiters(&self, session_id: &str, name: &str) -> Result<Option<JobWaiters>, RowsError> {
+        let key = RowKey::JobWaiters(session_id.to_owned(), name.to_owned());
+        Ok(read!(self, JobWaiters, key))
+    }
+
     /// Where no jobs start.
     fn pauses(&self) -> Result<PausesRow, RowsError> {
         Ok(read!(self, Pauses, RowKey::Pauses).unwrap_or_default())
@@ -107,6 +114,7 @@ pub trait JobRows: Rows {
             JobPlace::Awaiting { jobs } => Some(JobWait::Jobs(jobs)),
             JobPlace::Timer { wake_ms } if wake_ms == job.due_ms => Some(JobWait::Time(wake_ms)),
             JobPlace::Timer { wake_ms } => Some(JobWait::NextAttempt(wake_ms)),
+            JobPlace::Variable { .. } => Some(JobWait::Variable),
             JobPlace::Line => Some(JobWait::Turn(self.session_jobs(&job.session_id)?.first)),
             JobPlace::Ready => {
                 let pauses = self.pauses()?;
@@ -128,6 +136,8 @@ pub enum JobWait {
     Time(u64),
     /// The end of the pause after an attempt, milliseconds since 1970.
     NextAttempt(u64),
+    /// A write to a variable. Its name often comes from the job's arguments, so not everybody may see it.
+    Variable,
     /// Its turn. The job with this name has the turn now.
     Turn(String),
     /// The end of the pause of all nodes, which has this reason.
@@ -141,6 +151,7 @@ impl fmt::Display for JobWait {
             Self::Jobs(jobs) => write!(out, "waits for the end of {jobs} jobs"),
             Self::Time(_) => write!(out, "waits for its time"),
             Self::NextAttempt(_) => write!(out, "waits before its next attempt"),
+            Self::Variable => write!(out, "waits for a variable"),
             Self::Turn(name) => write!(out, "waits for its turn, which job {name} has now"),
             Self::Paused(reason) if reason.is_empty() => write!(out, "jobs are paused"),
             Self::Paused(reason) => write!(out, "jobs are paused: {reason}"),

@@ -74,6 +74,10 @@ pub const JOB_LOSSES_MAX: u32 = 5;
 pub const JOBS_AWAITED_MAX: usize = 2_000;
 /// Maximum number of jobs that wait for the end of the same job.
 pub const JOB_DEPENDENTS_MAX: usize = 16;
+/// Maximum number of jobs that wait for the same variable.
+pub const JOB_WAITERS_MAX: usize = 1_000;
+/// Maximum number of jobs that wait for the variables that one command changes.
+pub const JOBS_WOKEN_MAX: usize = 4_000;
 /// Maximum number of jobs that one command stops.
 pub const JOBS_STOPPED_MAX: usize = 256;
 /// Maximum number of stored steps of a job.

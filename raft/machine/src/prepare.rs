@@ -113,6 +113,7 @@ pub fn prepare(
         | Body::StopJobs(_)
         | Body::StartPacedJob(_)
         | Body::PutStep(_)
+        | Body::WaitJob(_)
         | Body::WakeJob(_)
         | Body::ReleaseJob(_)
         | Body::PauseJobs(_)

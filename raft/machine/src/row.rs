@@ -74,6 +74,8 @@ pub enum RowKey {
     ToolPace(String),
     /// The steps of a job that has any, by session id, the epoch of its end or [`crate::OPEN_EPOCH`], and its name.
     JobSteps(String, u64, String),
+    /// The jobs that wait for a variable, by session id and variable name. It exists only while there are any.
+    JobWaiters(String, String),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -210,6 +212,8 @@ pub enum Row {
     ToolPace(crate::PaceRow),
     /// For [`RowKey::JobSteps`].
     JobSteps(crate::JobSteps),
+    /// For [`RowKey::JobWaiters`].
+    JobWaiters(crate::JobWaiters),
 }
 
 /// State of the whole cluster.

@@ -1,6 +1,6 @@
 //! Decides one command and applies its events.
 
-use crate::commands::{Context, DecideError, check_fence, check_length};
+use crate::commands::{Context, DecideError, check_fence, check_length, check_wakes};
 use crate::evolve::{ended_session, evolve};
 use crate::row::outliving_request;
 use crate::rows::RowsExt;
@@ -108,8 +108,9 @@ pub fn step(
     if let Err(rejection) = admitted {
         return Ok(StepResult::rejected(rejection));
     }
-    let decided =
-        check_fence(rows, context, &command.body).and_then(|()| command.body.decide(rows, context));
+    let decided = check_fence(rows, context, &command.body)
+        .and_then(|()| command.body.decide(rows, context))
+        .and_then(|decision| check_wakes(rows, session_id, decision));
     let decision = match decided {
         Ok(decision) => decision,
         Err(DecideError::Rejected(rejection)) => {

@@ -15,13 +15,14 @@
 //! | 9 | Jobs; requests of their ended attempts are refused; sessions with open jobs do not end |
 //! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
 //! | 11 | Releases; the worker of a command carries its code identity; stopped jobs, rate limits, steps, and attempts that are postponed without a retry |
+//! | 12 | Jobs can wait for a variable |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=11;
+pub const VERSIONS: RangeInclusive<u32> = 1..=12;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
@@ -40,6 +41,9 @@ pub const ISOLATION_SINCE: u32 = 10;
 
 /// The first version with rate limits, steps, and attempts that are postponed without a retry.
 pub const PACING_SINCE: u32 = 11;
+
+/// The first version in which jobs can wait for a variable.
+pub(crate) const WAITS_SINCE: u32 = 12;
 
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;

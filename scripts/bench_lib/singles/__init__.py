@@ -20,6 +20,7 @@ MODULES = {
     "reload": "the time from a save to an answer by the new code, under `snakepit dev`",
     "scheduling": "one user beside the faults of another, and quick calls and jobs",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
+    "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
     "web": "calls over HTTP and MCP, and the pages of the console",
 }
 STORAGE = ("--package=snakepit-storage", "--features=jemalloc")

@@ -1,8 +1,8 @@
-//! A job: its state, its arguments and its result, and its attempts.
+//! A job: its state, its arguments and its result, its attempts and its steps.
 
 use snakepit_client::{Job, JobAttempt, JobId, JobState};
 use snakepit_machine::wording::{split_hint, without_hint};
-use snakepit_proto::session::Submit;
+use snakepit_proto::session::{JobStep, Submit};
 use snakepit_report::format::human_ms;
 
 use super::{ROWS, call, values};
@@ -28,7 +28,32 @@ pub(crate) async fn page(request: Request) -> Result {
         .live(live)
         .part("facts", "", summary)
         .part("values", "Arguments and result", values)
-        .part("attempts", "Attempts", attempts))
+        .part("attempts", "Attempts", attempts)
+        .part("steps", "Steps", [timeline(&job)]))
+}
+
+/// The stored steps, the oldest one first.
+fn timeline(job: &Job) -> Block {
+    let row = |step: &JobStep| {
+        vec![
+            Text::time(step.stored_ms),
+            Text::count(step.attempt.into()),
+            Text::plain(&step.name),
+            match step.result.as_str() {
+                "" => Text::dim(plural(step.result_bytes, "byte")),
+                json => Text::plain(json).code(),
+            },
+        ]
+    };
+    let table = Table::new(
+        "Steps",
+        &["Stored", "Attempt", "Step", "Result"],
+        job.steps.iter().map(row),
+    );
+    table.or(match job.has_values() {
+        true => "The job has stored no steps.",
+        false => "Steps are visible only to those who can see the result.",
+    })
 }
 
 /// The job that the address or the form names.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use snakepit_client::JobId;
 use snakepit_machine::{
-    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobRow, JobRows as _, JobState, Rejection, RowsExt as _,
-    attempt_node,
+    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection,
+    RowsExt as _, attempt_node,
 };
 use snakepit_proto::session::{Job, ListJobsRequest, ListJobsResponse, ToolJobs};
 use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
 use super::Jobs;
-use super::read::job_from_row;
+use super::read::{job_from_row, name_awaited_variable};
 use crate::failure::Failure;
 use crate::jobs::parse_job_id;
 use crate::messages::pages::{ResponseBudget, page_size};
@@ -57,6 +57,7 @@ impl Jobs {
         );
         // Reserve half of the message for the per-tool counts and for reasons that are added later.
         let bytes_max = PAGE_BYTES.min(context.message_bytes_max / 2);
+        let with_submit = request.with_submit;
         let query = JobQuery {
             state: self.replica.state.clone(),
             states,
@@ -72,7 +73,14 @@ impl Jobs {
         let (mut page, sources) = read.await?;
         // Add the arguments. Jobs that no longer fit move to the next page.
         let mut budget = ResponseBudget::new(bytes_max);
-        for (number, mut source) in sources.into_iter().enumerate() {
+        for mut source in sources {
+            let number = source.number;
+            if !with_submit {
+                if self.check_may_read_values(context, &source.row).is_ok() {
+                    name_awaited_variable(&source.row, &mut page.jobs[number]);
+                }
+                continue;
+            }
             // Listings don't include results.
             Arc::make_mut(&mut source.row).ending = None;
             let read = (source.row, std::mem::take(&mut page.jobs[number]));
@@ -88,8 +96,10 @@ impl Jobs {
     }
 }
 
-/// The data needed to load a listed job's arguments.
+/// The data needed to add a listed job's arguments, or the variable that it waits for.
 struct ArgumentSource {
+    /// The job's index in the page.
+    number: usize,
     row: Arc<JobRow>,
     /// The subject of the job's session.
     subject: String,
@@ -245,9 +255,11 @@ impl JobQuery {
                 page.next_page_token = cursor.token();
                 return Ok(sources);
             }
-            if self.request.with_submit && job.is_some() {
+            let awaits_variable = matches!(row.place, JobPlace::Variable { .. });
+            if (self.request.with_submit || awaits_variable) && job.is_some() {
                 let session = rows.session(&row.session_id)?;
                 sources.push(ArgumentSource {
+                    number: page.jobs.len(),
                     row: row.clone(),
                     subject: session.map(|it| it.subject.clone()).unwrap_or_default(),
                     token: cursor.token(),

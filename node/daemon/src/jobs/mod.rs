@@ -16,6 +16,7 @@
 //! | `cancel` | Cancels and stops jobs |
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
+//! | `timeline` | Lists the steps that a job has stored |
 
 pub(crate) mod arguments;
 mod cancel;
@@ -29,6 +30,7 @@ mod read;
 mod resubmit;
 mod steps;
 mod submit;
+mod timeline;
 mod wait;
 mod waiters;
 

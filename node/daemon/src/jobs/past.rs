@@ -46,7 +46,7 @@ pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<O
         Payload::JobPostponed(end) if end.why == Postponement::Returned.name() => {
             (end.submitted, queued_place(end.due_ms), None)
         }
-        Payload::JobPostponed(end) => (end.submitted, queued_place(end.due_ms), ending!(end)),
+        Payload::JobPostponed(end) => (end.submitted, JobPlace::after(end, time_ms), ending!(end)),
         Payload::JobEnded(end) => {
             let outcome = JobOutcome::from_name(&end.outcome);
             let outcome = outcome.ok_or_else(|| invalid_data("a job has an unknown outcome"))?;

@@ -17,6 +17,7 @@ use snakepit_storage::StateStore;
 use snakepit_storage::state_store::is_unavailable;
 
 use super::past::pruned_dependency;
+use super::timeline::add_steps;
 use super::{Jobs, job_events};
 use crate::failure::{Failure, invalid_data};
 use crate::messages::outcome::LoggedOutcome;
@@ -58,10 +59,7 @@ pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsEr
         principal_verified: row.principal.verified,
         position: row.submitted,
         submitted_ms: row.submitted_ms,
-        due_ms: match row.place {
-            JobPlace::Timer { wake_ms } => wake_ms,
-            _ => row.due_ms,
-        },
+        due_ms: row.place.wake_ms().unwrap_or(row.due_ms),
         started_ms: row.started_ms,
         ended_ms: ending
             .filter(|_| has_end)
@@ -90,6 +88,16 @@ pub(crate) fn job_with_reason(
         job.reason = reason;
     }
     Ok(job)
+}
+
+/// Names the variable that a job is waiting for, if any. Only for callers who may see the job's values.
+pub(super) fn name_awaited_variable(row: &JobRow, job: &mut Job) {
+    if let JobPlace::Variable { name, by, .. } = &row.place {
+        job.reason = match by.as_str() {
+            "*" => format!("waits for variable {name}"),
+            by => format!("waits for variable {name} from {by}"),
+        };
+    }
 }
 
 /// Describes what a job is waiting for. If a cron job's last run failed, that comes first, because listings truncate
@@ -266,7 +274,10 @@ impl Jobs {
         (row, mut job): (Arc<JobRow>, Job),
     ) -> Result<Job, Failure> {
         let decoder = match key {
-            Ok(key) => Some(ValueDecoder { key }),
+            Ok(key) => {
+                name_awaited_variable(&row, &mut job);
+                Some(ValueDecoder { key })
+            }
             Err(Failure::Rejected(rejection)) => {
                 job.refusal_kind = rejection.kind.name().to_owned();
                 job.refusal = rejection.message;
@@ -291,6 +302,7 @@ impl Jobs {
                 return Ok(job);
             }
         }
+        let with_steps = request.with_steps;
         let allows_partial = (with_submit || with_history) && request.wait_ms == 0;
         // `part` names what is currently being loaded, for the message in `refusal`.
         let load_details = move |state: &StateStore, job: &mut Job, part: &mut &'static str| {
@@ -304,6 +316,10 @@ impl Jobs {
             *part = "earlier attempts";
             if with_history {
                 add_history(state, &row, decoder.as_ref(), &mut job.history)?;
+            }
+            *part = "steps";
+            if let Some(decoder) = decoder.as_ref().filter(|_| with_history && with_steps) {
+                add_steps(state, &row, decoder.key.as_deref(), job)?;
             }
             Ok::<_, Failure>(())
         };

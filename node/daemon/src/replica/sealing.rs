@@ -140,6 +140,11 @@ impl Replica {
                 }
                 Body::CommitJobs(body)
             }
+            Body::WaitJob(mut body) => {
+                self.seal_commit(context, &key, &mut body.end.commit)
+                    .await?;
+                Body::WaitJob(body)
+            }
             Body::ImportPart(mut body) => {
                 seal_imported(&key, &session_id, &mut body.variables, &mut body.programs);
                 Body::ImportPart(body)

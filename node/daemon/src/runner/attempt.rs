@@ -188,6 +188,8 @@ impl JobExecutor {
             idempotency_key: row.idempotency_key(),
             node_version: *snakepit_machine::VERSIONS.end(),
             wants_items: true,
+            cluster_version: self.replica.machine_version(),
+            now_ms: self.replica.group.now_ms(),
         };
         let trace = |key| request.metadata.get(key).cloned().unwrap_or_default();
         let call = ToolCall {

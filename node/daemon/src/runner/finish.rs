@@ -4,7 +4,9 @@
 //! succeeds without its changes or its result, and never reruns forever because its outcome can't be stored.
 
 use prost::Message as _;
-use snakepit_machine::{CommittedCall, EndCall, ISOLATION_SINCE, JobRow, Rejection, RejectionKind};
+use snakepit_machine::{
+    Body, CommittedCall, EndCall, ISOLATION_SINCE, JobRow, Rejection, RejectionKind, WaitJob,
+};
 use snakepit_pool::CallError;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 use snakepit_proto::session::CommitRequest;
@@ -123,7 +125,18 @@ impl JobExecutor {
         if let Some(permit) = &mut outcome.permit {
             permit.report.record_variables(&body.commit);
         }
-        let (index, _) = self.replica.commit_jobs(&context, body).await?;
+        let (index, _) = match outcome.variable_wait() {
+            None => self.replica.commit_jobs(&context, body).await?,
+            Some(wait) => {
+                let body = Body::WaitJob(WaitJob {
+                    end: body,
+                    variable: wait.variable.clone(),
+                    by: wait.by.clone(),
+                    seen: wait.seen,
+                });
+                self.replica.propose(&context, body).await?
+            }
+        };
         if let Some(permit) = &mut outcome.permit {
             permit.report.index = index;
         }

@@ -20,14 +20,16 @@ snakepit_machine::text_enum! {
         First = "snakepit-export/1",
         Second = "snakepit-export/2",
         Third = "snakepit-export/3",
+        Fourth = "snakepit-export/4",
     }
 }
 
 /// Each format, and the fields that its verifiers know. These files never change, so a new field needs a new format.
-const FORMATS: [(ExportFormat, &str); 3] = [
+const FORMATS: [(ExportFormat, &str); 4] = [
     (ExportFormat::First, include_str!("first_format.txt")),
     (ExportFormat::Second, include_str!("second_format.txt")),
     (ExportFormat::Third, include_str!("third_format.txt")),
+    (ExportFormat::Fourth, include_str!("fourth_format.txt")),
 ];
 const LATEST: usize = FORMATS.len() - 1;
 
@@ -131,7 +133,12 @@ mod tests {
         let digests = FORMATS.map(|(_, text)| snakepit_proto::hex(&Sha256::digest(text)[..8]));
         assert_eq!(
             digests,
-            ["5d7731d8a52d21fb", "cb79dcc809a7d52c", "507f3b5fdb6ebb22"],
+            [
+                "5d7731d8a52d21fb",
+                "cb79dcc809a7d52c",
+                "507f3b5fdb6ebb22",
+                "35b03f5d44ce4ec9"
+            ],
             "{ADVICE}"
         );
     }

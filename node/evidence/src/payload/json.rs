@@ -9,12 +9,13 @@ use snakepit_proto::{events, hex, values};
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
-const ADDED_FIELDS: [(&str, u32); 5] = [
+const ADDED_FIELDS: [(&str, u32); 6] = [
     ("ClusterRestored", 4),
     ("ListChanged", 11),
     ("CallEnded", 18),
     ("CallRecord", 19),
     ("JobStarted", 12),
+    ("JobPostponed", 11),
 ];
 
 fn first_added(message: &str) -> u32 {

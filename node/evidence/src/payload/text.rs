@@ -163,6 +163,9 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
         Payload::JobPostponed(body) => {
             let text = match body.why.as_str() {
+                _ if !body.variable.is_empty() => {
+                    format!("waits for {} until {}", body.variable, time(body.due_ms))
+                }
                 "retry" | "cron" | "later" => {
                     format!("{}, again at {}", body.call_outcome, time(body.due_ms))
                 }

@@ -67,6 +67,7 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         call_position: 25,
         reason: "the tool has raised ValueError".into(),
         due_ms: 1_700_000_000_000,
+        ..stored::JobPostponed::default()
     });
     let mut again = started.clone();
     if let Payload::JobStarted(body) = &mut again {

@@ -384,6 +384,20 @@ class Session(SessionBase):
             jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size, arguments)
         )
 
+    def wait_for(
+        self, name: str, *, timeout_s: float, by: str = "*", default: Any = variables.NO_DEFAULT
+    ) -> Any:
+        """Suspend the current job until somebody sets a variable, and return the value.
+
+        The answer is the variable's first version that isn't None and whose principal matches the glob `by`,
+        even if it was written before this call. After `timeout_s`, this returns `default`. If you omit that,
+        it raises TimeoutError, which fails the job without retries.
+
+        A suspended job holds no worker. When it wakes, its function runs again from the start, so put
+        earlier side effects into steps. Raises Refused outside a job.
+        """
+        return self._sender.run(jobs.wait_for(self._scope, name, by, timeout_s, default))
+
     # --- history and watches ---
 
     def history(self, name: str, *, limit: int | None = None, before: int = 0) -> Iterator[Version]:

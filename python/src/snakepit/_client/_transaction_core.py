@@ -60,6 +60,10 @@ class TransactionCore:
         """Read a variable without conflict detection: the transaction commits even if it changes."""
         return self._read(self._draft.peek(name, default))
 
+    def wait_for(self, name: str, *, timeout_s: float, by: str = "*", default: Any = NO_DEFAULT) -> Any:
+        """Like `Session.wait_for`. It reads outside the transaction, and suspending discards the changes."""
+        return self._sender.run(jobs.wait_for(self._draft.scope, name, by, timeout_s, default))
+
     @_signatures.TransactionSubmit
     def submit(
         self,

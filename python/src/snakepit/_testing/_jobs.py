@@ -17,12 +17,13 @@ from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import PACING_SINCE, StopRequest, current
+from snakepit._running import WAITS_SINCE, StopRequest, current
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._job_streams import Items, JobStream
 from snakepit._testing._memory import Memory
 from snakepit._transport import _methods, _trace_context
 from snakepit._values._durations import to_ms
+from snakepit.worker._waits import matches
 
 NODE_ID: Final = 1
 OWN_SESSION: Final = f"{OWN_SESSIONS}local"
@@ -329,6 +330,8 @@ class Jobs:
 
     def _give_turns(self) -> None:
         for job in self._open:
+            if self._is_answered(job):
+                job.due_ms = min(job.due_ms, self._now_ms)
             if (
                 not job.turn
                 and job.due_ms <= self._now_ms
@@ -336,8 +339,18 @@ class Jobs:
             ):
                 job.turn = next(self._numbers)
 
+    def _is_answered(self, job: Stored) -> bool:
+        if not (wait := job.shown.result.error.wait).variable:
+            return False
+        session = self._memory.find(job.shown.session_id)
+        variable = session.variables.get(wait.variable)
+        versions = [] if variable is None else session.history[variable.id]
+        return any(it.position > wait.seen and matches(wait.by, it.cause.principal) for it in versions)
+
     def _why_waiting(self, job: Stored) -> str:
         if job.due_ms > self._now_ms:
+            if variable := job.shown.result.error.wait.variable:
+                return f"it waits for variable {variable}"
             return f"it is due in {(job.due_ms - self._now_ms) / 1000:g} s"
         if awaited := next((other for other in job.awaited if other.is_open), None):
             return f"it waits for the end of {awaited.shown.name}"
@@ -379,7 +392,9 @@ class Jobs:
                 attempt=shown.attempt,
                 due_ms=shown.due_ms,
                 idempotency_key=job.key,
-                node_version=PACING_SINCE,
+                node_version=WAITS_SINCE,
+                cluster_version=WAITS_SINCE,
+                now_ms=_real_ms() + self._now_ms,
                 wants_items=True,
             )
             try:
@@ -404,7 +419,8 @@ class Jobs:
         rules = (self._find_tool(submit.tool) or pb.ToolSpec()).durable
         retries = submit.retries if submit.HasField("retries") else rules.retries
         postponed = shown.attempt - job.failures - 1
-        is_free = error.postpone and postponed < _POSTPONEMENTS_MAX
+        is_wait = error.HasField("wait")
+        is_free = is_wait or (error.postpone and postponed < _POSTPONEMENTS_MAX)
         if response.success or error.no_retry or shown.stopped or (job.failures >= retries and not is_free):
             if_successful = "it was stopped" if shown.stopped else ""
             shown.reason = if_successful if response.success else f"the tool raised {error.type}"
@@ -417,7 +433,9 @@ class Jobs:
         )
         pause_ms = error.retry_after_ms if error.HasField("retry_after_ms") else pause_ms
         job.failures += not is_free
-        job.due_ms = self._now_ms + (min(pause_ms, _POSTPONED_MAX_MS) if is_free else pause_ms)
+        job.due_ms = self._now_ms + (
+            min(pause_ms, _POSTPONED_MAX_MS) if is_free and not is_wait else pause_ms
+        )
         shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
         shown.ClearField("progress")
 

@@ -222,6 +222,7 @@ _ADDED: Final = {
     "ListChanged": ("dropped",),
     "CallEnded": ("code", "tool_version"),
     "JobStarted": ("paced_until_us",),
+    "JobPostponed": ("variable", "by"),
 }
 
 

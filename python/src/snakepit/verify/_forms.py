@@ -9,7 +9,7 @@ from ._change import show_time
 from ._documents import Json
 
 FIRST_FORMAT: Final = "snakepit-export/1"
-FORMATS: Final = (FIRST_FORMAT, "snakepit-export/2", "snakepit-export/3")
+FORMATS: Final = (FIRST_FORMAT, "snakepit-export/2", "snakepit-export/3", "snakepit-export/4")
 JSONL: Final = "jsonl"
 CLOUDEVENTS: Final = "cloudevents"
 PARQUET: Final = "parquet"

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from snakepit._client._draft import Draft
+from snakepit._client._scope import Scope, Steps
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
@@ -15,6 +16,7 @@ from snakepit._running import StopRequest, Stream
 from snakepit._transport import _trace_context
 from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
 from snakepit.telemetry import Sink
+from snakepit.worker import _waits
 from snakepit.worker._callbacks import Callbacks
 from snakepit.worker._entries import Entry
 from snakepit.worker._output import CallOutput
@@ -60,6 +62,7 @@ class Invocation:
         "has_timed_out",
         "item_count",
         "output",
+        "received",
         "rejected_arguments",
         "requested_stop",
         "sent",
@@ -78,6 +81,7 @@ class Invocation:
 
     def __init__(self, call: Call, entry: Entry, now: float) -> None:
         self.call = call
+        self.received = now
         self.timeout_ms = call.deadline_ms
         self.thread_sensitive = entry.thread_sensitive
         self.correlation_id = ""
@@ -169,6 +173,10 @@ class Invocation:
         self.stated_result = (value,)
         if self.job is not None:
             self.steps.note_write()
+
+    def wait_for(self, scope: Scope, name: str, by: str, timeout_ms: int, default: object) -> Steps[Any]:
+        """The requests of `Session.wait_for`. Only for jobs."""
+        return _waits.wait_for(self, scope, name, by, timeout_ms=timeout_ms, default=default)
 
     def write(self, stream: Stream, text: str) -> None:
         """Store and log printed text. Can be called from any thread."""

@@ -90,6 +90,11 @@ def _idle_error(invocation: Invocation) -> TimeoutError:
     return TimeoutError(f"the job has yielded nothing for {invocation.entry.idle_timeout_s:g} s")
 
 
+def may_finish_steps(invocation: Invocation, error: BaseException) -> bool:
+    """Whether an attempt has failed or is suspended, rather than cancelled."""
+    return invocation.job is not None and (isinstance(error, Exception) or invocation.steps.wait is not None)
+
+
 async def finish_steps(invocation: Invocation) -> None:
     """Wait for the steps of a failed attempt. Once its result is sent, the node would refuse theirs."""
     await invocation.steps.finish(

@@ -168,8 +168,8 @@ class Runner:
                 self._run_hook(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
             return self._resolve(invocation, self._call(invocation, instance, context))
-        except Exception:
-            if invocation.job is not None and invocation.steps.running:
+        except BaseException as error:
+            if _jobs.may_finish_steps(invocation, error) and invocation.steps.running:
                 self._tools.run(_jobs.finish_steps(invocation))
             raise
         finally:
@@ -271,8 +271,8 @@ class Runner:
                 await self._run_hook_async(getattr(instance, "initialize", None))
                 ready_ns = time.perf_counter_ns()
             return await self._resolve_async(invocation, self._call(invocation, instance, context))
-        except Exception:
-            if invocation.job is not None:
+        except BaseException as error:
+            if _jobs.may_finish_steps(invocation, error):
                 await _jobs.finish_steps(invocation)
             raise
         finally:
@@ -386,6 +386,12 @@ class Runner:
 
     def _end(self, invocation: Invocation, chain: Chain | None, result: Result, start_ns: int) -> Result:
         invocation.thread = 0
+        if invocation.job is not None and invocation.steps.wait and invocation.stop_reason is None:
+            result = Result(
+                sequence=result.sequence,
+                error=invocation.steps.wait,
+                execution_time_us=result.execution_time_us,
+            )
         if invocation.draft is not None:
             if invocation.sent is not None:
                 result = _atomic.add_reads(result, invocation.draft, invocation.sent, self._bytes_max)

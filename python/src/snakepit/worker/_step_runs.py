@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
+from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._running import current
 from snakepit.errors import Refused
 
@@ -31,6 +32,8 @@ class StepRun:
     has_written: bool = False
     # Whether another step has raised meanwhile. A task group then cancels this one, but it should finish.
     saw_failure: bool = False
+    # Whether `wait_for` has suspended it. Anything that it returns after that lacks the answer.
+    is_suspended: bool = False
 
 
 _innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
@@ -44,12 +47,14 @@ class StepRuns:
         self._keys: set[bytes] = set()
         self._lock = threading.Lock()
         self._has_failed = False
+        # The attempt's outcome once `wait_for` has suspended it, even if the tool catches the exception.
+        self.wait: ToolError | None = None
 
     def begin(self, digest: bytes, *, each_call: bool) -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
         parent = _innermost.get()
-        if self._has_failed and parent is None:
-            raise Refused("the step did not run, because its attempt has already failed")
+        if self._has_failed and (parent is None or parent.is_suspended):
+            raise Refused("the step did not run, because its attempt has already failed or is suspended")
         if each_call and parent is not None:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
             digest = hashlib.sha256(parent.key + digest).digest()
@@ -85,6 +90,13 @@ class StepRuns:
         writer = _innermost.get()
         while writer is not None:
             writer.has_written, writer = True, writer.parent
+
+    def suspend(self, wait: ToolError) -> None:
+        """End the attempt with a wait. As after a failure, running steps may finish, but no others start."""
+        self.wait, self._has_failed = self.wait or wait, True
+        waiter = _innermost.get()
+        while waiter is not None:
+            waiter.is_suspended, waiter = True, waiter.parent
 
     async def finish(self, is_over: Callable[[], object]) -> None:
         """After a failure, let the running steps store their results, and start no others."""

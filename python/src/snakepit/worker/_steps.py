@@ -139,7 +139,7 @@ class _Call:
             await asyncio.wait([task])
         except asyncio.CancelledError:
             is_stopped = job.stop_reason or (job.stop_request and job.stop_request.is_set)
-            if (self._run.saw_failure and not is_stopped) or not task.cancel():
+            if ((self._run.saw_failure or self._runs.wait) and not is_stopped) or not task.cancel():
                 raise
         return await task
 
@@ -221,7 +221,7 @@ class _Call:
                 f"the step {name} changes its tool's transaction, so it is not stored and runs in every "
                 "attempt; hint: move side effects that must not be repeated into a step of their own"
             )
-        if self._run.has_written or self._count_cuts() != self._cuts:
+        if self._run.has_written or self._run.is_suspended or self._count_cuts() != self._cuts:
             return None
         request = pb.PutStepRequest(digest=self._run.key, step=name, result=result)
         return CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda response: response.existed)

@@ -65,8 +65,8 @@ pub use commit::{
 };
 pub(crate) use imported::Imported;
 pub use imported::{ImportedProgram, ImportedVariable};
-pub(crate) use jobs::check_fence;
 pub use jobs::{EndAttempt, Replace, StopOutcome, StoppedJob, SubmitJob};
+pub(crate) use jobs::{check_fence, check_wakes};
 pub use set_variables::SetVariable;
 
 /// What each command defines about itself.
@@ -187,6 +187,7 @@ macro_rules! commands {
     (@session_id session $body:ident) => { &$body.session_id };
     (@session_id commit $body:ident) => { &$body.commit.session_id };
     (@session_id start $body:ident) => { &$body.start.session_id };
+    (@session_id end $body:ident) => { &$body.end.commit.session_id };
     (@session_id cluster $body:ident) => {{ let _ = $body; "" }};
 }
 
@@ -266,6 +267,7 @@ commands! {
         cluster rollout::EndRollout,
         start jobs::StartPacedJob,
         session jobs::PutStep,
+        end jobs::WaitJob,
     }
 }
 

@@ -58,6 +58,7 @@ impl Size<'_> {
             }
             Body::Commit(it) => self.commit(it, &[]),
             Body::CommitJobs(it) => self.commit(&it.commit, &it.submit),
+            Body::WaitJob(it) => self.commit(&it.end.commit, &it.end.submit),
             Body::RollbackVariable(it) => self.value(Ok(&it.value)).metadata(&it.metadata),
             Body::SetAccess(it) => self.names([&it.identifier]).documents("", &it.access_json),
             Body::StartOptimization(it) => self

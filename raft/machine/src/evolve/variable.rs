@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Fold;
+use super::job::wake_waiters;
 use crate::{ListKey, RowKey, RowsError, RowsExt, Value, VariableRow, stored};
 
 pub(super) fn registered(
@@ -76,7 +77,7 @@ pub(super) fn set(
     fold.record_use()
 }
 
-/// Set the row's new version.
+/// Set the row's new version, and wake the jobs that wait for it.
 pub(super) fn set_version(
     fold: &mut Fold<'_>,
     row: &mut VariableRow,
@@ -97,7 +98,7 @@ pub(super) fn set_version(
             fold.session()?.locked.remove(&row.name);
         }
     }
-    Ok(())
+    wake_waiters(fold, &row.name)
 }
 
 pub(super) fn deleted(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> {

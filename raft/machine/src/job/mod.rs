@@ -1,8 +1,8 @@
 //! Jobs: tool calls that are written to their session first, and that any node runs later.
 //!
 //! An open job is in exactly one [`JobPlace`], and moves through them in this order: it awaits other jobs, its time, its
-//! turn and a node. Then an attempt runs it. The state machine cannot scan rows, so each place has an index, or is linked
-//! from other jobs.
+//! turn and a node. Then an attempt runs it. Between attempts, it can wait for a time or a variable. The state machine
+//! cannot scan rows, so each place has an index, or is linked from other jobs.
 
 mod rate;
 mod rows;
@@ -11,8 +11,8 @@ pub use self::rate::{PaceRow, Rate};
 pub(crate) use self::rows::stored_digest;
 pub use self::rows::{
     AttemptRow, Dependent, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState, JobSteps,
-    LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS, SerialGuess,
-    SessionJobsRow, ToolJobsRow, submit_digest,
+    JobWaiters, LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS,
+    SerialGuess, SessionJobsRow, ToolJobsRow, submit_digest,
 };
 use crate::{JOB_NAME_BYTES_MAX, Rejection};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::stored::{JobOptions, JobRules};
+use crate::stored::{JobOptions, JobPostponed, JobRules};
 use crate::{DIGEST_BYTES, Kept, Principal};
 
 /// A key in the metadata of a serial submit. It says that its tool was not known, and may turn out not to be serial.
@@ -13,6 +13,8 @@ pub const SERIAL_GUESS: &str = "snakepit.serial_guess";
 
 /// The stored steps of a job: the position of each `JobStepStored`, by its digest.
 pub type JobSteps = Arc<BTreeMap<Vec<u8>, u64>>;
+/// The jobs that wait for a variable: by job name, the glob for the principals whose writes wake it.
+pub type JobWaiters = Arc<BTreeMap<String, String>>;
 /// The epoch under which the steps of open jobs are stored.
 pub const OPEN_EPOCH: u64 = u64::MAX;
 
@@ -96,9 +98,10 @@ impl JobRow {
     /// Its state for users.
     pub fn state(&self) -> JobState {
         match self.place {
-            JobPlace::Awaiting { .. } | JobPlace::Timer { .. } | JobPlace::Line => {
-                JobState::Waiting
-            }
+            JobPlace::Awaiting { .. }
+            | JobPlace::Timer { .. }
+            | JobPlace::Variable { .. }
+            | JobPlace::Line => JobState::Waiting,
             JobPlace::Ready => JobState::Ready,
             JobPlace::Running { .. } => JobState::Running,
             JobPlace::Ended(outcome) => outcome.into(),
@@ -197,6 +200,43 @@ pub enum JobPlace {
     },
     /// Under [`RowKey::EndedJob`](crate::RowKey).
     Ended(JobOutcome),
+    /// Under [`RowKey::JobWaiters`](crate::RowKey), and under [`RowKey::JobTimer`](crate::RowKey) for its timeout.
+    Variable {
+        /// The variable's name. It need not exist.
+        name: String,
+        /// A glob for the principals whose writes wake the job.
+        by: String,
+        /// When the wait times out, milliseconds since 1970.
+        wake_ms: u64,
+    },
+}
+
+impl JobPlace {
+    /// Where a job goes when an attempt ends at `time_ms` with this event, unless it begins a new run.
+    pub fn after(end: &JobPostponed, time_ms: u64) -> Self {
+        match end.due_ms {
+            wake_ms if wake_ms <= time_ms => Self::Ready,
+            wake_ms if end.variable.is_empty() => Self::Timer { wake_ms },
+            wake_ms => Self::Variable {
+                name: end.variable.clone(),
+                by: end.by.clone(),
+                wake_ms,
+            },
+        }
+    }
+
+    /// When the job's timer fires, if it has one.
+    pub fn wake_ms(&self) -> Option<u64> {
+        match self {
+            Self::Timer { wake_ms } | Self::Variable { wake_ms, .. } => Some(*wake_ms),
+            _ => None,
+        }
+    }
+
+    /// Whether the job has a timer that has fired by `time_ms`.
+    pub(crate) fn is_due(&self, time_ms: u64) -> bool {
+        self.wake_ms().is_some_and(|wake_ms| wake_ms <= time_ms)
+    }
 }
 
 /// An enum whose variants have names in events or responses.
@@ -230,7 +270,7 @@ macro_rules! named {
 named! {
     /// The state of a job, as users see it.
     JobState {
-        /// It waits for a time, for other jobs or for its turn.
+        /// It waits for a time, a variable, other jobs or its turn.
         Waiting = "waiting",
         /// It waits for a node.
         Ready = "ready",

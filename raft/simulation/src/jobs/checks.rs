@@ -11,8 +11,8 @@ use snakepit_machine::{
 };
 use snakepit_storage::MemoryStateStore;
 
-use super::SESSION;
 use super::tools::Tool;
+use super::{ANSWER, SESSION};
 use crate::world::World;
 
 /// What the client and the tools have done; cheap to clone.
@@ -239,7 +239,8 @@ impl Log {
             Payload::VariableRegistered(_) | Payload::VariableSet(_) => {
                 // `NoFence` hides an id from the state machine with a capital letter.
                 let call_id = event.cause.call_id.to_lowercase();
-                if event.session_id == SESSION && !self.running.contains(&call_id) {
+                let is_answer = event.cause.request_id.starts_with(ANSWER);
+                if event.session_id == SESSION && !is_answer && !self.running.contains(&call_id) {
                     return Err(format!("{call_id} writes although it does not run"));
                 }
             }

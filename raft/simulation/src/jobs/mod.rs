@@ -18,10 +18,13 @@ pub use self::checks::JobChecks;
 use self::tools::Tool;
 pub use self::workers::start_runner;
 use crate::clients::{create, propose};
+use crate::transfers::set;
 use crate::world::World;
 
 /// The session of all jobs.
 const SESSION: &str = "jobs";
+/// The prefix of the request ids of answers to waiting jobs.
+const ANSWER: &str = "answer-";
 /// Short, because faults must last longer. But an election usually ends before a node stops its attempts.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time between two operations of the client.
@@ -105,7 +108,25 @@ async fn run_operation(world: &World, last_name: &mut String) {
         }
     };
     last_name.clone_from(&jobs[0].name);
+    let waiting = jobs.iter().filter(|job| job.tool == Tool::Wait.name());
+    let variables: Vec<_> = waiting.map(|job| job.key.clone()).collect();
     submit(world, jobs).await;
+    for variable in variables {
+        world.pause(PAUSE_MAX).await;
+        answer(world, variable).await;
+    }
+}
+
+/// Write the variable that a job waits for.
+async fn answer(world: &World, variable: String) {
+    let request_id = format!("{ANSWER}{variable}");
+    let body = Body::Commit(Commit {
+        changes: vec![set(variable, 1)],
+        ..empty_commit()
+    });
+    while !matches!(propose(world, &request_id, body.clone()).await, Some(Ok(_))) {
+        world.pause(PAUSE_MAX).await;
+    }
 }
 
 async fn submit(world: &World, submit: Vec<SubmitJob>) {

@@ -14,12 +14,21 @@ pub(super) enum Tool {
     Count,
     /// The same, but slow and serial. So it never has a conflict.
     Turn,
+    /// Waits for the variable that is named after its key, without a timeout. A lost wake would keep it open forever.
+    Wait,
 }
 
 impl Tool {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Once, Self::Flaky, Self::Long, Self::Count, Self::Turn];
-    pub(super) const SHORT: [Self; 4] = [Self::Once, Self::Flaky, Self::Count, Self::Turn];
+    pub(super) const ALL: [Self; 6] = [
+        Self::Once,
+        Self::Flaky,
+        Self::Long,
+        Self::Count,
+        Self::Turn,
+        Self::Wait,
+    ];
+    pub(super) const SHORT: [Self; 5] =
+        [Self::Once, Self::Flaky, Self::Count, Self::Turn, Self::Wait];
     pub(super) const ATOMIC: [Self; 2] = [Self::Count, Self::Turn];
 
     /// Also the name of the variable that it writes.
@@ -30,6 +39,7 @@ impl Tool {
             Self::Long => "long",
             Self::Count => "count",
             Self::Turn => "turn",
+            Self::Wait => "wait",
         }
     }
 

@@ -10,7 +10,8 @@ use simulated_raft::{
 };
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
-    Body, Command, Commit, CommitJobs, EndAttempt, Limits, Origin, RejectionKind, StartJob,
+    Body, Command, Commit, CommitJobs, EndAttempt, Limits, Origin, RejectionKind, RowsExt as _,
+    StartJob, WaitJob,
 };
 use snakepit_storage::MemoryStateStore;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -155,6 +156,16 @@ impl Workers for NodeWorkers {
                 commit = self.add_one(tool);
                 self.world.pause(STEP_MAX).await;
             }
+            Tool::Wait => {
+                let answer = self
+                    .state
+                    .read(|rows| rows.variable_named(SESSION, &attempt.job.row.key));
+                if !matches!(answer, Ok(Some(_))) {
+                    (end.outcome, end.retry_after_ms) = (EndAttempt::LATER.into(), Some(u64::MAX));
+                }
+                // The answer can arrive between the read and the end.
+                self.world.pause(STEP_MAX).await;
+            }
         }
         if tool == Tool::Flaky && self.world.random(3) == 0 {
             self.send_late_copy_of_claim(attempt);
@@ -174,7 +185,17 @@ impl Workers for NodeWorkers {
 
     async fn end(&self, attempt: &Attempt, end: &mut CommitJobs) -> Ending {
         let is_apart = is_planted(Bug::EndApartFromCommit) && !end.commit.changes.is_empty();
+        let is_wait = end
+            .end
+            .as_ref()
+            .is_some_and(|end| end.outcome == EndAttempt::LATER);
         let body = match is_apart {
+            false if is_wait => Body::WaitJob(WaitJob {
+                end: end.clone(),
+                variable: attempt.job.row.key.clone(),
+                by: "*".into(),
+                seen: 0,
+            }),
             true => Body::Commit(end.commit.clone()),
             false => Body::CommitJobs(end.clone()),
         };

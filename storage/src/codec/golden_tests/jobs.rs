@@ -128,6 +128,15 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
     });
     let submits = vec![submit("first", Replace::Never), later];
     let returned = StopOutcome::Returned { pause_ms: 1_000 };
+    let Body::CommitJobs(suspended) = commit_jobs(Vec::new(), Some(end.clone())) else {
+        unreachable!()
+    };
+    let wait = Body::WaitJob(snakepit_machine::WaitJob {
+        end: suspended,
+        variable: "approved".into(),
+        by: "staff-*".into(),
+        seen: 300,
+    });
     vec![
         ("commit_jobs", commit_jobs(submits, None)),
         ("commit_jobs_cron", commit_jobs(vec![nightly], None)),
@@ -144,6 +153,7 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("pause_jobs", pause),
         ("release_job", release),
         ("stop_jobs_requested", stop(StopOutcome::Requested)),
+        ("wait_job", wait),
     ]
 }
 
@@ -252,6 +262,20 @@ pub(super) fn rows() -> Vec<(&'static str, Row)> {
             "job_steps",
             Row::JobSteps(std::sync::Arc::new([(vec![1; 32], 300)].into())),
         ),
+        (
+            "job_variable",
+            job(JobPlace::Variable {
+                name: "approved".into(),
+                by: "staff-*".into(),
+                wake_ms: TIME_MS,
+            }),
+        ),
+        (
+            "job_waiters",
+            Row::JobWaiters(std::sync::Arc::new(
+                [("first".into(), "staff-*".into())].into(),
+            )),
+        ),
     ]
 }
 
@@ -285,5 +309,6 @@ pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
         ("serial_guess", RowKey::SerialGuess(guess.into())),
         ("tool_pace", RowKey::ToolPace("train".into())),
         ("job_steps", RowKey::JobSteps(id(), 258, name())),
+        ("job_waiters", RowKey::JobWaiters(id(), "approved".into())),
     ]
 }

@@ -31,6 +31,7 @@ const PAUSES: u8 = 8;
 const SERIAL_GUESS: u8 = 9;
 const PACE: u8 = 12;
 const STEPS: u8 = 13;
+const WAITERS: u8 = 14;
 
 /// Enough for most keys, in bytes.
 const USUAL_BYTES: usize = 128;
@@ -39,7 +40,7 @@ type Key = (RowColumn, Vec<u8>);
 
 fn column_of(kind: u8) -> RowColumn {
     match kind {
-        ENDED | OF_SESSION | STEPS => RowColumn::Programs,
+        ENDED | OF_SESSION | STEPS | WAITERS => RowColumn::Programs,
         _ => RowColumn::Tools,
     }
 }
@@ -103,6 +104,10 @@ pub(super) fn steps(id: &str, epoch: u64, name: &str) -> Key {
     KeyWriter::new(STEPS).text(id).number(epoch).last(name)
 }
 
+pub(super) fn waiters(id: &str, variable: &str) -> Key {
+    KeyWriter::new(WAITERS).text(id).last(variable)
+}
+
 /// Decode a key that begins with [`PREFIX`].
 pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKey, CodecError> {
     let [_, _, kind] = key.array()?;
@@ -132,6 +137,7 @@ pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKe
         })),
         Some(PACE) => RowKey::ToolPace(key.text()?),
         Some(STEPS) => RowKey::JobSteps(inner_text(key)?, key.number()?, key.text()?),
+        Some(WAITERS) => RowKey::JobWaiters(inner_text(key)?, key.text()?),
         _ => return Err(key.damaged(format!("{kind} is no kind of row of a job"))),
     })
 }

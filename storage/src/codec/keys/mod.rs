@@ -134,6 +134,7 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::SerialGuess(key) => jobs::serial_guess(key),
         RowKey::ToolPace(tool) => jobs::pace(tool),
         RowKey::JobSteps(id, epoch, name) => jobs::steps(id, *epoch, name),
+        RowKey::JobWaiters(id, name) => jobs::waiters(id, name),
     })
 }
 

@@ -63,6 +63,7 @@ fn job_key() -> impl Strategy<Value = RowKey> {
         short().prop_map(RowKey::ToolJobs),
         Just(RowKey::Pauses),
         short().prop_map(RowKey::ToolPace),
+        (short(), short()).prop_map(|(id, name)| RowKey::JobWaiters(id, name)),
         (short(), 0u64..2, short()).prop_map(|(id, epoch, name)| RowKey::JobSteps(id, epoch, name)),
         (short(), short(), short(), short()).prop_map(|(tool, pool, session_id, name)| {
             RowKey::SerialGuess(Box::new(snakepit_machine::SerialGuess {

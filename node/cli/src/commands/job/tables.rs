@@ -1,9 +1,9 @@
-//! Prints jobs and their attempts.
+//! Prints jobs, their attempts and their steps.
 
 use serde_json::{Value as Json, json};
 use snakepit_client::{Job, JobAttempt, JobState};
 use snakepit_machine::wording::{split_hint, without_hint};
-use snakepit_proto::session::Submit;
+use snakepit_proto::session::{JobStep, Submit};
 use snakepit_report::format::cut;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
@@ -115,6 +115,14 @@ const ATTEMPTS_LISTED: [&str; 7] = [
     "attempt", "node", "code", "started", "duration", "outcome", "error",
 ];
 
+const STEPS: &[Column<JobStep>] = &[
+    ("stored", "stored_ms", |s| Cell::time_ms(s.stored_ms)),
+    ("attempt", "attempt", |s| Cell::number(s.attempt)),
+    ("step", "name", |s| Cell::text(&s.name)),
+    ("bytes", "result_bytes", |s| Cell::number(s.result_bytes)),
+    ("result", "result", |s| Cell::toned(&s.result, Tone::Long)),
+];
+
 fn hint(job: &Job) -> Cell {
     Cell::text(split_hint(&job.reason).1.unwrap_or_default())
 }
@@ -160,6 +168,7 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
             .into();
         json["hidden"] = without_hint(&job.refusal).into();
         json["attempts"] = objects(ATTEMPTS, &job.history).into();
+        json["steps"] = objects(STEPS, &job.steps).into();
         return context.json(&json);
     }
     let value = |value: Option<Json>| value.as_ref().map_or_else(Cell::none, Cell::value);
@@ -197,5 +206,10 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         return Ok(());
     }
     line("")?;
-    context.table_of(&ATTEMPTS_LISTED, ATTEMPTS, job.history.iter().rev())
+    context.table_of(&ATTEMPTS_LISTED, ATTEMPTS, job.history.iter().rev())?;
+    if job.steps.is_empty() {
+        return Ok(());
+    }
+    line("")?;
+    context.table(STEPS, &job.steps)
 }

@@ -17,6 +17,7 @@ from snakepit._running import current
 from snakepit._stored_paths import _set_state
 from snakepit._transport import _attempts, _methods, _status, _wording
 from snakepit._values import _tool_values
+from snakepit._values._durations import to_ms
 from snakepit.errors import (
     Exhausted,
     Invalid,
@@ -35,14 +36,15 @@ PAGE: Final = 500
 _WAIT_S: Final = 0.6 * _attempts.ATTEMPT_TIMEOUT_S
 # The pause between requests if the node does not let them wait.
 _POLL_S: Final = 0.25
+_NAME_BYTES_MAX: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
 class JobStatus:
     """A snapshot of a job's state.
 
-    - `state`: `waiting` (for its start time, for other jobs, or behind earlier serial jobs), `ready`,
-      `running`, `succeeded`, `failed` or `cancelled`.
+    - `state`: `waiting` (for its start time, a variable or other jobs, or behind earlier serial jobs),
+      `ready`, `running`, `succeeded`, `failed` or `cancelled`.
     - `reason`: a human-readable explanation of why the job isn't running or didn't succeed.
     - `attempt`: the number of the latest attempt. It is 0 before the first attempt and between the runs of a
       cron job.
@@ -229,6 +231,18 @@ class Waiting:
 
     def _remaining_s(self) -> float:
         return max(0.0, self._deadline - self._clock())
+
+
+def wait_for(scope: Scope, name: str, by: str, timeout_s: float, default: object) -> Steps[Any]:
+    """Suspend the current job until a variable is set. The worker's runtime knows how."""
+    call = current.get()
+    if call is None or call.job is None:
+        hint = "call it in a @durable tool or a submitted job; elsewhere, use watch"
+        raise Refused("wait_for works only in a job", hint=hint)
+    for label, text in (("name", name), ("by", by)):
+        if not isinstance(text, str) or not 0 < len(text.encode()) <= _NAME_BYTES_MAX:
+            raise Invalid(f"{label} must be a string of 1 to {_NAME_BYTES_MAX} bytes")
+    return (yield from call.wait_for(scope, name, by, to_ms("timeout_s", timeout_s), default))
 
 
 def waiting_in_tool(job_id: str) -> Refused:

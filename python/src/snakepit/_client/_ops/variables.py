@@ -39,7 +39,7 @@ _BACKOFF_FIRST_S: Final = 0.004
 _BACKOFF_MAX_S: Final = 0.128
 
 # Versions per page of a history.
-_HISTORY_PAGE: Final = 100
+HISTORY_PAGE: Final = 100
 
 
 def variable(scope: Scope, name: str, *, bypass_cache: bool = False) -> Steps[Variable]:
@@ -242,7 +242,7 @@ def conflict_delays() -> Iterator[float]:
 
 def history(scope: Scope, name: str, *, limit: int | None, before: int) -> Call[Page[Version]]:
     """The versions of a variable, newest first."""
-    page_size = _HISTORY_PAGE if limit is None else min(limit, _HISTORY_PAGE)
+    page_size = HISTORY_PAGE if limit is None else min(limit, HISTORY_PAGE)
     request = pb.GetVariableHistoryRequest(
         session_id=scope.id, variable_identifier=name, limit=page_size, before_version=before
     )

@@ -125,6 +125,7 @@ impl<'a> Ending<'a> {
             call_position: self.call_position,
             reason: short_reason(self.reason),
             due_ms,
+            ..stored::JobPostponed::default()
         })
     }
 

@@ -11,6 +11,7 @@ mod start;
 mod start_paced;
 mod stop;
 mod submit;
+mod wait;
 mod wake;
 
 pub use self::commit::{CommitJobs, EndAttempt};
@@ -21,6 +22,8 @@ pub use self::start::StartJob;
 pub use self::start_paced::StartPacedJob;
 pub use self::stop::{StopJobs, StopOutcome, StoppedJob};
 pub use self::submit::{Replace, SubmitJob};
+pub use self::wait::WaitJob;
+pub(crate) use self::wait::check_wakes;
 pub use self::wake::WakeJob;
 
 use super::{Body, Context, DecideError};

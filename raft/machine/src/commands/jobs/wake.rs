@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::{check_name_length, check_version};
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, JOBS_SINCE, JobPlace, JobRows as _, Payload, Rows, stored};
+use crate::{Answer, JOBS_SINCE, JobRows as _, Payload, Rows, stored};
 
 /// Let a job go on if the time for which it waits has come. A copy does no harm, however late it is.
 ///
@@ -24,10 +24,8 @@ impl CommandBody for WakeJob {
         check_version(context)?;
         check_id("session_id", &self.session_id)?;
         check_name_length(&self.name)?;
-        let job = rows.open_job(&self.session_id, &self.name)?.filter(
-            |job| matches!(job.place, JobPlace::Timer { wake_ms } if wake_ms <= context.time_ms),
-        );
-        let Some(job) = job else {
+        let job = rows.open_job(&self.session_id, &self.name)?;
+        let Some(job) = job.filter(|job| job.place.is_due(context.time_ms)) else {
             return Ok(Decision::unchanged(Answer::Done { existed: false }));
         };
         Ok(Decision {

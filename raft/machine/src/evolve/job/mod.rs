@@ -3,10 +3,12 @@
 mod line;
 mod places;
 mod steps;
+mod waiters;
 
 use std::sync::Arc;
 
 pub use self::places::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
+pub(super) use self::waiters::wake_waiters;
 use super::{Fold, invalid_event};
 use crate::job_lookup::Waiters;
 use crate::rows::wrong_type;
@@ -152,7 +154,9 @@ impl Jobs<'_> {
         let event = self.event;
         let mut job = self.take(&body.name)?;
         let is_guess = self.rows.is_serial_guess(&job)?;
-        let is_time = matches!(job.place, JobPlace::Timer { wake_ms } if !is_guess || wake_ms <= event.time_ms);
+        let is_time = job
+            .place
+            .is_due(if is_guess { event.time_ms } else { u64::MAX });
         if job.last_event != body.previous || !(is_time || is_guess) {
             return Err(invalid_event(event, "its job is in another state"));
         }
@@ -226,10 +230,7 @@ impl Jobs<'_> {
                 return self.wait_until_due(job);
             }
         }
-        match body.due_ms {
-            wake_ms if wake_ms > event.time_ms => self.enter(job, JobPlace::Timer { wake_ms }),
-            _ => self.enter(job, JobPlace::Ready),
-        }
+        self.enter(job, JobPlace::after(body, event.time_ms))
     }
 
     pub(super) fn ended(&mut self, body: &stored::JobEnded) -> Result<(), RowsError> {

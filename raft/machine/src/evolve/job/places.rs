@@ -20,6 +20,10 @@ impl Jobs<'_> {
     pub(super) fn leave(&mut self, job: &JobRow) -> Result<(), RowsError> {
         match &job.place {
             JobPlace::Timer { wake_ms } => self.rows.delete(timer_key(*wake_ms, job)),
+            JobPlace::Variable { name, wake_ms, .. } => {
+                self.rows.delete(timer_key(*wake_ms, job));
+                self.change_waiters(name, |jobs| _ = jobs.remove(&job.name))?;
+            }
             JobPlace::Ready => self.rows.delete(RowKey::Ready(job.ready_key().into())),
             JobPlace::Running { call_id } => self.rows.delete(RowKey::Attempt(call_id.clone())),
             JobPlace::Awaiting { .. } | JobPlace::Line | JobPlace::Ended(_) => {}
@@ -32,8 +36,12 @@ impl Jobs<'_> {
         job.place = place;
         job.position = self.event.position;
         job.changed_ms = self.event.time_ms;
-        match job.place {
-            JobPlace::Timer { wake_ms } => self.rows.put(timer_key(wake_ms, &job), Row::Deadline),
+        match &job.place {
+            JobPlace::Timer { wake_ms } => self.rows.put(timer_key(*wake_ms, &job), Row::Deadline),
+            JobPlace::Variable { name, by, wake_ms } => {
+                self.rows.put(timer_key(*wake_ms, &job), Row::Deadline);
+                self.change_waiters(name, |jobs| _ = jobs.insert(job.name.clone(), by.clone()))?;
+            }
             JobPlace::Ready => {
                 let key = RowKey::Ready(job.ready_key().into());
                 self.rows.put(key, Row::Ready(job.position));

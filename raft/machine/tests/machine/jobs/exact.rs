@@ -368,6 +368,7 @@ fn a_lost_job_returns_to_its_rank() {
         call_position: 0,
         reason: "why".into(),
         due_ms: T0 + 9,
+        ..stored::JobPostponed::default()
     });
     assert_eq!(payload.calls()[0].id, ATTEMPT);
     let row = JobRow {

@@ -8,6 +8,7 @@ mod pacing;
 mod stops;
 mod submits;
 mod users;
+mod variables;
 mod waiting;
 
 use snakepit_machine::{Answer, Changes, JobOutcome, JobPlace, RejectionKind, SubmitJob};

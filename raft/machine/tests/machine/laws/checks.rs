@@ -217,6 +217,7 @@ pub(super) fn check_rows(rows: &MemoryRows) {
             | (RowKey::ToolJobs(_), Row::ToolJobs(_))
             | (RowKey::ToolPace(_), Row::ToolPace(_))
             | (RowKey::JobSteps(..), Row::JobSteps(_))
+            | (RowKey::JobWaiters(..), Row::JobWaiters(_))
             | (RowKey::Pauses, Row::Pauses(_)) => {}
             (key, row) => panic!("{key:?} holds {row:?}"),
         }

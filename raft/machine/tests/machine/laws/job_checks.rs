@@ -1,6 +1,7 @@
 //! Checks that hold for the rows and the events of jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use snakepit_machine::{
     Dependent, Event, JOB_DEPENDENTS_MAX, JOB_LOSSES_MAX, JobPlace, JobRow, JobRows as _, JobRules,
@@ -49,7 +50,13 @@ pub(super) fn check_job_rows(rows: &MemoryRows) {
                 );
                 assert_eq!(attempt_node(call_id), Some(attempt.node));
             }
-            (RowKey::Ready(_) | RowKey::JobTimer(..) | RowKey::ToolJobs(_), _) => {
+            (
+                RowKey::Ready(_)
+                | RowKey::JobTimer(..)
+                | RowKey::JobWaiters(..)
+                | RowKey::ToolJobs(_),
+                _,
+            ) => {
                 indexes.insert(key.clone(), row.clone());
             }
             (RowKey::SerialGuess(guess), _) => {
@@ -96,12 +103,19 @@ fn expected_indexes<'a>(jobs: impl Iterator<Item = &'a JobRow>) -> BTreeMap<RowK
                 RowKey::Ready(job.ready_key().into()),
                 Row::Ready(job.position),
             )),
-            JobPlace::Timer { wake_ms } => Some((
+            JobPlace::Timer { wake_ms } | JobPlace::Variable { wake_ms, .. } => Some((
                 RowKey::JobTimer(wake_ms, job.session_id.clone(), job.name.clone()),
                 Row::Deadline,
             )),
             _ => None,
         });
+        if let JobPlace::Variable { name, by, .. } = &job.place
+            && let Row::JobWaiters(waiters) = rows
+                .entry(RowKey::JobWaiters(job.session_id.clone(), name.clone()))
+                .or_insert_with(|| Row::JobWaiters(Arc::default()))
+        {
+            Arc::make_mut(waiters).insert(job.name.clone(), by.clone());
+        }
     }
     let tools = tools.into_iter();
     rows.extend(tools.map(|(tool, counts)| (RowKey::ToolJobs(tool.into()), Row::ToolJobs(counts))));
@@ -240,8 +254,12 @@ pub(super) fn check_job_events(events: &[Event]) {
             Payload::JobPostponed(body) => {
                 let (call_id, rules) = life.attempt.take().unwrap();
                 assert_eq!(call_id, body.call_id);
-                assert!(rules.repeatable || ["returned", "cron"].contains(&&*body.why));
-                life.not_before_ms = body.due_ms;
+                assert!(rules.repeatable || ["returned", "cron", "later"].contains(&&*body.why));
+                life.not_before_ms = if body.variable.is_empty() {
+                    body.due_ms
+                } else {
+                    0
+                };
             }
             Payload::JobEnded(body) => {
                 assert_eq!(

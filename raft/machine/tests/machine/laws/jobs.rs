@@ -106,6 +106,12 @@ impl World {
     fn of_attempt(&self, request_id: &str, dice: &mut Dice<'_>) -> Option<Command> {
         let job = dice.pick(&self.jobs(|job| job.state() == JobState::Running))?;
         let call_id = job.attempt_id()?;
+        if dice.one_in(6) {
+            let mut body = wait(call_id, "n", dice.of(&["*", "ada"]), 1_000);
+            body.end.commit.session_id.clone_from(&job.session_id);
+            body.seen = dice.of(&[0, u64::MAX, u64::MAX]);
+            return Some(from_call(call_id, request_id, Body::WaitJob(body)));
+        }
         let outcome = match dice.one_in(2) {
             true => dice.of(&CALL_OUTCOMES),
             false => "ok",
@@ -172,8 +178,7 @@ impl World {
             15..20 => return self.of_attempt(&request_id, dice),
             20..25 => self.stop(session_id, dice),
             25..28 => {
-                let job =
-                    dice.pick(&self.jobs(|job| matches!(job.place, JobPlace::Timer { .. })))?;
+                let job = dice.pick(&self.jobs(|job| job.place.wake_ms().is_some()))?;
                 Body::WakeJob(WakeJob {
                     session_id: job.session_id.clone(),
                     name: job.name.clone(),
@@ -302,7 +307,7 @@ fn random_lives_cover_every_change_of_a_job_and_every_rejection() {
             }
         });
     }
-    let expected = "JobSubmitted retried JobDue JobStarted retry lost interrupted returned cron succeeded failed \
+    let expected = "JobSubmitted retried JobDue JobStarted retry lost interrupted returned cron later succeeded failed \
         cancelled JobsPaused SessionDeleted SessionExpired invalid not_found already_exists conflict refused exhausted \
         fenced";
     for name in expected.split(' ') {

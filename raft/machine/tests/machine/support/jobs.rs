@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use snakepit_machine::{
     Body, Command, CommitJobs, EndAttempt, JobPlace, JobRow, JobRows as _, JobRules, PauseJobs,
-    ReleaseJob, StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob, WakeJob, attempt_id,
+    ReleaseJob, StartJob, StopJobs, StopOutcome, StoppedJob, SubmitJob, WaitJob, WakeJob,
+    attempt_id,
 };
 
 use super::{Effects, Machine, command, commit};
@@ -81,6 +82,17 @@ pub fn wake(name: &str) -> Body {
         session_id: "s".into(),
         name: name.into(),
     })
+}
+
+/// End an attempt with a wait of `pause_ms` for a variable.
+pub fn wait(call_id: &str, variable: &str, by: &str, pause_ms: u64) -> WaitJob {
+    let end = attempt_end(call_id, EndAttempt::LATER, Some(pause_ms));
+    WaitJob {
+        end: commit_jobs(vec![], Some(end)),
+        variable: variable.into(),
+        by: by.into(),
+        seen: 0,
+    }
 }
 
 /// The tool of this job has turned out not to be serial.

@@ -1,0 +1,81 @@
+//! Lists the steps that a job has stored. Its rows forget them when it succeeds, and no event links to them, so this
+//! searches the session's events during each attempt.
+
+use prost::Message as _;
+use snakepit_keys::Key;
+use snakepit_machine::{Event, JOB_STEPS_MAX, JobRow, Payload, stored};
+use snakepit_proto::session::{Job, JobStep, StepResult};
+use snakepit_report::format::cut;
+use snakepit_storage::StateStore;
+
+use super::job_events;
+use crate::failure::Failure;
+use crate::replica::events::find_last_event;
+use crate::replica::sealing::{decrypt_bytes, step_aad};
+
+/// How much of the log one request may search, in bytes. An event counts as at least `EVENT_BYTES_MIN`.
+const SEARCH_BYTES_MAX: usize = 64 << 20;
+const EVENT_BYTES_MIN: usize = 4 << 10;
+/// How much of a step's result is returned, in characters.
+const PREVIEW_CHARS: usize = 300;
+
+/// Adds the latest steps, oldest first. The caller must have checked that its client may see the job's values.
+pub(super) fn add_steps(
+    state: &StateStore,
+    row: &JobRow,
+    key: Option<&Key>,
+    job: &mut Job,
+) -> Result<(), Failure> {
+    let (mut found, mut budget, mut end) = (Vec::new(), SEARCH_BYTES_MAX, u64::MAX);
+    for event in job_events(state, row.last_event, row.submitted) {
+        let Event {
+            position, payload, ..
+        } = event?;
+        match payload {
+            Payload::JobStarted(start) => {
+                find_last_event(state, &row.session_id, end, |event| {
+                    budget =
+                        budget.saturating_sub(event.payload.encoded_len().max(EVENT_BYTES_MIN));
+                    if let Payload::JobStepStored(step) = &event.payload
+                        && step.submitted == row.submitted
+                    {
+                        found.push(describe(event, step, start.attempt, key));
+                    }
+                    event.position <= position || budget == 0 || found.len() > JOB_STEPS_MAX
+                })?;
+            }
+            Payload::JobStopRequested(_) => {}
+            _ => end = position,
+        }
+        if budget == 0 || found.len() > JOB_STEPS_MAX {
+            found.truncate(JOB_STEPS_MAX);
+            job.refusal = "any earlier steps are too far back in the session's log".into();
+            job.refusal_kind = "history".into();
+            break;
+        }
+    }
+    job.steps = found.into_iter().rev().collect::<Result<_, _>>()?;
+    Ok(())
+}
+
+fn describe(
+    event: &Event,
+    step: &stored::JobStepStored,
+    attempt: u32,
+    key: Option<&Key>,
+) -> Result<JobStep, Failure> {
+    let bytes = decrypt_bytes(
+        key,
+        &step_aad(&event.session_id, &step.digest),
+        &step.result,
+    )?;
+    let result = StepResult::decode(&*bytes)?;
+    let json = result.value.unwrap_or_default().value;
+    Ok(JobStep {
+        name: step.step.clone(),
+        attempt,
+        stored_ms: event.time_ms,
+        result: cut(&String::from_utf8_lossy(&json), PREVIEW_CHARS),
+        result_bytes: (json.len() + result.binary_value.len()) as u64,
+    })
+}

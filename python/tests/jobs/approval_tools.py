@@ -1,0 +1,80 @@
+"""Jobs that wait for a variable."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+from snakepit import AsyncTransaction, Session, Transaction, current_job, durable, step, tool
+
+
+def notes(outside: str) -> list[str]:
+    return Path(outside, "notes").read_text().split()
+
+
+@step(each_call=True)
+def note(outside: str, text: str) -> str:
+    with open(Path(outside, "notes"), "a") as file:
+        file.write(f"{text}\n")
+    return f"sent {text}"
+
+
+@durable(timeout_s=20)
+async def review(session: AsyncTransaction, outside: str, wait_s: float = 3 * 86400) -> object:
+    session.append("reviews", 1)
+    note(outside, "notice")
+    if answer := await session.wait_for("approved", by="staff-*", timeout_s=wait_s, default=False):
+        note(outside, "refund")
+    return answer
+
+
+@tool
+def strict(session: Session, wait_s: float) -> object:
+    return session.wait_for("approved", timeout_s=wait_s)
+
+
+@durable
+def remind(session: Transaction, outside: str) -> None:
+    while not session.wait_for("paid", timeout_s=86400, default=False):
+        note(outside, "reminder")
+
+
+@durable
+def swallow(session: Session, outside: str) -> str:
+    def ask() -> object:
+        with contextlib.suppress(BaseException):
+            return session.wait_for("approved", timeout_s=60)
+        return "swallowed"
+
+    return note(outside, step(ask, name="ask", each_call=True)())
+
+
+@step(each_call=True)
+async def slow_note(outside: str) -> None:
+    note.__wrapped__(outside, "slow")
+    await asyncio.sleep(0.2)
+
+
+@durable
+async def both(session: AsyncTransaction, outside: str) -> list[object]:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(slow_note(outside))
+        waits = [group.create_task(session.wait_for(name, timeout_s=60)) for name in "ab"]
+    return [wait.result() for wait in waits]
+
+
+@durable
+def parent(session: Session) -> list[object]:
+    for name in "ab":
+        session.submit("child", job_name=name, variable=name)
+    return [session.wait_for(name, timeout_s=60) for name in "ab"]
+
+
+@tool
+def child(session: Transaction, variable: str) -> None:
+    session[variable] = variable
+
+
+@durable(running_max=1)
+def limited() -> Iterator[str]:
+    yield current_job().id

@@ -1,0 +1,89 @@
+"""The rules of `wait_for`, without a node."""
+
+from __future__ import annotations
+
+import pytest
+
+from snakepit import errors, testing
+from tests.jobs import approval_tools
+from tests.jobs.approval_tools import notes
+
+DAY_S = 86400
+
+
+@pytest.fixture
+def client():
+    with testing.connect(approval_tools) as client:
+        yield client
+
+
+@pytest.fixture
+def session(client):
+    return client.create_session("s")
+
+
+def answer(session, principal, value):
+    session.with_options(principal=principal)["approved"] = value
+
+
+def test_the_first_value_of_a_matching_principal_is_the_answer(client, session, tmp_path):
+    job = session.submit("review", outside=str(tmp_path))
+    answer(session, "customer", "mine")
+    answer(session, "staff-eve", None)
+    assert client.run_jobs(advance_s=2 * DAY_S) == 1
+    assert job.status().reason == "it waits for variable approved"
+    answer(session, "customer", "mine")
+    assert client.run_jobs() == 0
+    for principal, value in [("staff-eve", "first"), ("staff-bob", "second"), ("customer", "mine")]:
+        answer(session, principal, value)
+    assert (job.result(), session["reviews"], notes(tmp_path)) == ("first", [1], ["notice", "refund"])
+
+
+def test_an_earlier_answer_counts(session):
+    answer(session, "", False)
+    assert session.submit("strict", wait_s=0).result() is False
+
+
+def test_a_timeout_returns_the_default_or_fails_the_job(client, session, tmp_path):
+    lenient = session.submit("review", outside=str(tmp_path))
+    strict = session.submit("strict", wait_s=5, retries=3)
+    client.run_jobs(advance_s=3 * DAY_S)
+    assert (lenient.result(), notes(tmp_path)) == (False, ["notice"])
+    with pytest.raises(errors.ToolError, match="nobody set the variable approved within 5 s"):
+        strict.result()
+    assert strict.status().attempt == 2
+
+
+def test_each_wait_of_a_loop_has_its_own_deadline(client, session, tmp_path):
+    job = session.submit("remind", outside=str(tmp_path))
+    client.run_jobs(advance_s=2.5 * DAY_S)
+    session["paid"] = True
+    job.result()
+    assert notes(tmp_path) == ["reminder"] * 2
+
+
+def test_catching_the_suspension_neither_skips_the_wait_nor_stores_a_step(client, session, tmp_path):
+    job = session.submit("swallow", outside=str(tmp_path))
+    client.run_jobs()
+    answer(session, "", "yes")
+    assert (job.result(), notes(tmp_path)) == ("sent yes", ["yes"])
+
+
+def test_concurrent_steps_finish_before_the_job_is_suspended(client, session, tmp_path):
+    job = session.submit("both", outside=str(tmp_path))
+    for name in "ba":
+        client.run_jobs()
+        session[name] = name
+    assert (job.result(), notes(tmp_path)) == (["a", "b"], ["slow"])
+
+
+def test_mistakes_are_explained(client, session):
+    with pytest.raises(errors.ToolError, match="works only in a job"):
+        client.call("strict", session, wait_s=1)
+    with pytest.raises(errors.ToolError, match="timeout_s is -1"):
+        session.submit("strict", wait_s=-1).result()
+
+
+def test_the_stream_of_a_tool_with_running_max_is_a_job(client, session):
+    [job_id] = client.stream("limited", session)
+    assert client.job(job_id).status().state == "succeeded"

@@ -170,6 +170,35 @@ def test_a_long_history_is_read_in_part_and_an_edit_cuts_it() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("needs_approval", [False, True])
+def test_a_retried_turn_saves_the_same_history(needs_approval: bool) -> None:
+    async def respond(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
+        yield {0: DeltaToolCall("refund", "{}", tool_call_id="c")} if len(messages) == 1 else "Done"
+
+    agent = Agent(FunctionModel(stream_function=respond), output_type=[str, DeferredToolRequests])
+    agent.tool_plain(name="refund", requires_approval=needs_approval)(lambda: "ok")
+
+    @durable(serial=True)
+    async def turn(session: AsyncTransaction, request: dict[str, Any]) -> None:
+        async for _ in chat_turn(agent, session, request):
+            pass
+        if current_job().attempt == 1:
+            raise RetryLater(0)
+
+    async def main() -> list[str]:
+        async with testing.connect_async([turn]) as client:
+            session = await client.create_session("s")
+            await client.call("turn", session, request=question("q"))
+            if needs_approval:
+                answer = (await ui_messages(session))[-1]
+                call = answer["parts"][-1]
+                call |= {"state": "approval-responded", "approval": call["approval"] | {"approved": True}}
+                await client.call("turn", session, request={"messages": [answer]})
+            return [part["part_kind"] for message in await session.get("chat") for part in message["parts"]]
+
+    assert asyncio.run(main()) == ["user-prompt", "tool-call", "tool-return", "text"]
+
+
 def test_an_approval_does_not_fit_a_later_call_with_the_same_id() -> None:
     refunds: list[int] = []
 

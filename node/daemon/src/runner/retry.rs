@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | raised or timed out | A retry with exponential backoff, unless the exception forbids it | `decide_retry` |
 //! | asked to be postponed | Another attempt that doesn't use a retry | `decide_retry` |
-//! | called `wait_for` | The same, after a write to its variable or its timeout | `decide_retry` |
 //! | had a conflict | The tool runs again, usually within the same attempt | `resolve_conflict` |
 //! | lost its worker | Another attempt, if the job is safe to repeat | `lost_attempt` |
 //!
@@ -19,7 +18,6 @@ use snakepit_machine::{
     EndAttempt, JobRow, PACING_SINCE, Payload, Postponement, Rejection, RejectionKind,
 };
 use snakepit_pool::{CallError, Provider};
-use snakepit_proto::bridge::VariableWait;
 use snakepit_raft::{Attempt, Ending, Stop};
 use snakepit_storage::StateStore;
 
@@ -75,16 +73,13 @@ impl JobExecutor {
         };
         // The earlier attempts that counted as neither a failure nor a loss.
         let postponement_count = row.attempts.saturating_sub(row.failures + row.losses + 1);
-        // Beyond the limit, or in an older cluster, a postponement is an ordinary failure. Waits have no such limit, because
-        // other callers decide how often they wake.
-        let is_wait = outcome.variable_wait().is_some();
+        // Beyond the limit, or in an older cluster, a postponement is an ordinary failure.
         if outcome.wants_postponement()
-            && (is_wait || postponement_count < POSTPONEMENTS_MAX)
+            && postponement_count < POSTPONEMENTS_MAX
             && self.replica.machine_version() >= PACING_SINCE
         {
             let delay_ms = outcome.retry_after_ms(initial_delay_ms, postponement_count);
-            let delay_ms_max = if is_wait { u64::MAX } else { POSTPONED_MS_MAX };
-            decision.retry_after_ms = delay_ms.map(|ms| ms.min(delay_ms_max));
+            decision.retry_after_ms = delay_ms.map(|ms| ms.min(POSTPONED_MS_MAX));
             EndAttempt::LATER.clone_into(&mut decision.outcome);
         }
         decision
@@ -130,11 +125,6 @@ impl AttemptOutcome {
     fn wants_postponement(&self) -> bool {
         let error = self.result.as_ref().ok().and_then(|it| it.error.as_ref());
         error.is_some_and(|error| error.postpone && !error.no_retry)
-    }
-
-    /// What the tool is waiting for, if it has called `wait_for`.
-    pub(super) fn variable_wait(&self) -> Option<&VariableWait> {
-        self.result.as_ref().ok()?.error.as_ref()?.wait.as_deref()
     }
 
     fn is_from_generator(&self) -> bool {

@@ -168,7 +168,9 @@ async def chat_turn(
         _check_approvals(message["parts"], history)
 
     def save(result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:
-        added.extend(result.new_messages())
+        new = result.new_messages()
+        # If the first model request was replayed, the run counts the question as new.
+        added.extend(new[1:] if is_question and new and isinstance(new[0], ai.ModelRequest) else new)
         # A stop can interrupt the write of the first checkpoint.
         if checkpoints or isinstance(result, ai.RunCancelled):
             session[_checkpoints.VARIABLE] = []

@@ -129,6 +129,15 @@ impl Client {
         self.get_job(request).await
     }
 
+    /// Like [`Self::job_status`], with only the arguments and the options of the job.
+    pub async fn job_with_submit(&self, id: &JobId) -> Result<Job> {
+        let request = GetJobRequest {
+            with_submit: true,
+            ..get_request(id)
+        };
+        self.get_job(request).await
+    }
+
     /// If a retry has submitted a job, the position of the event that has ended the job before it.
     ///
     /// # Errors

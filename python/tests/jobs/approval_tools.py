@@ -64,6 +64,12 @@ async def both(session: AsyncTransaction, outside: str) -> list[object]:
 
 
 @durable
+async def careless(session: AsyncTransaction, outside: str) -> None:
+    if all(await asyncio.gather(session.wait_for("approved", timeout_s=60), return_exceptions=True)):
+        note.__wrapped__(outside, "refund")
+
+
+@durable
 def parent(session: Session) -> list[object]:
     for name in "ab":
         session.submit("child", job_name=name, variable=name)

@@ -46,6 +46,7 @@ def test_the_log_and_the_timeline_name_the_approver(nodes, client, outside, subj
         "waiting",
         3,
     )
+    assert (status.error, status.value) == (None, None)
     assert REASON in nodes.command("job", "ls", "--state", "waiting", "--wide")
     assert session.submit("child", variable="x").result() is None, "the only slot is free"
     session.with_options(principal="customer")["approved"] = "mine"
@@ -59,6 +60,7 @@ def test_the_log_and_the_timeline_name_the_approver(nodes, client, outside, subj
         (2, "wait_for answered", {"variable": "approved", "by": "staff-eve", "version": 2}),
         (2, "note", "sent refund"),
     ]
+    assert {event.fields["outcome"] for event in client.log(session=session, events=["CallEnded"])} == {"ok"}
     assert "sent refund" in nodes.command("job", "show", job.id)
     assert any(b"secret" in event.data for event in client.log(session=session)) == (not subject)
 
@@ -91,6 +93,19 @@ def test_a_late_answer_does_not_count_even_if_the_job_runs_later(client, session
     session.with_options(principal="staff-eve")["approved"] = True
     client.resume_jobs()
     assert (job.result(), notes(outside.path)) == (False, ["notice"])
+
+
+def test_a_fork_or_a_replay_by_staff_is_no_approval(nodes, client, session, outside):
+    session.with_options(principal="customer")["approved"] = True
+    nodes.command("session", "fork", session.id, "copy", "--principal", "staff-eve")
+    submit_review(client.session("copy"), outside)
+    job = session.submit("review", outside=outside.path, wait_s=1)
+    assert job.result() is False
+    call = json.loads(nodes.command("job", "show", job.id, "-o", "json"))["call"]
+    with pytest.raises(subprocess.CalledProcessError) as different:
+        nodes.command("call", "replay", call, "--principal", "staff-eve")
+    assert "a replay can't wait" in different.value.stdout
+    assert "refund" not in notes(outside.path)
 
 
 def test_a_parent_collects_the_results_of_its_children(session):

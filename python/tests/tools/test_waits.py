@@ -77,6 +77,20 @@ def test_concurrent_steps_finish_before_the_job_is_suspended(client, session, tm
     assert (job.result(), notes(tmp_path)) == (["a", "b"], ["slow"])
 
 
+def test_a_gathered_suspension_is_no_approval(client, session, tmp_path):
+    job = session.submit("careless", outside=str(tmp_path))
+    client.run_jobs()
+    assert (job.status().state, job.status().error, list(tmp_path.iterdir())) == ("waiting", None, [])
+
+
+def test_a_rollback_is_no_approval(client, session, tmp_path):
+    job = session.submit("review", outside=str(tmp_path))
+    answer(session, "customer", True)
+    session.with_options(principal="staff-eve").rollback("approved", 1)
+    client.run_jobs()
+    assert job.status().state == "waiting"
+
+
 def test_mistakes_are_explained(client, session):
     with pytest.raises(errors.ToolError, match="works only in a job"):
         client.call("strict", session, wait_s=1)

@@ -31,7 +31,7 @@ const SUBMITS_MAX: usize = 2_000;
 /// Finished jobs expire with their session.
 const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
 /// The metadata key that marks a session as a fork made by `snakepit call replay`.
-const REPLAY_METADATA_KEY: &str = "snakepit.replay";
+pub(crate) const REPLAY_METADATA_KEY: &str = "snakepit.replay";
 
 /// A submit, and whether its tool is serial.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::wording::without_hint;
-use snakepit_machine::{Event, JobRow, Payload};
+use snakepit_machine::{Event, JobRow, Payload, RowsExt as _};
 use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::worker;
@@ -22,6 +22,7 @@ use super::metrics::record_wait;
 use super::outcome::AttemptOutcome;
 use super::retry::{QUICK_REQUEUES_MAX, lost_attempt};
 use crate::failure::{Failure, invalid_data};
+use crate::jobs::REPLAY_METADATA_KEY;
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -181,6 +182,8 @@ impl JobExecutor {
         }
         // Ignore an invalid correlation id, which would otherwise block the job forever.
         let correlation_id = correlation::resolve_for_call(&mut request, &CorrelationId::default());
+        let session = self.replica.state.rows().session(&row.session_id)?;
+        let copy = session.filter(|session| !session.imported_from.is_empty());
         let description = worker::JobAttempt {
             id: row.id(),
             attempt: row.attempts,
@@ -190,6 +193,8 @@ impl JobExecutor {
             wants_items: true,
             cluster_version: self.replica.machine_version(),
             now_ms: self.replica.group.now_ms(),
+            session_is_copy: copy.is_some(),
+            is_replay: copy.is_some_and(|copy| copy.metadata.contains_key(REPLAY_METADATA_KEY)),
         };
         let trace = |key| request.metadata.get(key).cloned().unwrap_or_default();
         let call = ToolCall {

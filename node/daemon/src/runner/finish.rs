@@ -125,9 +125,9 @@ impl JobExecutor {
         if let Some(permit) = &mut outcome.permit {
             permit.report.record_variables(&body.commit);
         }
-        let (index, _) = match outcome.variable_wait() {
+        let (index, _) = match &outcome.wait {
             None => self.replica.commit_jobs(&context, body).await?,
-            Some(wait) => {
+            Some((wait, _)) => {
                 let body = Body::WaitJob(WaitJob {
                     end: body,
                     variable: wait.variable.clone(),

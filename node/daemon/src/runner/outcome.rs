@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use snakepit_machine::{Rejection, RejectionKind};
 use snakepit_pool::ToolCall;
-use snakepit_proto::bridge::ExecuteToolResponse;
+use snakepit_proto::bridge::{ExecuteToolResponse, VariableWait};
 
 use crate::failure::Failure;
 use crate::transactions::{QueuePermit, is_fast_enough_to_queue, rejected_response};
@@ -16,6 +16,8 @@ pub(super) struct AttemptOutcome {
     pub(super) result: Result<ExecuteToolResponse, Failure>,
     /// The encoded changes and submits of an atomic tool.
     pub(super) changes: Bytes,
+    /// What the tool is waiting for, if it has called `wait_for`, and the rest of its timeout in milliseconds.
+    pub(super) wait: Option<(Box<VariableWait>, u64)>,
     /// Whether the worker already noticed that the tool's reads are stale.
     pub(super) is_outdated: bool,
     /// Whether the run conflicted with another writer, and will be repeated.
@@ -36,9 +38,16 @@ impl AttemptOutcome {
         if !response.success {
             changes = Bytes::new();
         }
+        // Waiting is no failure, so the log records the call as a success without a value.
+        let suspension = response.error.take_if(|error| error.wait.is_some());
+        if suspension.is_some() {
+            (response.success, response.error_message) = (true, String::new());
+        }
         Self {
             call,
             changes,
+            wait: suspension
+                .and_then(|error| Some((error.wait?, error.retry_after_ms.unwrap_or(0)))),
             is_outdated: std::mem::take(&mut response.outdated),
             has_conflict: false,
             result: Ok(response),
@@ -66,7 +75,7 @@ impl AttemptOutcome {
     /// Replaces the result with an error, and drops the changes. `reason` must not quote the rejection, which may
     /// contain values.
     pub(super) fn reject(&mut self, rejection: &Rejection, reason: &str) {
-        self.changes = Bytes::new();
+        (self.changes, self.wait) = (Bytes::new(), None);
         reason.clone_into(&mut self.reason);
         if let Ok(response) = &mut self.result {
             *response = rejected_response(std::mem::take(response), rejection);

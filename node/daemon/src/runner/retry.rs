@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | raised or timed out | A retry with exponential backoff, unless the exception forbids it | `decide_retry` |
 //! | asked to be postponed | Another attempt that doesn't use a retry | `decide_retry` |
+//! | called `wait_for` | The same, after a write to its variable or its timeout | `decide_retry` |
 //! | had a conflict | The tool runs again, usually within the same attempt | `resolve_conflict` |
 //! | lost its worker | Another attempt, if the job is safe to repeat | `lost_attempt` |
 //!
@@ -73,8 +74,12 @@ impl JobExecutor {
         };
         // The earlier attempts that counted as neither a failure nor a loss.
         let postponement_count = row.attempts.saturating_sub(row.failures + row.losses + 1);
-        // Beyond the limit, or in an older cluster, a postponement is an ordinary failure.
-        if outcome.wants_postponement()
+        // Beyond the limit, or in an older cluster, a postponement is an ordinary failure. Waits have no such limit, because
+        // other callers decide how often they wake.
+        if let Some((_, timeout_ms)) = outcome.wait {
+            (decision.outcome, decision.retry_after_ms) =
+                (EndAttempt::LATER.into(), Some(timeout_ms));
+        } else if outcome.wants_postponement()
             && postponement_count < POSTPONEMENTS_MAX
             && self.replica.machine_version() >= PACING_SINCE
         {

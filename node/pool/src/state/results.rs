@@ -85,7 +85,8 @@ impl State {
             tool.average_us += (duration_us - tool.average_us) * NEWEST_WEIGHT;
         }
         let duration = now.saturating_duration_since(ticket.admitted);
-        let label = if result.success {
+        let is_waiting = result.error.as_ref().is_some_and(|it| it.wait.is_some());
+        let label = if result.success || is_waiting {
             CallResult::Ok
         } else {
             CallResult::Raised

@@ -50,6 +50,8 @@ class Stored:
     due_ms: int
     awaited: list[Stored] = field(default_factory=list)
     failures: int = 0
+    # What its last attempt has asked to wait for, if anything.
+    wait: pb.VariableWait = field(default_factory=pb.VariableWait)
     # When it was first found due. A serial job keeps this turn between its attempts.
     turn: int = 0
     stop_request: StopRequest = field(default_factory=StopRequest)
@@ -340,7 +342,7 @@ class Jobs:
                 job.turn = next(self._numbers)
 
     def _is_answered(self, job: Stored) -> bool:
-        if not (wait := job.shown.result.error.wait).variable:
+        if not (wait := job.wait).variable:
             return False
         session = self._memory.find(job.shown.session_id)
         variable = session.variables.get(wait.variable)
@@ -349,8 +351,8 @@ class Jobs:
 
     def _why_waiting(self, job: Stored) -> str:
         if job.due_ms > self._now_ms:
-            if variable := job.shown.result.error.wait.variable:
-                return f"it waits for variable {variable}"
+            if job.wait.variable:
+                return f"it waits for variable {job.wait.variable}"
             return f"it is due in {(job.due_ms - self._now_ms) / 1000:g} s"
         if awaited := next((other for other in job.awaited if other.is_open), None):
             return f"it waits for the end of {awaited.shown.name}"
@@ -414,12 +416,12 @@ class Jobs:
 
     def _record(self, job: Stored, response: pb.ExecuteToolResponse) -> None:
         shown, submit, error = job.shown, job.submit, response.error
-        shown.result.CopyFrom(response)
-        shown.outcome = "ok" if response.success else "raised"
+        job.wait, is_wait = error.wait, error.HasField("wait") and not shown.stopped
+        shown.result.CopyFrom(pb.ExecuteToolResponse(success=True) if is_wait else response)
+        shown.outcome = "ok" if shown.result.success else "raised"
         rules = (self._find_tool(submit.tool) or pb.ToolSpec()).durable
         retries = submit.retries if submit.HasField("retries") else rules.retries
         postponed = shown.attempt - job.failures - 1
-        is_wait = error.HasField("wait")
         is_free = is_wait or (error.postpone and postponed < _POSTPONEMENTS_MAX)
         if response.success or error.no_retry or shown.stopped or (job.failures >= retries and not is_free):
             if_successful = "it was stopped" if shown.stopped else ""

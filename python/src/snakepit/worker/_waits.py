@@ -20,6 +20,7 @@ from snakepit._proto.snakepit_bridge_pb2 import (
     VariableHistoryEntry,
     VariableWait,
 )
+from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import WAITS_SINCE
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
@@ -32,6 +33,10 @@ if TYPE_CHECKING:
 
 class Suspended(BaseException):
     """Unwinds a tool whose job has to wait. It is not an `Exception`, so that ordinary handlers miss it."""
+
+    def __bool__(self) -> bool:
+        """False, so that it is no approval among the results of `gather(..., return_exceptions=True)`."""
+        return False
 
 
 def wait_for(
@@ -53,12 +58,16 @@ def wait_for(
             summary = {"variable": name, "by": by, "timeout_s": timeout_ms / 1000}
             begun = yield from _put(key, "wait_for", summary, b"%d" % (now_ms + timeout_ms))
         until_ms = int(begun.binary_value)
-        answer, seen = yield from _find_answer(scope, name, by, until_ms)
+        answer, seen = yield from _find_answer(job, scope, name, by, until_ms)
         if answer is not None:
             author = {"variable": name, "by": answer.cause.principal, "version": answer.version}
             outcome = yield from _put(outcome_key, "wait_for answered", author, answer.SerializeToString())
         elif now_ms >= until_ms:
             outcome = yield from _put(outcome_key, "wait_for timed out", {"variable": name}, b"")
+        elif job.is_replay:
+            raise mark_final(
+                Refused(f"a replay can't wait for variable {name}, which has no answer in its fork")
+            )
         else:
             error = ToolError(
                 type=Suspended.__name__,
@@ -84,7 +93,7 @@ def matches(glob: str, principal: str) -> bool:
 
 
 def _find_answer(
-    scope: Scope, name: str, by: str, until_ms: int
+    job: JobAttempt, scope: Scope, name: str, by: str, until_ms: int
 ) -> Steps[tuple[VariableHistoryEntry | None, int]]:
     """The oldest version that answers a wait, and the log position of the newest version."""
     answer, seen, before = None, 0, 0
@@ -98,11 +107,21 @@ def _find_answer(
             return None, seen
         for entry in page.entries:
             seen = max(seen, entry.position)
-            is_eligible = entry.timestamp.ToMilliseconds() <= until_ms and matches(by, entry.cause.principal)
+            is_eligible = entry.timestamp.ToMilliseconds() <= until_ms and _is_by(by, entry, job)
             if is_eligible and scope.decode(entry.value, entry.binary_value) is not None:
                 answer = entry
         if not (before := page.next_before_version):
             return answer, seen
+
+
+def _is_by(by: str, entry: VariableHistoryEntry, job: JobAttempt) -> bool:
+    """Whether a matching principal chose a value. Rollbacks and imports only copy somebody else's."""
+    # No job can be submitted before its session's import is complete.
+    may_be_imported = (
+        job.session_is_copy and entry.version == 1 and entry.timestamp.ToMilliseconds() <= job.due_ms
+    )
+    is_copy = may_be_imported or entry.update_type == "rollback"
+    return by == "*" or (not is_copy and matches(by, entry.cause.principal))
 
 
 def _get(key: bytes) -> Steps[StepResult | None]:

@@ -32,7 +32,18 @@ use crate::{
 
 /// Apply one event to the rows.
 pub fn evolve(rows: &mut dyn RowsMut, event: &Event) -> Result<(), RowsError> {
+    apply(Fold::begin(rows, event)?)
+}
+
+/// Like [`evolve`], for rows that are thrown away. Waking jobs there would be work that no limit has checked yet.
+pub(crate) fn evolve_without_wakes(rows: &mut dyn RowsMut, event: &Event) -> Result<(), RowsError> {
     let mut fold = Fold::begin(rows, event)?;
+    fold.wakes_jobs = false;
+    apply(fold)
+}
+
+fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
+    let event = fold.event;
     match &event.payload {
         Payload::SessionCreated(body) => session::created(&mut fold, body)?,
         Payload::SessionTouched(_) => fold.record_use()?,
@@ -120,6 +131,7 @@ struct Fold<'a> {
     session: Option<Arc<SessionRow>>,
     /// Key of the variable that was read last, reused when the variable is written.
     variable_key: Option<RowKey>,
+    wakes_jobs: bool,
 }
 
 impl<'a> Fold<'a> {
@@ -135,6 +147,7 @@ impl<'a> Fold<'a> {
             head.revision = event.revision;
         }
         Ok(Self {
+            wakes_jobs: rows.keeps_jobs(),
             rows,
             event,
             head,

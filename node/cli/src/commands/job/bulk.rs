@@ -149,7 +149,7 @@ async fn dependencies(client: &Client, jobs: &[Job]) -> Result<Dependencies> {
         *counts.entry(&job.session_id).or_default() += 1;
     }
     let read = async |job: &Job| {
-        let submit = match client.job_details(&job.id()).await {
+        let submit = match client.job_with_submit(&job.id()).await {
             Ok(job) => job.0.submit,
             Err(error) if error.is_outage() => return Err(error),
             // For example, it was deleted meanwhile. Its change reports that.

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use crate::commands::Context;
-use crate::evolve::evolve;
+use crate::evolve::evolve_without_wakes;
 use crate::{Cause, Event, Overlay, Payload, Principal, Row, RowKey, Rows, RowsError};
 
 /// The events of a commit. Nothing is written: if a later change is refused, the draft is dropped.
@@ -97,7 +97,7 @@ impl<'a> Draft<'a> {
                 answer: None,
                 payload,
             };
-            evolve(&mut state.rows, &event)?;
+            evolve_without_wakes(&mut state.rows, &event)?;
             state.applied.push(event.payload);
         }
         state.only_set = Some(BTreeSet::new());

@@ -44,7 +44,8 @@ impl CommandBody for WaitJob {
             Some(Payload::JobPostponed(end)) if end.why == Postponement::Later.name() => end,
             _ => return Ok(decision),
         };
-        end.reason = JobWait::Variable.to_string();
+        // Waiting is no failure.
+        (end.call_outcome, end.reason) = ("ok".into(), JobWait::Variable.to_string());
         let variable = rows.variable_named(session_id, name)?;
         if variable.is_some_and(|variable| variable.position() > self.seen) {
             end.due_ms = context.time_ms;

@@ -13,7 +13,7 @@ pub(in crate::evolve) fn wake_waiters(
     variable: &str,
 ) -> Result<(), RowsError> {
     let event = fold.event;
-    if !fold.rows.keeps_jobs() {
+    if !fold.wakes_jobs {
         return Ok(());
     }
     let Some(waiters) = fold.rows.job_waiters(&event.session_id, variable)? else {

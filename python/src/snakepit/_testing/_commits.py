@@ -1,19 +1,20 @@
-"""Commits of sessions in memory: all changes of one request, or none. Also reads of lists."""
+"""A session in memory, and its commits: all changes of one request, or none. Also reads of lists."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Protocol
 
 from google.protobuf.any_pb2 import Any as Encoded
 
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._testing._types import Value, convert_for
 from snakepit._values import _encoding
+from snakepit._values._codec import type_name
 
 # Number of items in a part of a list, unless the request names one.
 _PAGE_SIZE = 1000
@@ -25,29 +26,69 @@ class Stored:
 
     request: pb.InitializeSessionRequest
     created_at: datetime
+    # The positions in the event log, which all sessions share.
+    positions: Iterator[int]
     variables: dict[str, pb.Variable] = field(default_factory=dict)
     history: dict[str, list[pb.VariableHistoryEntry]] = field(default_factory=dict)
     # The new items and the other effects of the versions that changed the end of a list, by position.
     list_steps: dict[int, tuple[Encoded, pb.ListStep]] = field(default_factory=dict)
     revision: int = 1
 
+    def put(self, name: str, value: Value, cause: pb.ChangeCause) -> pb.Variable:
+        """Set a variable. If it does not exist, create one that takes values of all types."""
+        variable = self.variables.get(name)
+        if variable is None:
+            variable = pb.Variable(name=name, free_type=True)
+            self.store(variable, value, cause, {}, kind="registered")
+        else:
+            # Nodes store the value of a commit as it is, if the type is free.
+            self.store(variable, value if variable.free_type else convert_for(variable, value), cause, {})
+        return variable
 
-class Memory(Protocol):
-    """What commits need of the sessions in memory."""
+    def delete(self, name: str) -> None:
+        """Delete a variable. Raises VariableNotFoundError if it does not exist."""
+        if self.variables.pop(name, None) is None:
+            raise errors.VariableNotFoundError(f"Variable not found: {name}")
+        self.revision += 1
 
-    def find(self, session_id: str) -> Stored:
-        """A session."""
-        ...
-
-    def put(
-        self, session: Stored, name: str, value: tuple[Encoded, bytes], cause: pb.ChangeCause
-    ) -> pb.Variable:
-        """Set a variable, or create it."""
-        ...
-
-    def delete(self, session: Stored, name: str) -> None:
-        """Delete a variable."""
-        ...
+    def store(
+        self,
+        variable: pb.Variable,
+        value: Value,
+        cause: pb.ChangeCause,
+        metadata: Mapping[str, str],
+        *,
+        kind: str = "value_change",
+        rolled_back_to: int = 0,
+    ) -> None:
+        """Add a version to a variable. A new one gets its id, and becomes part of the session."""
+        position = next(self.positions)
+        self.revision += 1
+        variable.last_updated_at.GetCurrentTime()
+        if not variable.id:
+            variable.id = f"var_{variable.name}_{position}"
+            variable.created_at.CopyFrom(variable.last_updated_at)
+            self.variables[variable.name] = variable
+        variable.value.CopyFrom(value[0])
+        variable.binary_value = value[1]
+        if variable.free_type:
+            variable.type = type_name(value[0])
+        variable.version += 1
+        variable.metadata.update(metadata)
+        self.history.setdefault(variable.id, []).append(
+            pb.VariableHistoryEntry(
+                version=variable.version,
+                value=value[0],
+                binary_value=value[1],
+                timestamp=variable.last_updated_at,
+                changed_by=cause.principal,
+                cause=cause,
+                update_type=kind,
+                metadata=metadata,
+                rolled_back_to=rolled_back_to,
+                position=position,
+            )
+        )
 
 
 def state_of(session: Stored) -> pb.SessionState:
@@ -59,9 +100,10 @@ def state_of(session: Stored) -> pb.SessionState:
     )
 
 
-def commit(memory: Memory, request: sessions.CommitRequest, cause: pb.ChangeCause) -> sessions.CommitResponse:
+def commit(
+    session: Stored, request: sessions.CommitRequest, cause: pb.ChangeCause
+) -> sessions.CommitResponse:
     """Make all changes, or raise the error of the first one that is refused."""
-    session = memory.find(request.session_id)
     _require_unchanged(session, request)
     before = {name: pb.Variable.FromString(v.SerializeToString()) for name, v in session.variables.items()}
     history = {key: list(entries) for key, entries in session.history.items()}
@@ -71,10 +113,10 @@ def commit(memory: Memory, request: sessions.CommitRequest, cause: pb.ChangeCaus
         for change in request.changes:
             with _at_line(change.written_at):
                 if change.WhichOneof("change") == "delete":
-                    memory.delete(session, change.name)
+                    session.delete(change.name)
                     response.changed.pop(change.name, None)
                 else:
-                    response.changed[change.name].CopyFrom(_apply(memory, session, change, cause))
+                    response.changed[change.name].CopyFrom(_apply(session, change, cause))
     except errors.SnakepitError:
         session.variables, session.history, session.revision = before, history, revision
         raise
@@ -100,12 +142,10 @@ def _require_unchanged(session: Stored, request: sessions.CommitRequest) -> None
         raise errors.Conflict(f"session {request.session_id} has changed since it was read")
 
 
-def _apply(
-    memory: Memory, session: Stored, change: sessions.Change, cause: pb.ChangeCause
-) -> sessions.Changed:
+def _apply(session: Stored, change: sessions.Change, cause: pb.ChangeCause) -> sessions.Changed:
     changed = sessions.Changed()
     variable = session.variables.get(change.name)
-    value: tuple[Encoded, bytes] = (change.set, change.binary)
+    value: Value = (change.set, change.binary)
     if change.HasField("add"):
         current = 0 if variable is None else _encoding.decode(variable.value)
         if isinstance(current, bool) or not isinstance(current, (int, float)):
@@ -113,15 +153,13 @@ def _apply(
         value = (_encoding.encode(current + _encoding.decode(change.add))[0], b"")
         changed.sum.CopyFrom(value[0])
     elif not change.HasField("set"):
-        return _change_list(memory, session, change, cause)
-    stored = memory.put(session, change.name, value, cause)
+        return _change_list(session, change, cause)
+    stored = session.put(change.name, value, cause)
     changed.variable_id, changed.version = stored.id, stored.version
     return changed
 
 
-def _change_list(
-    memory: Memory, session: Stored, change: sessions.Change, cause: pb.ChangeCause
-) -> sessions.Changed:
+def _change_list(session: Stored, change: sessions.Change, cause: pb.ChangeCause) -> sessions.Changed:
     is_trimmed = change.HasField("trimmed_list")
     wanted = change.trimmed_list.list if is_trimmed else change.list
     variable = session.variables.get(change.name)
@@ -139,7 +177,7 @@ def _change_list(
         changed.removed.extend(map(_encoding.encode_item, items[kept:]))
     if added or step.removed or dropped:
         value = _encoding.encode([*items[:kept], *added][dropped:])[0]
-        stored = memory.put(session, change.name, (value, b""), cause)
+        stored = session.put(change.name, (value, b""), cause)
         session.list_steps[session.history[stored.id][-1].position] = (_encoding.encode(added)[0], step)
         changed.variable_id, changed.version = stored.id, stored.version
     return changed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import threading
 from collections.abc import Callable
@@ -9,15 +10,13 @@ from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
 from typing import Any
 
-from google.protobuf.timestamp_pb2 import Timestamp
-
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._testing import _commits, _types
 from snakepit._testing._commits import Stored
+from snakepit._testing._types import Value
 from snakepit._transport._methods import Method
-from snakepit._values._codec import type_name
 
 _HINT = "test this with snakepit.LocalCluster"
 
@@ -29,7 +28,7 @@ class Memory:
         self._sessions: dict[str, Stored] = {}
         # Jobs share it, because they are written together with variables.
         self.lock = threading.RLock()
-        self._position = 0
+        self._positions = itertools.count(1)
         self._handlers: dict[str, Callable[[Any, pb.ChangeCause], Any]] = {
             "Ping": self._ping,
             "InitializeSession": self._initialize_session,
@@ -45,7 +44,7 @@ class Memory:
             "DeleteVariable": self._delete_variable,
             "GetVariableHistory": self._get_variable_history,
             "RollbackVariable": self._rollback_variable,
-            "Commit": lambda request, cause: _commits.commit(self, request, cause),
+            "Commit": lambda request, cause: _commits.commit(self.find(request.session_id), request, cause),
             "ReadList": self._read_list,
         }
 
@@ -84,7 +83,7 @@ class Memory:
     ) -> pb.InitializeSessionResponse:
         created = request.session_id not in self._sessions
         if created:
-            self._sessions[request.session_id] = Stored(request, datetime.now(UTC))
+            self._sessions[request.session_id] = Stored(request, datetime.now(UTC), self._positions)
         return pb.InitializeSessionResponse(success=True, created=created)
 
     def _cleanup_session(self, request: pb.CleanupSessionRequest, _: object) -> pb.CleanupSessionResponse:
@@ -157,24 +156,17 @@ class Memory:
                 f"variable {request.name} exists with type {existing.type}, not {request.type}; hint: {hint}",
                 hint=hint,
             )
-        variable = existing or pb.Variable(
-            id=f"var_{request.name}_{self._position + 1}", name=request.name, type=request.type
-        )
+        variable = existing or pb.Variable(name=request.name, type=request.type)
         variable.constraints_json = request.constraints_json
         variable.access_control_json = request.access_control_json or variable.access_control_json
         variable.metadata.clear()
-        session.variables[request.name] = variable
-        self._store(session, variable, value, metadata=request.metadata, cause=cause, kind="registered")
+        session.store(variable, value, cause, request.metadata, kind="registered")
         return pb.RegisterVariableResponse(success=True, variable_id=variable.id, version=variable.version)
 
     def _set_variable(self, request: pb.SetVariableRequest, cause: pb.ChangeCause) -> pb.SetVariableResponse:
-        variable, value = self._checked(
-            request.session_id,
-            request.variable_identifier,
-            (request.value, request.binary_value),
-            request.expected_version,
-        )
-        self._store(self.find(request.session_id), variable, value, metadata=request.metadata, cause=cause)
+        variable = self._variable(request.session_id, request.variable_identifier)
+        value = _checked(variable, (request.value, request.binary_value), request.expected_version)
+        self.find(request.session_id).store(variable, value, cause, request.metadata)
         return pb.SetVariableResponse(success=True, new_version=variable.version)
 
     def _set_variables(
@@ -187,43 +179,22 @@ class Memory:
             payload = request.binary_updates.get(name, b"")
             expected_version = request.expected_versions.get(name, 0)
             try:
-                checked.append(
-                    (name, self._checked(request.session_id, name, (sent, payload), expected_version))
-                )
+                variable = self._variable(request.session_id, name)
+                checked.append((name, variable, _checked(variable, (sent, payload), expected_version)))
             except errors.SnakepitError as error:
                 response.errors[name] = error.message
                 response.error_kinds[name] = _KINDS.get(type(error), "invalid")
         if not (response.errors and request.atomic):
-            for name, (variable, value) in checked:
-                self._store(session, variable, value, metadata=request.metadata, cause=cause)
+            for name, variable, value in checked:
+                session.store(variable, value, cause, request.metadata)
                 response.new_versions[name] = variable.version
         response.success = not response.errors
         return response
 
     def _delete_variable(self, request: pb.DeleteVariableRequest, _: object) -> pb.DeleteVariableResponse:
         variable = self._variable(request.session_id, request.variable_identifier)
-        self.delete(self.find(request.session_id), variable.name)
+        self.find(request.session_id).delete(variable.name)
         return pb.DeleteVariableResponse(success=True)
-
-    def delete(self, session: Stored, name: str) -> None:
-        """Delete a variable. Raises VariableNotFoundError if it does not exist."""
-        if session.variables.pop(name, None) is None:
-            raise errors.VariableNotFoundError(f"Variable not found: {name}")
-        session.revision += 1
-
-    def put(self, session: Stored, name: str, value: tuple[Any, bytes], cause: pb.ChangeCause) -> pb.Variable:
-        """Set a variable. If it does not exist, create one that takes values of all types."""
-        variable = session.variables.get(name)
-        if variable is None:
-            variable = pb.Variable(id=f"var_{name}_{self._position + 1}", name=name, free_type=True)
-            session.variables[name] = variable
-            self._store(session, variable, value, metadata={}, cause=cause, kind="registered")
-        else:
-            constraints = json.loads(variable.constraints_json or "{}") or {}
-            # Nodes store the value of a commit as it is, if the type is free.
-            value = value if variable.free_type else _convert(variable, value, constraints)
-            self._store(session, variable, value, metadata={}, cause=cause)
-        return variable
 
     # --- history ---
 
@@ -246,84 +217,21 @@ class Memory:
     ) -> pb.RollbackVariableResponse:
         session = self.find(request.session_id)
         name = request.variable_identifier
-        entries = session.history[self._variable(request.session_id, name).id]
+        variable = self._variable(request.session_id, name)
+        entries = session.history[variable.id]
         old = next((entry for entry in entries if entry.version == request.target_version), None)
         if old is None:
             raise errors.NotFound(f"variable {name} has no version {request.target_version}")
-        variable, value = self._checked(
-            request.session_id, name, (old.value, old.binary_value), request.expected_version
-        )
-        self._store(
-            session,
-            variable,
-            value,
-            metadata=request.metadata,
-            cause=cause,
-            kind="rollback",
-            rolled_back_to=old.version,
-        )
+        value = _checked(variable, (old.value, old.binary_value), request.expected_version)
+        session.store(variable, value, cause, request.metadata, kind="rollback", rolled_back_to=old.version)
         return pb.RollbackVariableResponse(success=True, variable=variable)
 
-    def _checked(
-        self, session_id: str, name: str, sent: tuple[Any, bytes], expected_version: int
-    ) -> tuple[pb.Variable, tuple[Any, bytes]]:
-        """The variable, and the value that a write would give it."""
-        variable = self._variable(session_id, name)
-        if expected_version not in (0, variable.version):
-            raise errors.Conflict(
-                f"version mismatch: expected {expected_version}, current is {variable.version}"
-            )
-        constraints = json.loads(variable.constraints_json or "{}") or {}
-        return variable, _convert(variable, sent, constraints)
 
-    def _store(
-        self,
-        session: Stored,
-        variable: pb.Variable,
-        value: tuple[Any, bytes],
-        *,
-        metadata: Any,
-        cause: pb.ChangeCause,
-        kind: str = "value_change",
-        rolled_back_to: int = 0,
-    ) -> None:
-        self._position += 1
-        session.revision += 1
-        now = Timestamp()
-        now.GetCurrentTime()
-        variable.value.CopyFrom(value[0])
-        variable.binary_value = value[1]
-        if variable.free_type:
-            variable.type = type_name(value[0])
-        variable.version += 1
-        variable.metadata.update(metadata)
-        variable.last_updated_at.CopyFrom(now)
-        if not variable.HasField("created_at"):
-            variable.created_at.CopyFrom(now)
-        session.history.setdefault(variable.id, []).append(
-            pb.VariableHistoryEntry(
-                version=variable.version,
-                value=value[0],
-                binary_value=value[1],
-                timestamp=now,
-                changed_by=cause.principal,
-                cause=cause,
-                update_type=kind,
-                metadata=metadata,
-                rolled_back_to=rolled_back_to,
-                position=self._position,
-            )
-        )
-
-
-def _convert(variable: pb.Variable, value: tuple[Any, bytes], constraints: Any) -> tuple[Any, bytes]:
-    """Convert a value to the variable's type. If the type is free, any other value changes it."""
-    try:
-        return _types.convert(variable.type, *value, constraints)
-    except errors.Invalid:
-        if variable.free_type:
-            return value
-        raise
+def _checked(variable: pb.Variable, sent: Value, expected_version: int) -> Value:
+    """The value that a write would give the variable."""
+    if expected_version not in (0, variable.version):
+        raise errors.Conflict(f"version mismatch: expected {expected_version}, current is {variable.version}")
+    return _types.convert_for(variable, sent)
 
 
 _KINDS: dict[type[errors.SnakepitError], str] = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from array import array
@@ -10,9 +11,13 @@ from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as Encoded
 
+from snakepit._proto.snakepit_bridge_pb2 import Variable
 from snakepit._values import _arrays, _encoding
 from snakepit._values._codec import encode_raw
 from snakepit.errors import Invalid
+
+# An encoded value and its payload.
+Value = tuple[Encoded, bytes]
 
 _FLOATS: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _TRUTHS: Final[dict[Any, bool]] = {"true": True, "false": False, 1: True, 0: False}
@@ -25,9 +30,17 @@ _PLAIN: Final[dict[str, tuple[type, str]]] = {
 }
 
 
-def convert(
-    kind: str, value: Encoded, payload: bytes, constraints: Mapping[str, Any]
-) -> tuple[Encoded, bytes]:
+def convert_for(variable: Variable, value: Value) -> Value:
+    """Convert a value to the variable's type. If the type is free, any other value changes it."""
+    try:
+        return convert(variable.type, *value, json.loads(variable.constraints_json or "{}") or {})
+    except Invalid:
+        if variable.free_type:
+            return value
+        raise
+
+
+def convert(kind: str, value: Encoded, payload: bytes, constraints: Mapping[str, Any]) -> Value:
     """Convert a value to the type of its variable. Raises Invalid if it does not match, as a node does."""
     if kind in ("embedding", "tensor"):
         return _array(kind, value, payload, constraints)
@@ -128,9 +141,7 @@ _SCALARS: Final[dict[str, Callable[[Any, Mapping[str, Any]], Any]]] = {
 }
 
 
-def _array(
-    kind: str, value: Encoded, payload: bytes, constraints: Mapping[str, Any]
-) -> tuple[Encoded, bytes]:
+def _array(kind: str, value: Encoded, payload: bytes, constraints: Mapping[str, Any]) -> Value:
     if not _encoding.is_array(value, payload or None):
         value, payload = _array_of_json(kind, _encoding.decode(value, payload or None))
     shape = list(_encoding.describe_array(value.value, payload).shape)
@@ -143,7 +154,7 @@ def _array(
     return value, payload
 
 
-def _array_of_json(kind: str, value: Any) -> tuple[Encoded, bytes]:
+def _array_of_json(kind: str, value: Any) -> Value:
     """An array that was sent as lists. A tensor of whole numbers is int64, everything else float64."""
     if kind == "embedding":
         _require(isinstance(value, list), "must be a numeric list")

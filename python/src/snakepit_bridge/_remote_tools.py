@@ -6,9 +6,9 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from snakepit._client._scope import require_all
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._values import _argument_types
+from snakepit.errors import Exhausted
 from snakepit_bridge import _calls, _errors, _wire
 
 # Metadata that applies only to the caller's own call, and not to the calls that its tool makes.
@@ -94,7 +94,9 @@ class RemoteTools(Mapping[str, RemoteTool]):
         if self._cached is None:
             request = pb.GetExposedElixirToolsRequest(session_id=self._session_id)
             response = _calls.send(self._stub, "GetExposedElixirTools", request)
-            require_all(response.tools_left_out, "tools")
+            if left_out := response.tools_left_out:
+                problem = f"{left_out} tools do not fit into a response; the limit is message_bytes_max"
+                raise Exhausted(problem, hint="remove some, or raise the limit")
             self._cached = {spec.name: RemoteTool(self, spec) for spec in response.tools}
         return self._cached
 

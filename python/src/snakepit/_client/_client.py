@@ -360,24 +360,17 @@ class Client:
         With `follow`, the iterator keeps waiting for new events. If its node fails, it resumes on another
         node without gaps or duplicates.
         """
-        query = LogQuery(
-            session=_id_of(session),
-            events=events,
-            variable=variable,
-            principal=principal,
-            tool=tool,
-            worker=worker,
-            code=code,
-            node=node,
-            since=since,
-            until=until,
-            call_id=call_id,
-            request_id=request_id,
-            start=start,
-            end=end,
-            limit=limit,
-            follow=follow,
-        )
+        filters = {
+            "variable": variable,
+            "principal": principal,
+            "tool": tool,
+            "worker": worker,
+            "code": code,
+            "node": node,
+            "call_id": call_id,
+            "request_id": request_id,
+        }
+        query = LogQuery(_id_of(session), events, filters, since, until, start, end, limit, follow)
         return Log(self._sender, LogState(query))
 
     # --- pools ---
@@ -499,8 +492,7 @@ class Client:
         The import is atomic. `session_id` defaults to the id of the exported session. Raises AlreadyExists if
         that id is taken.
         """
-        imported = self._sender.run(exchange.import_session(document, session_id))
-        return self.session(imported.session_id)
+        return self.session(self._sender.run(exchange.import_session(document, session_id)))
 
     @property
     def programs(self) -> Programs:

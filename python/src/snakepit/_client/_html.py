@@ -11,58 +11,32 @@ from typing import Any, Final
 
 ROWS_MAX: Final = 100
 _CELL_CHARS_MAX: Final = 200
-# The columns of each class: the title, and where the value is. Other objects have one column.
-_COLUMNS: Final[dict[str, dict[str, str]]] = {
-    "SessionInfo": {
-        "id": "id",
-        "variables": "variables",
-        "updates": "updates",
-        "metadata": "metadata",
-        "created": "created_at",
-        "expires": "expires_at",
-    },
-    "Variable": {
-        "name": "name",
-        "value": "value",
-        "type": "type",
-        "version": "version",
-        "changed": "updated_at",
-    },
-    "Version": {
-        "version": "version",
-        "value": "value",
-        "time": "time",
-        "who": "who",
-        "tool": "cause.tool",
-        "kind": "kind",
-    },
-    "LogEvent": {
-        "position": "position",
-        "time": "time",
-        "session": "session_id",
-        "event": "kind",
-        "who": "cause.principal",
-        "tool": "cause.tool",
-        "fields": "fields",
-    },
-    "JobStatus": {
-        "id": "id",
-        "tool": "tool",
-        "state": "state",
-        "attempt": "attempt",
-        "submitted": "submitted_at",
-        "reason": "reason",
-    },
-    "Program": {"id": "id", "value": "value", "version": "version"},
+# The titles of the columns of each class. Other objects have one column.
+_TITLES: Final = {
+    "SessionInfo": ["id", "variables", "updates", "metadata", "created", "expires"],
+    "Variable": ["name", "value", "type", "version", "changed"],
+    "Version": ["version", "value", "time", "who", "tool", "kind"],
+    "LogEvent": ["position", "time", "session", "event", "who", "tool", "fields"],
+    "JobStatus": ["id", "tool", "state", "attempt", "submitted", "reason"],
+    "Program": ["id", "value", "version"],
+}
+# Where the value of a column is, unless its title names the attribute.
+_PATHS: Final = {
+    "SessionInfo": {"created": "created_at", "expires": "expires_at"},
+    "Variable": {"changed": "updated_at"},
+    "Version": {"tool": "cause.tool"},
+    "LogEvent": {"session": "session_id", "event": "kind", "who": "cause.principal", "tool": "cause.tool"},
+    "JobStatus": {"submitted": "submitted_at"},
 }
 
 
 def table(items: Iterable[Any]) -> str:
     """The first items as an HTML table. All text is escaped."""
     rows = list(islice(items, ROWS_MAX + 1))
-    columns = _COLUMNS.get(type(rows[0]).__name__, {}) if rows else {}
-    cells = [[attrgetter(path)(row) for path in columns.values()] if columns else [row] for row in rows]
-    return render(list(columns), cells)
+    kind = type(rows[0]).__name__ if rows else ""
+    titles, paths = _TITLES.get(kind, []), _PATHS.get(kind, {})
+    cells = [[attrgetter(paths.get(title, title))(row) for title in titles] or [row] for row in rows]
+    return render(titles, cells)
 
 
 def render(titles: list[str], rows: list[list[Any]]) -> str:

@@ -15,7 +15,7 @@ from snakepit._transport._methods import A, Metadata, Method, Q
 from snakepit._values._codec import Codec
 from snakepit._values._forms import MisfitError, form
 from snakepit._values._literals import Consistency
-from snakepit.errors import Exhausted, Invalid
+from snakepit.errors import Invalid
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -142,15 +142,6 @@ def require_success(response: Any) -> Any:
     if not response.success:
         raise _status.from_refusal(response.error_message)
     return response
-
-
-def require_all(left_out: int, what: str) -> None:
-    """Raise Exhausted if a node has shortened a list that has no pages."""
-    if left_out:
-        raise Exhausted(
-            f"{left_out} {what} do not fit into a response; the limit is message_bytes_max",
-            hint="remove some, or raise the limit",
-        )
 
 
 def to_json(settings: Mapping[str, Any], name: str) -> str:

@@ -10,6 +10,7 @@ from typing import Any, cast
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._values._codec import Codec
+from snakepit._values._from_message import from_message
 from snakepit._values._literals import UpdateKind, VersionKind
 from snakepit._values._variable import Dependency, Variable, decode_dependencies, decode_variable, to_datetime
 
@@ -97,7 +98,7 @@ def decode_version(entry: pb.VariableHistoryEntry, codec: Codec) -> Version:
         value=codec.decode(entry.value, entry.binary_value or None),
         time=to_datetime(entry.timestamp),
         who=entry.changed_by,
-        cause=decode_cause(entry.cause),
+        cause=from_message(Cause, entry.cause),
         kind=cast(VersionKind, entry.update_type),
         metadata=dict(entry.metadata),
         rolled_back_to=entry.rolled_back_to,
@@ -123,23 +124,8 @@ def decode_update(update: pb.VariableUpdate, codec: Codec) -> Update:
         source=update.update_source,
         metadata=dict(update.update_metadata),
         dependents=decode_dependencies(update.dependents),
-        cause=decode_cause(update.cause),
+        cause=from_message(Cause, update.cause),
         raft_index=update.raft_index,
-    )
-
-
-def decode_cause(cause: pb.ChangeCause) -> Cause:
-    """Decode the cause of a change."""
-    return Cause(
-        principal=cause.principal,
-        principal_verified=cause.principal_verified,
-        request_id=cause.request_id,
-        call_id=cause.call_id,
-        tool=cause.tool,
-        worker=cause.worker,
-        node=cause.node,
-        code=cause.code,
-        tool_version=cause.tool_version,
     )
 
 

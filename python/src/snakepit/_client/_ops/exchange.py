@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from snakepit._client._ops import sessions
 from snakepit._client._scope import Call, Scope, Steps
@@ -18,14 +18,6 @@ from snakepit.errors import AlreadyExists, Conflict, Exhausted, Invalid, Refused
 # What a request needs besides its export.
 _REQUEST_BYTES: Final = 4 << 10
 _PART_BYTES_MAX: Final = 4 << 20
-
-
-class Imported(NamedTuple):
-    """The result of an import: the session's id, and the numbers of variables and programs."""
-
-    session_id: str
-    variables: int
-    programs: int
 
 
 def export(scope: Scope) -> Call[Document]:
@@ -44,19 +36,17 @@ def join(parts: Sequence[pb.SessionExport]) -> Document:
     return _document.render(_export_parts.join(parts))
 
 
-def import_session(document: Document, session_id: str) -> Steps[Imported]:
-    """Create a session from a document. The default id is that of the document."""
+def import_session(document: Document, session_id: str) -> Steps[str]:
+    """Create a session from a document, and return its id. The default id is that of the document."""
     export = _document.parse(document)
     bytes_max = MESSAGE_BYTES_MAX
     if export.ByteSize() < bytes_max - _REQUEST_BYTES:
         try:
-            whole = yield _import(export, session_id)
+            return str((yield _import(export, session_id)).session_id)
         except (Invalid, Exhausted) as error:
             bytes_max = _status.message_bytes_max(error)
             if not bytes_max or error.maybe_done:
                 raise
-        else:
-            return Imported(whole.session_id, whole.variables, whole.programs)
     part, *others = _export_parts.split(export, min(bytes_max // 2, _PART_BYTES_MAX))
     # This id says that the other parts will have the real one.
     first: pb.ImportSessionResponse = yield _import(part, session_id, 1)
@@ -70,7 +60,7 @@ def import_session(document: Document, session_id: str) -> Steps[Imported]:
             with contextlib.suppress(SnakepitError):
                 yield sessions.close(Scope(first.session_id), force=True)
         raise
-    return Imported(first.session_id, len(export.variables), len(export.programs))
+    return first.session_id
 
 
 def _import(export: pb.SessionExport, session_id: str, import_id: int = 0) -> Call[pb.ImportSessionResponse]:

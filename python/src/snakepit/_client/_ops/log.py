@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -17,6 +17,7 @@ from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _attempts, _methods, _status
 from snakepit._values._change import Cause
 from snakepit._values._event_fields import fields_of
+from snakepit._values._from_message import from_message
 from snakepit.errors import Invalid, SnakepitError, Unavailable
 
 _KINDS: Final = {
@@ -70,16 +71,8 @@ def decode_event(stored: cluster.StoredEvent) -> LogEvent:
         revision=event.revision,
         kind=_KINDS.get(field, ""),
         change=change,
-        cause=Cause(
-            principal=event.principal.name,
-            principal_verified=event.principal.verified,
-            request_id=event.cause.request_id,
-            call_id=event.cause.call_id,
-            tool=event.cause.tool,
-            worker=event.cause.worker,
-            node=event.cause.node,
-            code=event.cause.code,
-            tool_version=event.cause.tool_version,
+        cause=from_message(
+            Cause, event.cause, principal=event.principal.name, principal_verified=event.principal.verified
         ),
         raft_index=event.raft_index,
         raft_term=event.raft_term,
@@ -92,37 +85,25 @@ def decode_event(stored: cluster.StoredEvent) -> LogEvent:
 class LogQuery:
     """The events to read. An event must match all given filters."""
 
-    session: str = ""
-    events: Sequence[str] = ()
-    variable: str = ""
-    principal: str = ""
-    tool: str = ""
-    worker: str = ""
-    node: int = 0
-    since: datetime | None = None
-    until: datetime | None = None
-    call_id: str = ""
-    request_id: str = ""
-    start: int = 1
-    end: int = 0
-    limit: int = 0
-    follow: bool = False
-    code: str = ""
+    session: str
+    events: Sequence[str]
+    # The other fields of `EventFilter`, except for its times.
+    filters: Mapping[str, Any]
+    since: datetime | None
+    until: datetime | None
+    start: int
+    end: int
+    limit: int
+    follow: bool
 
 
 class LogState:
-    """The state of one reader. After `budget_s` seconds without a working node, it gives up."""
+    """The state of one reader. After `TIMEOUT_S` seconds without a working node, it gives up."""
 
     # The log has no initial values; see `WatchState`.
     needs_initial_values: Final = False
 
-    def __init__(
-        self,
-        query: LogQuery,
-        *,
-        budget_s: float = _attempts.TIMEOUT_S,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, query: LogQuery) -> None:
         if isinstance(query.events, str):
             raise Invalid(
                 "events is a string", hint="pass a list of event kinds, for example ['VariableSet']"
@@ -131,8 +112,6 @@ class LogState:
         self._next = max(1, query.start)
         self._count = 0
         self._position = 0
-        self._budget_s = budget_s
-        self._clock = clock
         self._attempt = 0
         self._failing_since: float | None = None
 
@@ -160,17 +139,7 @@ class LogState:
             session_id=query.session,
             follow=query.follow,
             filter=cluster.EventFilter(
-                events=query.events,
-                variable=query.variable,
-                principal=query.principal,
-                tool=query.tool,
-                worker=query.worker,
-                code=query.code,
-                node=query.node,
-                since_ms=_ms(query.since),
-                until_ms=_ms(query.until),
-                call_id=query.call_id,
-                request_id=query.request_id,
+                events=query.events, since_ms=_ms(query.since), until_ms=_ms(query.until), **query.filters
             ),
         )
         return Call(_methods.READ_EVENTS, request, lambda message: message)
@@ -201,10 +170,10 @@ class LogState:
         """The delay in seconds before the next attempt. Raises the error if a retry cannot help."""
         if error is not None and not _status.is_resumable(error):
             raise error
-        now = self._clock()
+        now = time.monotonic()
         if self._failing_since is None:
             self._failing_since = now
-        elif now - self._failing_since >= self._budget_s:
+        elif now - self._failing_since >= _attempts.TIMEOUT_S:
             raise error or Unavailable("the nodes keep closing the stream")
         self._attempt += 1
         return 0.0 if self._attempt == 1 else _attempts.backoff_s(self._attempt, 1)

@@ -12,6 +12,7 @@ from snakepit._client._scope import Call, Scope, to_json
 from snakepit._proto import cluster_v1_pb2 as pb
 from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _methods
+from snakepit._values._from_message import from_message
 from snakepit.errors import Invalid, SnakepitError
 
 Action = Literal["restart", "drain", "kill"]
@@ -149,19 +150,12 @@ def control(action: Action, *, worker_id: str, pool: str) -> Call[list[str]]:
     return Scope().call(_methods.CONTROL_WORKERS, request, lambda response: list(response.worker_ids))
 
 
-def merge_workers(call: Call[list[WorkerInfo]], responses: Iterable[Any]) -> list[WorkerInfo]:
+def merge_workers(call: Call[list[WorkerInfo]], responses: Sequence[Any]) -> list[WorkerInfo]:
     """The workers of all nodes that answered, without duplicates. Raises the first error if none answered."""
-    workers: dict[tuple[int, str], WorkerInfo] = {}
-    failures = []
-    answered = False
-    for response in responses:
-        if isinstance(response, SnakepitError):
-            failures.append(response)
-        else:
-            answered = True
-            workers.update({(worker.node_id, worker.id): worker for worker in call.read(response)})
-    if failures and not answered:
-        raise failures[0]
+    answers = [response for response in responses if not isinstance(response, SnakepitError)]
+    if responses and not answers:
+        raise responses[0]
+    workers = {(worker.node_id, worker.id): worker for answer in answers for worker in call.read(answer)}
     return list(workers.values())
 
 
@@ -183,7 +177,7 @@ def merge_worker_ids(call: Call[list[str]], responses: Iterable[Any]) -> list[st
 
 def _pool(pool: pb.Pool) -> Pool:
     circuits = (Circuit(it.tool, it.state, it.failures, it.retry_after_ms / 1000) for it in pool.circuits)
-    return _from_message(
+    return from_message(
         Pool,
         pool,
         definition=json.loads(pool.definition_json or "{}"),
@@ -194,15 +188,9 @@ def _pool(pool: pb.Pool) -> Pool:
 
 
 def _worker(worker: pb.Worker) -> WorkerInfo:
-    return _from_message(
+    return from_message(
         WorkerInfo, worker, uptime_s=worker.uptime_ms / 1000, problem_age_s=worker.problem_age_ms / 1000
     )
-
-
-def _from_message(kind: type[T], message: object, **converted: object) -> T:
-    """Build a dataclass. Fields that aren't in `converted` are copied from the message by name."""
-    copied = {name: getattr(message, name) for name in kind.__annotations__ if name not in converted}
-    return kind(**copied, **converted)
 
 
 keep_stored_path(__name__)

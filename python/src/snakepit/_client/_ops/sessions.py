@@ -52,9 +52,9 @@ def create(
     *,
     ttl_s: int | None,
     metadata: Mapping[str, str] | None,
-    enable_caching: bool,
-    cache_ttl_s: int,
-    enable_telemetry: bool,
+    enable_caching: bool = False,
+    cache_ttl_s: int = 0,
+    enable_telemetry: bool = False,
     subject: str,
 ) -> Steps[bool]:
     """Create a session, unless it exists. Returns whether it was created."""

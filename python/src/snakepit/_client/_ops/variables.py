@@ -119,9 +119,9 @@ def put(scope: Scope, name: str, value: Any) -> Steps[int]:
     return version
 
 
-def _set_or_create(scope: Scope, name: str, value: Any) -> Call[int]:
+def _set_or_create(scope: Scope, name: str, value: Any, *seen: Seen) -> Call[int]:
     encoded, payload = scope.codec.encode(value, name=f"variable {name}")
-    request = CommitRequest(session_id=scope.id)
+    request = CommitRequest(session_id=scope.id, seen=seen)
     request.changes.add(name=name, set=encoded, binary=payload or b"")
     return scope.call(_methods.COMMIT, request, lambda response: response.changed[name].version)
 
@@ -190,18 +190,15 @@ def register(
     )
 
 
-def create(scope: Scope, name: str, value: Any) -> Call[None]:
+def create(scope: Scope, name: str, value: Any) -> Call[int]:
     """Create a variable, or raise Conflict if it exists."""
-    encoded, payload = scope.codec.encode(value, name=f"variable {name}")
-    request = CommitRequest(session_id=scope.id, seen=[Seen(name=name)])
-    request.changes.add(name=name, set=encoded, binary=payload or b"")
-    return scope.call(_methods.COMMIT, request, _nothing)
+    return _set_or_create(scope, name, value, Seen(name=name))
 
 
-def delete(scope: Scope, name: str) -> Call[None]:
+def delete(scope: Scope, name: str) -> Call[object]:
     """Delete a variable."""
     request = pb.DeleteVariableRequest(session_id=scope.id, variable_identifier=name)
-    return scope.call(_methods.DELETE_VARIABLE, request, lambda response: _nothing(require_success(response)))
+    return scope.call(_methods.DELETE_VARIABLE, request, require_success)
 
 
 def list_variables(
@@ -272,12 +269,12 @@ def rollback(
     return (yield from decode(scope, response.variable))
 
 
-def depend(scope: Scope, name: str, on: str, kind: str) -> Call[None]:
+def depend(scope: Scope, name: str, on: str, kind: str) -> Call[object]:
     """Record that variable `name` depends on variable `on`."""
     request = pb.AddDependencyRequest(
         session_id=scope.id, from_variable=name, to_variable=on, dependency_type=kind
     )
-    return scope.call(_methods.ADD_DEPENDENCY, request, lambda response: _nothing(require_success(response)))
+    return scope.call(_methods.ADD_DEPENDENCY, request, require_success)
 
 
 def undepend(scope: Scope, name: str, on: str) -> Call[bool]:
@@ -293,8 +290,4 @@ def set_access(scope: Scope, name: str, rules: Mapping[str, Any] | None) -> Call
         variable_identifier=name,
         access_control_json=to_json(rules, "rules") if rules else "",
     )
-    return scope.call(_methods.SET_ACCESS, request, _nothing)
-
-
-def _nothing(_: object) -> None:
-    return None
+    return scope.call(_methods.SET_ACCESS, request, lambda _: None)

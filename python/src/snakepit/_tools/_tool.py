@@ -81,11 +81,12 @@ def tool(
 
     Callers pass arguments by name, so a positional-only parameter raises Invalid.
     """
+    is_bare = not isinstance(description, str) and description is not None
 
     def mark(function: F) -> F:
         marked = describe(
             function,
-            text or "",
+            "" if is_bare else description,
             name=name,
             supports_streaming=supports_streaming,
             required_variables=required_variables,
@@ -98,11 +99,7 @@ def tool(
             refuse_second_mark(marked.name)
         return attach(function, marked)
 
-    if isinstance(description, str) or description is None:
-        text = description
-        return mark
-    text = ""
-    return mark(description)
+    return mark(description) if is_bare else mark
 
 
 def describe(

@@ -117,11 +117,8 @@ def elements(description: Description, payload: bytes) -> list[Any]:
 def read(description: Description, payload: bytes) -> Any:
     """Decode to a numpy array that uses the payload's memory. Without numpy, return the JSON equivalent."""
     numpy = _numpy()
-    if numpy is None and description.kind == "list":
-        return nested(description, payload)
     if numpy is None:
-        flat = elements(description, payload)
-        return {"shape": list(description.shape), "data": flat} if description.kind == "tensor" else flat
+        return as_lists(description, payload)
     dtype = numpy.dtype(description.dtype).newbyteorder("<")
     try:
         if not payload:
@@ -131,6 +128,14 @@ def read(description: Description, payload: bytes) -> Any:
         return numpy.frombuffer(payload, dtype).reshape(description.shape)
     except (ValueError, OverflowError, MemoryError) as error:
         raise Invalid(f"numpy cannot make an array of shape {list(description.shape)}: {error}") from error
+
+
+def as_lists(description: Description, payload: bytes) -> Any:
+    """Decode an array as lists."""
+    if description.kind == "list":
+        return nested(description, payload)
+    flat = elements(description, payload)
+    return {"shape": list(description.shape), "data": flat} if description.kind == "tensor" else flat
 
 
 def nested(description: Description, payload: bytes) -> list[Any]:

@@ -32,12 +32,9 @@ def encode_chunk(yielded: object, *, arrays: bool = False) -> tuple[bytes, bool,
     data, is_final = parts(yielded)
     if isinstance(data, (bytes, bytearray)):
         return bytes(data), is_final, {CONTENT_TYPE: OCTETS}
+    hook = _encoding.mark_array if arrays else None
     try:
-        return (
-            _encoding.encode_json(data, name="chunk", hook=_encoding.mark_array if arrays else None),
-            is_final,
-            {},
-        )
+        return _encoding.encode_json(data, name="chunk", hook=hook), is_final, {}
     except Invalid:
         if _unserializable.DETAIL not in os.environ:
             raise

@@ -38,21 +38,14 @@ def read_date(text: str) -> date:
     """A date from ISO 8601, also with a time of 0:00. Raises ValueError for other times."""
     try:
         return date.fromisoformat(text)
-    except ValueError:
-        if not _has_time(text):
-            raise
-    moment = datetime.fromisoformat(text)
+    except ValueError as not_a_date:
+        try:
+            moment = datetime.fromisoformat(text)
+        except ValueError:
+            raise not_a_date from None
     if moment.time() != time():
         raise ValueError(f"its time {moment.time()} would be lost; send a date, or annotate it as datetime")
     return moment.date()
-
-
-def _has_time(text: str) -> bool:
-    try:
-        datetime.fromisoformat(text)
-    except ValueError:
-        return False
-    return True
 
 
 def read_datetime(kind: type[datetime], text: str) -> datetime:

@@ -56,15 +56,8 @@ _SPECIAL: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf
 _STRING_URL: Final = URL_PREFIX + "string"
 _NULL: Final = Any(type_url=URL_PREFIX + "null", value=b"null")
 _WRAPPERS: Final[dict[str, type[Message]]] = {
-    "google.protobuf.StringValue": wrappers_pb2.StringValue,
-    "google.protobuf.BytesValue": wrappers_pb2.BytesValue,
-    "google.protobuf.BoolValue": wrappers_pb2.BoolValue,
-    "google.protobuf.Int32Value": wrappers_pb2.Int32Value,
-    "google.protobuf.Int64Value": wrappers_pb2.Int64Value,
-    "google.protobuf.UInt32Value": wrappers_pb2.UInt32Value,
-    "google.protobuf.UInt64Value": wrappers_pb2.UInt64Value,
-    "google.protobuf.FloatValue": wrappers_pb2.FloatValue,
-    "google.protobuf.DoubleValue": wrappers_pb2.DoubleValue,
+    f"google.protobuf.{kind}Value": getattr(wrappers_pb2, f"{kind}Value")
+    for kind in ("String", "Bytes", "Bool", "Int32", "Int64", "UInt32", "UInt64", "Float", "Double")
 }
 # The possible first bytes of a packed wrapper: field 1 as varint, 64 bits, length-prefixed or 32 bits.
 _FIELD_ONE: Final = b"\x08\x09\x0a\x0d"
@@ -277,7 +270,8 @@ def decode(value: Any, binary: bytes | None = None) -> Value:
     if kind == "bytes":
         return binary if binary is not None else bytes(value.value)
     if is_array(value, binary):
-        return _array(value.value, binary or b"")
+        payload = binary or b""
+        return _arrays.as_lists(describe_array(value.value, payload), payload)
     if binary:
         return binary
     return _typed(kind, value.value)
@@ -378,20 +372,10 @@ def _struct_value(data: bytes) -> Value:
         return json.loads(MessageToJson(message))
 
 
-def _array(metadata: bytes, payload: bytes) -> Value:
-    """Decode an array as lists."""
-    description = describe_array(metadata, payload)
-    if description.kind == "list":
-        return _arrays.nested(description, payload)
-    flat = _arrays.elements(description, payload)
-    return {"shape": list(description.shape), "data": flat} if description.kind == "tensor" else flat
-
-
 def describe_array(metadata: bytes, payload: bytes) -> _arrays.Description:
     """Read the JSON description of an array's payload. Raises Invalid if it is not a raw array."""
     metadata_json = binary_format(metadata)
-    if metadata_json.get("binary_format") != "raw":
-        format_name = metadata_json.get("binary_format")
+    if (format_name := metadata_json.get("binary_format")) != "raw":
         raise Invalid(
             f"binary format {format_name!r} is refused, because reading it could run code; send 'raw'"
         )

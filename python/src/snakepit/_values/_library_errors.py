@@ -51,20 +51,14 @@ _Row = tuple[str, re.Pattern[str], _Convert | None]
 
 def describe(error: BaseException, text: str) -> Problem:
     """The meaning of an exception with this text."""
-    problem = _describe_text(text[:_TEXT_CHARS_MAX])
-    if not problem.kind and isinstance(error, MemoryError):
-        return Problem(_MEMORY, _HINTS[_MEMORY], {"device": "cpu"})
-    return problem
-
-
-def _describe_text(text: str) -> Problem:
-    if not _CANDIDATE.search(text):
-        return Problem()
-    for kind, pattern, convert in _table():
+    text = text[:_TEXT_CHARS_MAX]
+    for kind, pattern, convert in _table() if _CANDIDATE.search(text) else ():
         match = pattern.search(text)
         if match is not None:
             details = {name: value.strip() for name, value in match.groupdict().items() if value}
             return _problem(kind, convert(details) if convert else details)
+    if isinstance(error, MemoryError):
+        return Problem(_MEMORY, _HINTS[_MEMORY], {"device": "cpu"})
     return Problem()
 
 

@@ -39,7 +39,9 @@ def loads(data: bytes) -> Any:
         raise
     except Exception as error:
         raise Invalid(f"a pickle cannot be read: {error}") from error
-    return _Copy().checked(value)
+    if _size(value, DEPTH_MAX, {}) > ELEMENTS_MAX:
+        raise Invalid(f"a pickle has more than {ELEMENTS_MAX} elements")
+    return _copy(value)
 
 
 class _Reader:
@@ -108,34 +110,25 @@ class _Reader:
         return items
 
 
-class _Copy:
-    """Copies the result without shared lists. A list may contain itself, or another list a billion times."""
+def _size(value: Any, depth: int, sizes: dict[int, int]) -> int:
+    """The number of elements without sharing. A list may contain itself, or another list a billion times.
 
-    def __init__(self) -> None:
-        # The number of elements of each list without sharing, by its identity; 0 while it is being counted.
-        self._sizes: dict[int, int] = {}
+    `sizes` has the result for each list, by its identity; 0 while it is being counted.
+    """
+    if isinstance(value, (bool, int, float)):
+        return 1
+    if not isinstance(value, list):
+        raise Invalid(f"a pickle contains a {type(value).__name__}; only lists and numbers are read")
+    if not depth:
+        raise Invalid(f"a pickle is nested more than {DEPTH_MAX} deep")
+    if id(value) not in sizes:
+        sizes[id(value)] = 0
+        sizes[id(value)] = 1 + sum(_size(item, depth - 1, sizes) for item in value)
+    elif sizes[id(value)] == 0:
+        raise Invalid("a pickle contains a list that contains itself")
+    return sizes[id(value)]
 
-    def checked(self, value: Any) -> Any:
-        """Copy the value. Raises Invalid if it is too large or too deep."""
-        if self._size(value, DEPTH_MAX) > ELEMENTS_MAX:
-            raise Invalid(f"a pickle has more than {ELEMENTS_MAX} elements")
-        return self._copy(value)
 
-    def _size(self, value: Any, depth: int) -> int:
-        if isinstance(value, (bool, int, float)):
-            return 1
-        if not isinstance(value, list):
-            raise Invalid(f"a pickle contains a {type(value).__name__}; only lists and numbers are read")
-        if not depth:
-            raise Invalid(f"a pickle is nested more than {DEPTH_MAX} deep")
-        size = self._sizes.get(id(value))
-        if size == 0:
-            raise Invalid("a pickle contains a list that contains itself")
-        if size is None:
-            self._sizes[id(value)] = 0
-            size = 1 + sum(self._size(item, depth - 1) for item in value)
-            self._sizes[id(value)] = size
-        return size
-
-    def _copy(self, value: Any) -> Any:
-        return [self._copy(item) for item in value] if isinstance(value, list) else value
+def _copy(value: Any) -> Any:
+    """Copy the result without shared lists."""
+    return [_copy(item) for item in value] if isinstance(value, list) else value

@@ -37,10 +37,8 @@ def text(value: object) -> str:
 
 
 def _measure(value: Any) -> pb.TelemetryValue:
-    if isinstance(value, bool):
-        return pb.TelemetryValue(int_value=int(value))
     if isinstance(value, int) and -(2**63) <= value < 2**63:
-        return pb.TelemetryValue(int_value=value)
+        return pb.TelemetryValue(int_value=int(value))
     if isinstance(value, float):
         return pb.TelemetryValue(float_value=value)
     return pb.TelemetryValue(string_value=text(value))
@@ -80,8 +78,6 @@ class Controls:
             case "filter":
                 self.allow = tuple(control.filter.allow)
                 self.deny = tuple(control.filter.deny)
-            case _:
-                pass
 
     def wants(self, name: str) -> bool:
         """Whether to send an event of this name. If sampling applies, the result is random."""

@@ -11,7 +11,7 @@ import threading
 import traceback
 from collections.abc import Callable, Iterator
 from types import FrameType, ModuleType
-from typing import Any, Final, Literal, NoReturn
+from typing import Any, Final, Literal
 
 from snakepit._local._cluster import SHUTDOWN_TIMEOUT_S, LocalCluster
 from snakepit.errors import Invalid
@@ -50,8 +50,13 @@ def run_as_script(
     try:
         with _sigterm_as_exit(True):
             _run(cluster, main)
+    except SystemExit:
+        raise
+    except KeyboardInterrupt:
+        sys.exit(_BY_SIGNAL + signal.SIGINT)
     except BaseException as error:
-        _exit_after(error)
+        traceback.print_exception(error)
+        sys.exit(_EXIT_RAISED)
     sys.exit(0)
 
 
@@ -66,15 +71,6 @@ def _run(cluster: LocalCluster, main: Callable[[Any], Any]) -> Any:
 async def _run_async(cluster: LocalCluster, main: Callable[[Any], Any]) -> Any:
     async with cluster.connect_async() as client:
         return await main(client)
-
-
-def _exit_after(error: BaseException) -> NoReturn:
-    if isinstance(error, SystemExit):
-        raise error
-    if isinstance(error, KeyboardInterrupt):
-        sys.exit(_BY_SIGNAL + signal.SIGINT)
-    traceback.print_exception(error)
-    sys.exit(_EXIT_RAISED)
 
 
 @contextlib.contextmanager

@@ -12,7 +12,7 @@ from typing import Final
 from snakepit._offers import process_hooks
 from snakepit._offers.grpc_stream import GrpcStream
 from snakepit._proto.worker_v1_pb2 import Welcome
-from snakepit._transport._channels import Tls
+from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
 from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
 from snakepit.worker._callbacks import Callbacks
@@ -44,7 +44,6 @@ class OfferSettings:
     slots: int
     principal: str
     tls: Tls | None
-    message_bytes_max: int
     shared_slots: SharedSlots
     tools: ToolLoop
 
@@ -75,14 +74,9 @@ class Offer:
                 await self._serve_once(main)
                 delay_s = DELAY_MIN_S
             except (Unavailable, Refused) as error:
-                logger.log(
-                    logging.ERROR if isinstance(error, Refused) else logging.DEBUG,
-                    "%s: %s",
-                    self.target,
-                    error,
-                )
-                self._record_attempt(error)
                 is_refused = isinstance(error, Refused)
+                logger.log(logging.ERROR if is_refused else logging.DEBUG, "%s: %s", self.target, error)
+                self._record_attempt(error)
                 delay_s = _DELAY_REFUSED_S if is_refused else min(DELAY_MAX_S, 2 * delay_s)
             with contextlib.suppress(TimeoutError):
                 random_delay_s = delay_s * random.uniform(0.5, 1.0)  # noqa: S311
@@ -91,7 +85,7 @@ class Offer:
     async def _serve_once(self, main: Runner | None) -> None:
         settings = self._settings
         metadata = ((PRINCIPAL, settings.principal),) if settings.principal else ()
-        stream = GrpcStream(self.target, settings.message_bytes_max, settings.tls, metadata=metadata)
+        stream = GrpcStream(self.target, MESSAGE_BYTES_MAX, settings.tls, metadata=metadata)
         connection = Connection(stream)
         try:
             credits = _CREDITS_PER_SLOT * settings.slots
@@ -122,7 +116,7 @@ class Offer:
         telemetry = Telemetry()
         outbox = Outbox(asyncio.get_running_loop(), dispatcher.finished, next_extra=telemetry.message)
         telemetry.wake_with(outbox.wake)
-        bytes_max = settings.message_bytes_max
+        bytes_max = MESSAGE_BYTES_MAX
         if 0 < welcome.message_bytes_max < bytes_max:
             bytes_max = welcome.message_bytes_max
         callbacks = Callbacks(self.target, bytes_max, settings.tls)

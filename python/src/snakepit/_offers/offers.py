@@ -41,14 +41,7 @@ class Offers:
     """One stream to each node. All methods belong to one loop."""
 
     def __init__(
-        self,
-        host: Host,
-        targets: Sequence[str],
-        tls: Tls | None = None,
-        *,
-        name: str,
-        slots: int,
-        principal: str = "",
+        self, host: Host, targets: Sequence[str], tls: Tls | None, *, name: str, slots: int, principal: str
     ) -> None:
         if not targets:
             raise Invalid("no endpoints", hint=NO_ENDPOINTS)
@@ -64,7 +57,6 @@ class Offers:
             slots=slots,
             principal=principal,
             tls=tls,
-            message_bytes_max=MESSAGE_BYTES_MAX,
             shared_slots=SharedSlots(slots),
             tools=self._tools,
         )

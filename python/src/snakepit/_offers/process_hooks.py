@@ -24,19 +24,13 @@ class _Router:
     Events of a call go to the node that sent it, other events to all nodes that request them.
     """
 
-    def __init__(self) -> None:
-        self._all: tuple[Telemetry, ...] = ()
-
-    def add(self, telemetry: Telemetry) -> None:
-        self._all = (*self._all, telemetry)
-
-    def remove(self, telemetry: Telemetry) -> None:
-        self._all = tuple(other for other in self._all if other is not telemetry)
+    # The streams to nodes. Writers replace the tuple, so that readers need no lock.
+    streams: tuple[Telemetry, ...] = ()
 
     @property
     def on(self) -> bool:
         """Whether any node receives events."""
-        return any(telemetry.on for telemetry in self._all)
+        return any(telemetry.on for telemetry in self.streams)
 
     def wants(self, name: str) -> bool:
         """Whether any node may want the event. `take` checks the filter of each node."""
@@ -47,7 +41,7 @@ class _Router:
         name = ".".join(event.event_parts)
         call = current.get()
         call_telemetry = call.telemetry if isinstance(call, Invocation) else None
-        for telemetry in self._all if call_telemetry is None else (call_telemetry,):
+        for telemetry in self.streams if call_telemetry is None else (call_telemetry,):
             if telemetry.wants(name):
                 telemetry.take(event)
 
@@ -97,10 +91,10 @@ def uninstall() -> None:
 def add(telemetry: Telemetry) -> None:
     """Add a stream to a node."""
     with _LOCK:
-        _ROUTER.add(telemetry)
+        _ROUTER.streams += (telemetry,)
 
 
 def remove(telemetry: Telemetry) -> None:
     """Remove a stream to a node."""
     with _LOCK:
-        _ROUTER.remove(telemetry)
+        _ROUTER.streams = tuple(other for other in _ROUTER.streams if other is not telemetry)

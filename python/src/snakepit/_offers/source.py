@@ -20,10 +20,9 @@ def create_host(source: Source, *, slots: int, typed_results: bool = False) -> _
     """Create the host. Raises Invalid if there are no tools, or they do not support this number of slots."""
     if isinstance(source, str):
         host = _host.load(source, slots=slots, typed_results=typed_results)
-    elif isinstance(source, (type, ModuleType)):
-        host = _host.Host(source, instance=None, slots=slots, typed_results=typed_results)
     else:
-        host = _host.Host(_create_module(source), instance=None, slots=slots, typed_results=typed_results)
+        adapter = source if isinstance(source, (type, ModuleType)) else _create_module(source)
+        host = _host.Host(adapter, instance=None, slots=slots, typed_results=typed_results)
     if slots > 1:
         host.require_thread_safe()
     return host

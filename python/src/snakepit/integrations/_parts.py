@@ -25,16 +25,8 @@ from snakepit._proto import session_v1_pb2 as pb
 from snakepit._transport import _status
 from snakepit._values import _content, _encoding
 from snakepit._values._variable import Variable
-from snakepit.errors import Conflict, Invalid, SnakepitError, Unavailable
-from snakepit.integrations._storage import (
-    Commit,
-    batches,
-    find_variable,
-    find_variables,
-    read_list,
-    seen,
-    write_or_create,
-)
+from snakepit.errors import Conflict, Invalid, SessionNotFoundError, SnakepitError, Unavailable
+from snakepit.integrations._storage import Commit, batches, find_variable, find_variables, read_list, seen
 
 Packed: TypeAlias = AnyMessage
 # Creates the session, if a write finds that it does not exist.
@@ -174,9 +166,14 @@ class Upload:
         return _encoding.encode({_TAG: {"list": name, "parts": len(starts)}})[0]
 
     def _send(self, commit: Commit) -> Steps[Mapping[str, pb.Changed]]:
-        if self._create is not None:
-            return (yield from write_or_create(commit.call(), self._create()))
-        changed: Mapping[str, pb.Changed] = yield commit.call()
+        """Send a write. If its session does not exist, create the session first."""
+        try:
+            changed: Mapping[str, pb.Changed] = yield commit.call()
+        except SessionNotFoundError:
+            if self._create is None:
+                raise
+            yield from self._create()
+            changed = yield commit.call()
         return changed
 
 

@@ -81,15 +81,8 @@ def create_session(scope: Scope, ttl_s: int | None, ids: Mapping[str, Any]) -> S
     """
 
     def create(ttl_s: int) -> Steps[bool]:
-        return sessions.create(
-            scope.id,
-            ttl_s=ttl_s,
-            metadata={name: json.dumps(text) for name, text in ids.items()},
-            enable_caching=False,
-            cache_ttl_s=0,
-            enable_telemetry=False,
-            subject=subject_of(scope),
-        )
+        metadata = {name: json.dumps(text) for name, text in ids.items()}
+        return sessions.create(scope.id, ttl_s=ttl_s, metadata=metadata, subject=subject_of(scope))
 
     return within_ttl_limits(TTL_MAX_S, create) if ttl_s is None else create(ttl_s)
 
@@ -129,16 +122,6 @@ def despite_conflicts(operation: Callable[[], Steps[T]]) -> Steps[T]:
         yield Pause(pause_s)
 
 
-def write_or_create(write: Call[T], create: Steps[bool]) -> Steps[T]:
-    """Send a write. If its session does not exist, create the session first."""
-    try:
-        result: T = yield write
-    except SessionNotFoundError:
-        yield from create
-        result = yield write
-    return result
-
-
 def all_sessions(pattern: str) -> Steps[list[sessions.SessionInfo]]:
     """The sessions whose id matches the pattern."""
     return all_items(sessions.list_sessions(pattern))
@@ -174,10 +157,9 @@ def find_variables(scope: Scope, pattern: str) -> Steps[list[Variable]]:
 def find_variable(scope: Scope, name: str) -> Steps[Variable | None]:
     """A variable, or None if it or its session does not exist."""
     try:
-        variable = yield from variables.variable(scope, name, bypass_cache=True)
+        return (yield from variables.variable(scope, name, bypass_cache=True))
     except (SessionNotFoundError, VariableNotFoundError):
         return None
-    return variable
 
 
 def read_list(scope: Scope, name: str, start: int, end: int = _ALL_ITEMS) -> Steps[list[Any]]:

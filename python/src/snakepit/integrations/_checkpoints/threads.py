@@ -7,8 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
-from snakepit._client._ops import commits
-from snakepit._client._scope import Pause, Scope, Steps
+from snakepit._client._scope import Scope, Steps
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit.errors import Conflict, SessionNotFoundError
 from snakepit.integrations import _sealing
@@ -17,6 +16,7 @@ from snakepit.integrations._storage import (
     Commit,
     apply_ttl,
     create_session,
+    despite_conflicts,
     find_sessions,
     find_variable,
     name_for,
@@ -89,20 +89,19 @@ class Threads:
     def _repeat(
         self, thread_id: str, operation: Callable[[Lists], Steps[T]], *, creates: bool
     ) -> Steps[T | None]:
-        attempts = commits.Attempts()
-        is_first = True
-        while True:
-            attempts.begin()
+        def attempt() -> Steps[T | None]:
             try:
                 lists = yield from self._open(thread_id, creates=creates)
                 return None if lists is None else (yield from operation(lists))
-            except (Conflict, SessionNotFoundError) as error:
+            except Conflict:
                 self._forget(thread_id)
-                conflict = error if isinstance(error, Conflict) else Conflict(error.message)
-            # The first conflict usually shows only that the cache was old, so it does not count.
-            if not is_first:
-                yield Pause(attempts.pause_s(conflict))
-            is_first = False
+                raise
+            except SessionNotFoundError as error:
+                self._forget(thread_id)
+                raise Conflict(error.message) from None
+
+        # The first conflict usually shows only that the cache was old, so it does not count.
+        return despite_conflicts(attempt)
 
     def _open(self, thread_id: str, *, creates: bool) -> Steps[Lists | None]:
         with self._lock:

@@ -6,14 +6,14 @@ import re
 import time
 from base64 import b64encode
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from math import prod
 from struct import unpack
 from typing import Any, Final, cast
 
 from ._documents import document
 from ._messages import MESSAGES
-from ._reals import Real, reals
+from ._reals import Real
 from ._schema import NAMES
 from ._wire import Damaged, Fields
 
@@ -44,11 +44,10 @@ PLAIN_DTYPES: Final = frozenset({"float64", "int64"})
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]*", re.ASCII)
 
 
-class _TimeCache:
-    """The text of the last second, because consecutive events often have the same one."""
-
-    second = -1
-    text = ""
+@lru_cache(maxsize=1)
+def _show_second(second: int) -> str:
+    """The text of the last second is cached, because consecutive events often have the same one."""
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second))
 
 
 def show_time(ms: int) -> str:
@@ -56,10 +55,7 @@ def show_time(ms: int) -> str:
     if not 0 < ms <= TIME_MAX_MS:
         return ""
     second, rest = divmod(ms, 1000)
-    if second != _TimeCache.second:
-        _TimeCache.text = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(second))
-        _TimeCache.second = second
-    return f"{_TimeCache.text}.{rest:03d}Z"
+    return f"{_show_second(second)}.{rest:03d}Z"
 
 
 def number(value: int) -> bytes:
@@ -69,10 +65,6 @@ def number(value: int) -> bytes:
 
 def _plain(value: object) -> object:
     return value
-
-
-def _digest(value: bytes) -> str:
-    return value.hex()
 
 
 def _bytes(value: bytes) -> object:
@@ -89,10 +81,6 @@ def _chunks(chunks: list[bytes]) -> object:
 
 def _documents(texts: list[str]) -> object:
     return [document(text) for text in texts]
-
-
-def _names(tools: dict[str, bytes]) -> object:
-    return sorted(tools)
 
 
 def _big_integer(text: str) -> object:
@@ -118,7 +106,7 @@ def _array(array: Fields) -> object:
     numbers = unpack(f"<{count}{letter}", data)
     elements: list[Any]
     if letter in "efd":
-        elements = reals(numbers, dtype == "float32")
+        elements = [Real(item, dtype == "float32") for item in numbers]
     elif dtype == "bool":
         elements = [flag != 0 for flag in numbers]
     else:
@@ -178,7 +166,7 @@ def _renderer(field: str, kind: str) -> Render:
     if field.endswith("_json"):
         return _documents if kind.startswith("repeated ") else document
     if kind == "bytes":
-        return _digest if field.endswith("_digest") or field in {"root", "hash", "digest"} else _journaled
+        return bytes.hex if field.endswith("_digest") or field in {"root", "hash", "digest"} else _journaled
     if kind in _RENDERERS:
         return _RENDERERS[kind]
     if kind.startswith("repeated "):
@@ -200,7 +188,7 @@ _RENDERERS: Final[dict[str, Render]] = {
     "uint32": number,
     "repeated bytes": _chunks,
     "repeated string": _plain,
-    "map bytes": _names,
+    "map bytes": sorted,
     "Value": _value,
 }
 # The name of each event and the fields of `change`, by the field of the payload.

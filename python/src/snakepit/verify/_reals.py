@@ -39,11 +39,6 @@ class Real:
         return repr(self._number)
 
 
-def reals(numbers: tuple[float, ...], is_single: bool) -> list[Real]:
-    """The elements of an array."""
-    return [Real(number, is_single) for number in numbers]
-
-
 def _reads_as_single(text: bytes, parsed: float, number: float) -> bool:
     """Whether `number` is the float32 nearest to the text. `read` is the nearest double."""
     if number == 0 or (parsed < 0) != (number < 0):

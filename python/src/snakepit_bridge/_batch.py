@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -32,7 +32,7 @@ class Batch:
         errors: dict[str, str] = {}
         for name, value in updates.items():
             try:
-                encoded[name] = self._encode(name, value)
+                encoded[name] = _encode(value, self._cache.type_of(name))
             except ValueError as error:
                 errors[name] = str(error)
         if errors and atomic:
@@ -47,12 +47,6 @@ class Batch:
         if not errors:
             return dict.fromkeys(updates, True)
         return {name: errors.get(name, _NOT_APPLIED if atomic else True) for name in updates}
-
-    def _encode(self, name: str, value: Any) -> _Wire:
-        kind = self._cache.type_of(name)
-        return (
-            _wire.encode(value) if kind is None else _wire.encode(TypeValidator.validate(value, kind), kind)
-        )
 
     def _send(
         self, encoded: Mapping[str, _Wire], atomic: bool, metadata: Mapping[str, str]
@@ -74,21 +68,18 @@ class Batch:
         self, updates: Mapping[str, Any], encoded: Mapping[str, _Wire], refused: Mapping[str, str]
     ) -> dict[str, _Wire]:
         """Convert refused values to the types of their variables. Returns only values that change."""
-        kinds = self._kinds(
-            [name for name in refused if name in encoded and self._cache.type_of(name) is None]
-        )
+        untyped = [name for name in refused if name in encoded and self._cache.type_of(name) is None]
         converted: dict[str, _Wire] = {}
-        for name, kind in kinds.items():
+        for name, variable in _reads.many(self._send_request, self._session_id, untyped).items():
+            self._cache.set_type(name, variable.type)
             try:
-                encoded_value = _wire.encode(TypeValidator.validate(updates[name], kind), kind)
+                encoded_value = _encode(updates[name], variable.type)
             except ValueError:
                 continue
             if encoded_value != encoded[name]:
                 converted[name] = encoded_value
         return converted
 
-    def _kinds(self, names: Iterable[str]) -> dict[str, str]:
-        found = _reads.many(self._send_request, self._session_id, list(names))
-        for name, variable in found.items():
-            self._cache.set_type(name, variable.type)
-        return {name: variable.type for name, variable in found.items()}
+
+def _encode(value: Any, kind: str | None) -> _Wire:
+    return _wire.encode(value) if kind is None else _wire.encode(TypeValidator.validate(value, kind), kind)

@@ -72,9 +72,8 @@ def from_snakepit_error(failure: errors.SnakepitError, code: grpc.StatusCode | N
     error_type: Any = type(failure)
     combined_type = _combined_type(error_type)
     # The constructors of error types have different parameters, so the attributes are copied instead.
-    instance: Any = combined_type.__new__(combined_type, *failure.args)
-    instance.__dict__.update(failure.__dict__, _code=code)
-    combined: Exception = instance
+    combined: Exception = combined_type.__new__(combined_type, *failure.args)
+    combined.__dict__.update(failure.__dict__, _code=code)
     return combined
 
 

@@ -76,10 +76,9 @@ class BridgeInterface(Interface):
             stub = context.stub.asynchronous()
         if hook is None:
             return None
-        selected_hook = hook
 
         def register() -> Any:
-            result = selected_hook(context.session_id, stub)
+            result = hook(context.session_id, stub)
             if asyncio.iscoroutine(result):
                 return self._remember_after(result, context.session_id)
             self._remember(context.session_id)

@@ -11,8 +11,7 @@ from typing import Final
 
 from google.protobuf.any_pb2 import Any
 
-from snakepit._values import _unserializable
-from snakepit._values._encoding import URL_PREFIX
+from snakepit._values import _encoding, _unserializable
 from snakepit.errors import Invalid
 
 ENVIRONMENT: Final = "SNAKEPIT_LEGACY_RESULTS"
@@ -41,7 +40,7 @@ def _encode_04(value: Value) -> Any:
     """The format of 0.4: each type has its own name. Types that JSON does not have become text."""
     kind, content = _kind_of(value)
     if kind == "float":
-        return _any(kind, _float_text(content))
+        return _encoding.encode(content)[0]
     try:
         return _any(kind, json.dumps(content))
     except (TypeError, ValueError) as error:
@@ -54,7 +53,7 @@ def _encode_013(value: Value) -> Any:
     if kind == "integer":
         kind, content = "float", float(content)
     if kind == "float":
-        return _any(kind, _float_text(content))
+        return _encoding.encode(content)[0]
     if kind in ("map", "list"):
         content = _finite(_unserializable.to_plain(content))
     text = json.dumps(content, ensure_ascii=False, separators=(",", ":"), default=_unserializable.mark)
@@ -68,13 +67,6 @@ def _kind_of(value: Value) -> tuple[str, Value]:
     return "string", str(value)
 
 
-def _float_text(value: float) -> str:
-    if math.isfinite(value):
-        return json.dumps(value)
-    name = "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    return f'"{name}"'
-
-
 def _finite(value: Value) -> Value:
     if isinstance(value, float):
         return value if math.isfinite(value) else None
@@ -84,4 +76,4 @@ def _finite(value: Value) -> Value:
 
 
 def _any(kind: str, text: str) -> Any:
-    return Any(type_url=URL_PREFIX + kind, value=text.encode())
+    return Any(type_url=_encoding.URL_PREFIX + kind, value=text.encode())

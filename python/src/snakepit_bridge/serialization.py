@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -42,12 +41,7 @@ class TypeSerializer:
         """Decode an Any and its optional payload. Raises ValueError."""
         return _wire.decode(any_value, binary_data)
 
-    @staticmethod
-    def validate_constraints(
-        value: Any, var_type: VariableType | str, constraints: Mapping[str, Any] | None
-    ) -> None:
-        """Raise ValueError for the first violated constraint."""
-        TypeValidator.validate_constraints(value, var_type, constraints)
+    validate_constraints = staticmethod(TypeValidator.validate_constraints)
 
 
 def encode_result(value: Any) -> tuple[WireAny, bytes | None]:

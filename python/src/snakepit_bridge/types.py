@@ -319,11 +319,7 @@ def deserialize_value(any_value: WireAny, var_type: VariableType | str | None = 
     return value if var_type is None else TypeValidator.validate(value, var_type)
 
 
-def validate_constraints(
-    value: Any, var_type: VariableType | str, constraints: Mapping[str, Any] | None
-) -> None:
-    """Raise ValueError for the first violated constraint."""
-    TypeValidator.validate_constraints(value, var_type, constraints)
+validate_constraints = TypeValidator.validate_constraints
 
 
 def _scalar(value: Any) -> Any:

@@ -176,14 +176,16 @@ def test_a_retried_turn_saves_the_same_history(needs_approval: bool) -> None:
         yield {0: DeltaToolCall("refund", "{}", tool_call_id="c")} if len(messages) == 1 else "Done"
 
     agent = Agent(FunctionModel(stream_function=respond), output_type=[str, DeferredToolRequests])
-    agent.tool_plain(name="refund", requires_approval=needs_approval)(lambda: "ok")
+
+    @agent.tool_plain(requires_approval=needs_approval)
+    async def refund() -> None:
+        if current_job().attempt == 1:
+            raise RetryLater(0)
 
     @durable(serial=True)
     async def turn(session: AsyncTransaction, request: dict[str, Any]) -> None:
         async for _ in chat_turn(agent, session, request):
             pass
-        if current_job().attempt == 1:
-            raise RetryLater(0)
 
     async def main() -> list[str]:
         async with testing.connect_async([turn]) as client:

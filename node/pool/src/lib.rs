@@ -55,7 +55,6 @@ mod stream;
 mod supervisor;
 mod throttle;
 
-pub use self::metrics::describe_metrics;
 pub use call::{
     Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Load, PoolReadiness,
     ToolCall, ValueSource,

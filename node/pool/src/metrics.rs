@@ -2,10 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use metrics::{
-    Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
-    gauge, histogram,
-};
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use snakepit_machine::WorkerLabel;
 
 use crate::call::CallResult;
@@ -13,60 +10,6 @@ use crate::events;
 use crate::reasons::{ExitReason, RetireReason};
 use crate::state::Effects;
 use crate::state::circuit::{Circuit, Phase};
-
-/// Register the help texts.
-pub fn describe_metrics() {
-    describe_counter!(events::EVENTS_TOTAL, "Pool, worker and call events");
-    describe_counter!(events::FORWARDED_TOTAL, "Events sent by workers");
-    describe_counter!(events::DROPPED_TOTAL, "Dropped events");
-    describe_gauge!("snakepit_worker_ready", "Workers ready to accept calls");
-    describe_counter!("snakepit_worker_starts_total", "Worker processes started");
-    describe_histogram!(
-        "snakepit_worker_start_seconds",
-        "Worker startup time, until ready"
-    );
-    describe_counter!("snakepit_worker_exits_total", "Worker exits, by reason");
-    describe_counter!(
-        "snakepit_worker_messages_total",
-        "Messages between workers and their node, by direction"
-    );
-    describe_counter!("snakepit_call_total", "Finished calls, by result");
-    describe_histogram!(
-        "snakepit_call_seconds",
-        "Call latency, from admission to response"
-    );
-    describe_histogram!(
-        "snakepit_call_queue_seconds",
-        "Queue time, from admission until a worker is chosen"
-    );
-    describe_counter!(
-        "snakepit_call_moved_total",
-        "Calls that moved to another worker"
-    );
-    describe_counter!(
-        "snakepit_call_queue_timeouts_total",
-        "Calls that timed out waiting for a worker"
-    );
-    describe_counter!("snakepit_call_retried_total", "Retries of lost calls");
-    describe_counter!(
-        "snakepit_worker_restarts_total",
-        "Replacement workers started"
-    );
-    describe_counter!(
-        "snakepit_worker_recycled_total",
-        "Planned worker replacements, by reason"
-    );
-    describe_counter!(
-        "snakepit_worker_tainted_total",
-        "Worker places tainted by crashes"
-    );
-    describe_counter!(
-        "snakepit_circuit_switched_total",
-        "Circuit breaker transitions, by new state"
-    );
-    describe_gauge!("snakepit_call_queued", "Calls queued for a worker");
-    describe_gauge!("snakepit_call_running", "Calls in flight at workers");
-}
 
 /// A counter whose value since the start of the node can be read.
 pub(crate) struct Count {

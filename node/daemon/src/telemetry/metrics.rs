@@ -89,7 +89,6 @@ impl Metrics {
 /// Registers the metrics' descriptions, and records those that never change.
 pub(super) fn describe() {
     help::describe();
-    snakepit_pool::describe_metrics();
     let profile = if cfg!(debug_assertions) {
         "debug"
     } else {

@@ -68,7 +68,7 @@ fn choices(type_name: &str) -> Vec<(String, String)> {
     // The pool's enums are declared by a macro.
     let first_lines = [
         format!("enum {type_name} {{"),
-        format!("    {type_name} {{"),
+        format!("enum {type_name} as name {{"),
     ];
     let lines = first_lines.iter().flat_map(|line| commented_lines(line));
     lines.map(choice).collect()

@@ -71,7 +71,7 @@ impl StartingPool {
     pub fn of_report(pool: &PoolCapacity) -> Option<Self> {
         pool.starting.then(|| Self {
             name: pool.name.clone(),
-            journal: Journal::named(&pool.journal).unwrap_or_default(),
+            journal: Journal::from_name(&pool.journal).unwrap_or_default(),
             queue_timeout: Duration::from_millis(PoolSettings::default().queue_timeout_ms),
         })
     }

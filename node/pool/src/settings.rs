@@ -19,8 +19,6 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const MESSAGE_OVERHEAD_BYTES: usize = 1024;
 /// Maximum of most durations.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-const CANCEL_GRACE_MS_DEFAULT: u64 = 500;
-const DRAIN_TIMEOUT_MS_DEFAULT: u64 = 6_000;
 /// How long running calls and jobs may continue when their node stops, unless their pool sets `drain_timeout_ms`.
 pub const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(5);
 /// How many times as many heartbeats a busy worker may miss as an idle one. A tool may hold Python's global
@@ -59,34 +57,11 @@ pub(crate) fn is_node_only(name: &[u8]) -> bool {
     name.starts_with(b"SNAKEPIT_") || (name.starts_with(b"OTEL_") && name.ends_with(b"_HEADERS"))
 }
 
-macro_rules! word {
-    ($(#[$doc:meta])* $name:ident { $($(#[$item_doc:meta])* $item:ident = $text:literal),* $(,)? }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        pub enum $name {
-            $($(#[$item_doc])* $item),*
-        }
-
-        impl $name {
-            /// The value with this name.
-            pub fn named(name: &str) -> Option<Self> {
-                [$(Self::$item),*].into_iter().find(|item| item.name() == name)
-            }
-
-            /// The name in the settings.
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Self::$item => $text),*
-                }
-            }
-        }
-    };
-}
-
-word! {
+snakepit_machine::text_enum! {
     /// How a worker runs calls at the same time.
-    Concurrency {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Concurrency as name {
         /// One call at a time; add workers for parallelism.
         #[default]
         Process = "process",
@@ -97,9 +72,11 @@ word! {
     }
 }
 
-word! {
+snakepit_machine::text_enum! {
     /// How worker processes are started.
-    Start {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Start as name {
         /// Fork from a process that has already loaded the runtime, which takes a few milliseconds.
         #[default]
         Fork = "fork",
@@ -108,9 +85,11 @@ word! {
     }
 }
 
-word! {
+snakepit_machine::text_enum! {
     /// Which worker runs a session's calls.
-    Affinity {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Affinity as name {
         /// The same worker if it is free, otherwise any worker.
         #[default]
         Hint = "hint",
@@ -121,9 +100,11 @@ word! {
     }
 }
 
-word! {
+snakepit_machine::text_enum! {
     /// What the log records about calls.
-    Journal {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Journal as name {
         /// Nothing.
         Off = "off",
         /// Caller, tool, worker, duration and outcome, written asynchronously.
@@ -134,9 +115,11 @@ word! {
     }
 }
 
-word! {
+snakepit_machine::text_enum! {
     /// When the adapter's class is instantiated.
-    Instance {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Instance as name {
         /// Follow the class's `instance` attribute, which defaults to once per call.
         #[default]
         Adapter = "adapter",
@@ -149,44 +132,33 @@ word! {
     }
 }
 
-/// The value of `cancel_grace_ms`, which remembers whether it was set.
+/// A number of milliseconds that remembers whether it was set. Otherwise, it converts to `DEFAULT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u64", into = "u64")]
-pub struct CancelGrace(Option<u64>);
+pub struct OptionalMs<const DEFAULT: u64>(Option<u64>);
 
-impl From<u64> for CancelGrace {
+impl<const DEFAULT: u64> From<u64> for OptionalMs<DEFAULT> {
     fn from(ms: u64) -> Self {
         Self(Some(ms))
     }
 }
 
-impl From<CancelGrace> for u64 {
-    fn from(grace: CancelGrace) -> Self {
-        grace.0.unwrap_or(CANCEL_GRACE_MS_DEFAULT)
+impl<const DEFAULT: u64> From<OptionalMs<DEFAULT>> for u64 {
+    fn from(ms: OptionalMs<DEFAULT>) -> Self {
+        ms.0.unwrap_or(DEFAULT)
     }
 }
 
+/// The value of `cancel_grace_ms`, which remembers whether it was set.
+pub type CancelGrace = OptionalMs<500>;
+
 /// The value of `drain_timeout_ms`, which remembers whether it was set.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "u64", into = "u64")]
-pub struct DrainTimeout(Option<u64>);
+pub type DrainTimeout = OptionalMs<6_000>;
 
 impl DrainTimeout {
     /// How long running calls and jobs may continue when their node stops.
     pub(crate) fn at_stop(self) -> Duration {
         self.0.map_or(STOP_GRACE_DEFAULT, Duration::from_millis)
-    }
-}
-
-impl From<u64> for DrainTimeout {
-    fn from(ms: u64) -> Self {
-        Self(Some(ms))
-    }
-}
-
-impl From<DrainTimeout> for u64 {
-    fn from(timeout: DrainTimeout) -> Self {
-        timeout.0.unwrap_or(DRAIN_TIMEOUT_MS_DEFAULT)
     }
 }
 

@@ -244,15 +244,16 @@ impl Pools {
     }
 }
 
-/// An action on workers, see [`Pools::control`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Control {
-    /// Start a new worker. When it is ready, drain the old one.
-    Restart,
-    /// Drain the worker, then start a new one.
-    Drain,
-    /// Kill the worker's process, then start a new one.
-    Kill,
+snakepit_machine::text_enum! {
+    /// An action on workers, see [`Pools::control`]. The text is the name in requests.
+    pub enum Control as name {
+        /// Start a new worker. When it is ready, drain the old one.
+        Restart = "restart",
+        /// Drain the worker, then start a new one.
+        Drain = "drain",
+        /// Kill the worker's process, then start a new one.
+        Kill = "kill",
+    }
 }
 
 impl State {

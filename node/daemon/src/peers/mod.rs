@@ -265,7 +265,7 @@ impl Peers {
                 read(Provider {
                     spec: pool.tools.iter().find(|spec| spec.name == tool),
                     offer: pool.offer,
-                    journal: Journal::named(&pool.journal).unwrap_or_default(),
+                    journal: Journal::from_name(&pool.journal).unwrap_or_default(),
                 })
             })
         })
@@ -338,7 +338,7 @@ impl Peers {
 
     /// A pool's affinity, from the first node that reports it.
     pub fn affinity(&self, name: &str) -> Option<Affinity> {
-        self.find_pool(|_, _, pool| Affinity::named(&pool.affinity).filter(|_| pool.name == name))
+        self.find_pool(|_, _, it| Affinity::from_name(&it.affinity).filter(|_| it.name == name))
     }
 
     /// Returns a pool's workers on the other nodes: node id, worker id, and whether the worker is busy.

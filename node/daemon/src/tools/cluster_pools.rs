@@ -222,15 +222,12 @@ impl ClusterPools {
         &self,
         request: &cluster::ControlWorkersRequest,
     ) -> Result<Vec<String>, Failure> {
-        let action = match request.action.as_str() {
-            "restart" => Control::Restart,
-            "drain" => Control::Drain,
-            "kill" => Control::Kill,
-            other => {
-                return Err(Failure::Invalid(format!(
-                    "action is {other:?}; hint: use restart, drain or kill"
-                )));
-            }
+        let Some(action) = Control::from_name(&request.action) else {
+            let message = format!(
+                "action is {:?}; hint: use restart, drain or kill",
+                request.action
+            );
+            return Err(Failure::Invalid(message));
         };
         let worker_ids = self
             .pools

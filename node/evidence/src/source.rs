@@ -135,7 +135,8 @@ fn read_batch<L: EventLog + Send + 'static>(
     })
 }
 
-fn stored(event: snakepit_storage::StoredEvent) -> StoredEvent {
+/// Convert an event of a store to its message.
+pub fn stored(event: snakepit_storage::StoredEvent) -> StoredEvent {
     StoredEvent {
         position: event.position,
         event: event.bytes.into(),

@@ -23,18 +23,9 @@ pub(crate) struct Chart {
 }
 
 impl Chart {
-    /// The points must be sorted, and finite. `format` shows a value with its unit.
+    /// The points must be sorted, and finite. `format` shows a value with its unit. The axis begins at `low` if that is
+    /// given.
     pub fn new(
-        title: impl Into<String>,
-        points: &[(f64, f64)],
-        format: impl Fn(f64) -> String,
-        ends: [Text; 2],
-    ) -> Self {
-        Self::with_baseline(None, &title.into(), points, &format, ends)
-    }
-
-    /// Like [`Self::new`], but the axis begins at `low` if that is given.
-    pub fn with_baseline(
         low: Option<f64>,
         title: &str,
         points: &[(f64, f64)],
@@ -118,7 +109,7 @@ mod tests {
             (&[f64::MIN, f64::MAX], "0,100 720,0"),
         ] {
             let points: Vec<_> = (0..).map(f64::from).zip(values.iter().copied()).collect();
-            let chart = Chart::new("", &points, |_| String::new(), Default::default());
+            let chart = Chart::new(None, "", &points, &|_| String::new(), Default::default());
             assert_eq!(chart.points, expected);
         }
     }

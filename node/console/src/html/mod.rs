@@ -35,9 +35,10 @@ mod tests {
         ];
         let fields = inputs.map(|input| Field::new(evil(), evil(), evil(), input).hint(evil()));
         let chart = Chart::new(
-            evil(),
+            None,
+            &evil(),
             &[(1.0, 1.0), (2.0, 2.0)],
-            |_| evil(),
+            &|_| evil(),
             [text(), text()],
         );
         let timeline = Timeline {

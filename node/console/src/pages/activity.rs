@@ -23,7 +23,7 @@ pub(super) async fn charts(nodes: &BTreeMap<u64, Node>) -> Block {
             .map(|sample| (sample.time_ms as f64, value(sample)))
             .collect();
         let ends = [first, last].map(|sample| Text::time(sample.time_ms));
-        Chart::with_baseline(Some(0.0), title, &points, &amount, ends)
+        Chart::new(Some(0.0), title, &points, &amount, ends)
     };
     Block::Charts(vec![
         chart("Requests per second", |sample| {

@@ -201,9 +201,8 @@ fn chart(history: &[HistoryEntry]) -> Option<Block> {
             .to_owned(),
         _ => format!("{value:.3e}"),
     };
-    Some(Block::Charts(vec![Chart::new(
-        "Value", &points, format, ends,
-    )]))
+    let chart = Chart::new(None, "Value", &points, &format, ends);
+    Some(Block::Charts(vec![chart]))
 }
 
 /// The journals of the calls that have written these versions, by id.

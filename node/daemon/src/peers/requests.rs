@@ -6,12 +6,10 @@ use snakepit_keys::KeyId;
 use snakepit_proto::cluster::{
     GetReleasesRequest, PlanReleaseRequest, PlanReleaseResponse, RolloutProgress,
 };
-use snakepit_proto::peer::keys_client::KeysClient;
 use snakepit_proto::peer::{
     CallStateRequest, CallStateResponse, DropKeyRequest, GetKeyRequest, GetKeysRequest,
     PutKeyRequest, TurnRequest, TurnResponse,
 };
-use snakepit_raft::PeerChannel;
 use tonic::{Code, Status};
 
 use super::{Peers, RESPONSE_TIMEOUT};
@@ -35,7 +33,7 @@ impl Peers {
     pub async fn put_key(&self, node: u64, key: &[u8]) -> Result<(), Status> {
         let key = bytes::Bytes::copy_from_slice(key);
         let request = PutKeyRequest { key };
-        let mut client = self.keys_client(node)?;
+        let mut client = self.peer(node)?.keys.clone();
         with_timeout(KEY_TIMEOUT, client.put_key(request))
             .await
             .map(drop)
@@ -44,7 +42,7 @@ impl Peers {
     /// Fetches whichever of these keys another node has.
     pub async fn get_keys(&self, node: u64, ids: &[KeyId]) -> Result<Vec<bytes::Bytes>, Status> {
         let key_ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
-        let mut client = self.keys_client(node)?;
+        let mut client = self.peer(node)?.keys.clone();
         let request = GetKeysRequest {
             key_ids: key_ids.clone(),
         };
@@ -63,7 +61,7 @@ impl Peers {
 
     /// Deletes an erased subject's key on another node. Returns whether that node confirmed the deletion.
     pub async fn drop_key(&self, node: u64, key_id: &KeyId) -> bool {
-        let Ok(mut client) = self.keys_client(node) else {
+        let Ok(mut client) = self.peer(node).map(|peer| peer.keys.clone()) else {
             return false;
         };
         for _ in 0..DROP_ATTEMPTS_MAX {
@@ -154,10 +152,6 @@ impl Peers {
     pub async fn request_lease(&self, node: u64, request: TurnRequest) -> Option<TurnResponse> {
         let mut client = self.peer(node).ok()?.client.clone();
         Some(client.turn(request).await.ok()?.into_inner())
-    }
-
-    fn keys_client(&self, node: u64) -> Result<KeysClient<PeerChannel>, Status> {
-        Ok(self.peer(node)?.keys.clone())
     }
 }
 

@@ -10,7 +10,6 @@ use snakepit_machine::{
 use snakepit_storage::StateStore;
 
 use super::events::event_at;
-use super::oversized::is_within_size_limits;
 use super::sealing::is_sealed;
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
@@ -53,7 +52,7 @@ impl Replica {
         }
         let (session_id, seen) = (body.session_id.clone(), body.seen.clone());
         let body = command(body);
-        let plaintext_copy = (is_sealed(&session_id) && is_within_size_limits(self, &body))
+        let plaintext_copy = (is_sealed(&session_id) && body.fits(&self.limits()))
             .then(|| (origin.clone(), body.clone()));
         let proposed = self.propose_with_origin(context, origin, body).await;
         let rejection = match proposed {

@@ -49,7 +49,7 @@ use snakepit_config::Settings;
 use snakepit_evidence::checkpoint::SigningKey;
 use snakepit_keys::KeyStore;
 use snakepit_machine::{
-    Answer, Body, Command, Origin, Principal, Rejection, RejectionKind, RowsExt, SessionRow,
+    Answer, Body, Command, Limits, Origin, Principal, Rejection, RejectionKind, RowsExt, SessionRow,
 };
 use snakepit_raft::Group;
 use snakepit_storage::StateStore;
@@ -155,6 +155,12 @@ impl Replica {
         self.settings.node.id
     }
 
+    /// The cluster's limits, as far as this node can tell without asking the leader.
+    pub(crate) fn limits(&self) -> Limits {
+        let local_limits = || self.settings.limits.machine_limits();
+        self.group.leader_limits().unwrap_or_else(local_limits)
+    }
+
     /// Proposes a command. Returns the log index at which the result is valid, and the state machine's [`Answer`].
     pub(crate) async fn propose(
         &self,
@@ -228,7 +234,7 @@ impl Replica {
             command.remove_code();
         }
         let mut retry_copy = None;
-        if oversized::is_within_size_limits(self, &command.body) {
+        if command.body.fits(&self.limits()) {
             retry_copy = prepare::copy_for_retry(&command, has_client_request_id);
         } else {
             // Copying an oversized command would double its memory use. Catch up with the leader instead, which makes a
@@ -242,7 +248,8 @@ impl Replica {
         let proposed = loop {
             let prepared_command = self.prepare_command(context, command).await?;
             let effects = JobEffect::all_from_command(&prepared_command.body);
-            let screening = match oversized::is_within_size_limits(self, &prepared_command.body) {
+            let is_within_limits = prepared_command.body.fits(&self.limits());
+            let screening = match is_within_limits {
                 true => ScreeningResult::Propose(prepared_command),
                 false => Box::pin(oversized::screen(self, context, prepared_command)).await?,
             };

@@ -1,7 +1,7 @@
 //! Keeps oversized commands out of the Raft log. They are run through the state machine locally instead, with the
 //! latest rows and the leader's limits, so that callers get the same outcome as from the log.
 
-use snakepit_machine::{Body, Command, Limits, LogPoint, Overlay, Stamp, step};
+use snakepit_machine::{Command, Limits, LogPoint, Overlay, Stamp, step};
 use snakepit_raft::{Consistency, ProposeError, Proposed};
 
 use crate::failure::Failure;
@@ -15,12 +15,6 @@ pub(super) enum ScreeningResult {
     Propose(Command),
     /// The command would change nothing, and has this outcome.
     Decided(Proposed),
-}
-
-/// Whether a command is within the size limits, as far as this node can tell without asking the leader.
-pub(super) fn is_within_size_limits(replica: &Replica, body: &Body) -> bool {
-    let local_limits = || replica.settings.limits.machine_limits();
-    body.fits(&replica.group.leader_limits().unwrap_or_else(local_limits))
 }
 
 /// Catches up with the leader. Returns the cluster time and the leader's limits, which are `None` if the leader just

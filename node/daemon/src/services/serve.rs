@@ -101,14 +101,8 @@ impl Scope {
 
     /// Like [`Self::propose`], for a command with a TTL. If the TTL is rejected, the error names the allowed range.
     pub(crate) async fn propose_with_ttl(&self, ttl_ms: u64, body: Body) -> Reply<Answer> {
-        self.propose(body).await.map_err(|failure| {
-            let replica = &self.node.replica;
-            let local_limits = || replica.settings.limits.machine_limits();
-            failure.with_ttl_limits(
-                ttl_ms,
-                &replica.group.leader_limits().unwrap_or_else(local_limits),
-            )
-        })
+        let reply = self.propose(body).await;
+        reply.map_err(|failure| failure.with_ttl_limits(ttl_ms, &self.node.replica.limits()))
     }
 
     /// See [`Replica::propose_and_check_existed`](crate::replica::Replica::propose_and_check_existed).
@@ -155,14 +149,6 @@ impl Scope {
         let view = self.context.view(barrier.time_ms);
         let result = replica.read_blocking(move |state| read(state, &view));
         Ok((barrier.index, result.await?))
-    }
-
-    /// Waits until this node has applied a log index.
-    pub(super) fn wait_until_applied(
-        &self,
-        index: u64,
-    ) -> impl Future<Output = Result<(), Failure>> {
-        self.node.replica.wait_until_applied(&self.context, index)
     }
 
     /// Whether all nodes support variables of type `any`.

@@ -2,8 +2,9 @@
 
 use snakepit_evidence::newest;
 use snakepit_evidence::selection::Selection;
+use snakepit_evidence::source::stored;
 use snakepit_proto::cluster::{self, ReadEventsRequest};
-use snakepit_storage::{StateStore, StoredEvent};
+use snakepit_storage::StateStore;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -32,7 +33,7 @@ pub(super) async fn send(
         selection = read;
         if let Some(events) = events {
             for event in events {
-                if stream.send(Ok(to_message(event))).await.is_err() {
+                if stream.send(Ok(stored(event))).await.is_err() {
                     return Ok(());
                 }
             }
@@ -60,18 +61,10 @@ async fn send_newest(
         position,
         ..Default::default()
     });
-    for message in search_result.events.into_iter().map(to_message).chain(next) {
+    for message in search_result.events.into_iter().map(stored).chain(next) {
         if stream.send(Ok(message)).await.is_err() {
             break;
         }
     }
     Ok(())
-}
-
-fn to_message(event: StoredEvent) -> cluster::StoredEvent {
-    cluster::StoredEvent {
-        position: event.position,
-        event: event.bytes.into(),
-        hash: event.hash.to_vec().into(),
-    }
 }

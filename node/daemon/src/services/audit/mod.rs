@@ -114,7 +114,8 @@ async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<Row
 
 async fn digest(scope: Scope, request: DigestRequest) -> Reply<DigestResponse> {
     let (replica, node_id) = (&scope.node.replica, scope.node.replica.id());
-    scope.wait_until_applied(request.at_least_index).await?;
+    let applied = replica.wait_until_applied(&scope.context, request.at_least_index);
+    applied.await?;
     let digest = replica.read_view(move |_, state| {
         let applied = state.applied()?;
         let (position, chain_head) = state.chain_head()?;

@@ -12,6 +12,7 @@ use super::etag::EtagCodec;
 use super::problem::Problem;
 use super::{Api, Result, request_id};
 use crate::failure::{ErrorKind, Failure, check_length};
+use crate::jobs::stable_hash;
 use crate::services::{Method, Reply, Scope};
 use crate::web::client::WebClient;
 use crate::web::random_id;
@@ -42,16 +43,6 @@ struct IdempotencyKey {
     text: String,
     /// A digest of the key and its sender.
     id: String,
-}
-
-fn digest(parts: &[&[u8]]) -> String {
-    let mut hasher = blake3::Hasher::new();
-    for part in parts {
-        hasher
-            .update(&(part.len() as u64).to_le_bytes())
-            .update(part);
-    }
-    hasher.finalize().to_hex()[..32].to_owned()
 }
 
 /// Whether a write failed because its variable wasn't in the expected state.
@@ -100,7 +91,7 @@ impl Caller {
             headers::text(&caller.request_headers, headers::PRINCIPAL).map_err(Failure::from)?;
         caller.key = Some(IdempotencyKey {
             text: text.to_owned(),
-            id: digest(&[text, user, &principal.unwrap_or_default()].map(str::as_bytes)),
+            id: stable_hash(&[text, user, &principal.unwrap_or_default()].map(str::as_bytes)),
         });
         Ok(caller)
     }
@@ -173,7 +164,7 @@ impl Caller {
         // With an idempotency key, the request id also depends on the write's content; see `request_id`.
         let content_digests = |_| {
             let digest_of =
-                |message: &M| digest(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
+                |message: &M| stable_hash(&[self.method.name.as_bytes(), &message.encode_to_vec()]);
             let with_value_hashes = request_id::with_hashed_values(&message, value_bytes_max);
             [digest_of(&message), digest_of(&with_value_hashes)]
         };

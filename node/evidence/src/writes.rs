@@ -22,26 +22,17 @@ const WRITES: [&str; 5] = [
 /// Name, version and value of the variable that an event wrote. A deletion and a change of a list have no value.
 pub fn variable(payload: &Payload) -> (&str, u64, Option<&Value>) {
     match payload {
-        Payload::VariableRegistered(stored::VariableRegistered {
-            name,
-            version,
-            value: Some(value),
-            ..
-        })
-        | Payload::VariableSet(stored::VariableSet {
-            name,
-            version,
-            value: Some(value),
-            ..
-        })
-        | Payload::VariableRolledBack(stored::VariableRolledBack {
-            name,
-            version,
-            value: Some(value),
-            ..
-        }) => (name, *version, Some(value)),
-        Payload::VariableDeleted(stored::VariableDeleted { name, version, .. })
-        | Payload::ListChanged(stored::ListChanged { name, version, .. }) => (name, *version, None),
+        Payload::VariableRegistered(write) if write.value.is_some() => {
+            (&write.name, write.version, write.value.as_ref())
+        }
+        Payload::VariableSet(write) if write.value.is_some() => {
+            (&write.name, write.version, write.value.as_ref())
+        }
+        Payload::VariableRolledBack(write) if write.value.is_some() => {
+            (&write.name, write.version, write.value.as_ref())
+        }
+        Payload::VariableDeleted(write) => (&write.name, write.version, None),
+        Payload::ListChanged(write) => (&write.name, write.version, None),
         _ => ("", 0, None),
     }
 }

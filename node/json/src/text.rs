@@ -173,7 +173,7 @@ impl<'a> Iterator for Members<'a> {
 }
 
 /// Applies edits to JSON text in a single forward pass. Everything else is preserved byte for byte.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Edits<'a> {
     source: &'a str,
     /// How many bytes of `source` have been processed into `output`.
@@ -187,9 +187,7 @@ impl<'a> Edits<'a> {
     pub fn new(source: Text<'a>) -> Self {
         Self {
             source: source.0,
-            done: 0,
-            output: String::new(),
-            count: 0,
+            ..Self::default()
         }
     }
 

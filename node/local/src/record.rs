@@ -31,7 +31,7 @@ const HTTP_OFFSET: u16 = 200;
 const WEB_OFFSET: u16 = 300;
 
 /// A local cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     format: u32,
     /// The id of the cluster.
@@ -155,15 +155,11 @@ impl Record {
             format: FORMAT,
             cluster_id,
             begun: false,
-            restored: false,
             base_port,
             folder: std::env::current_dir().ok(),
-            pool: None,
-            raft: RaftSpec::default(),
             nodes: nodes.collect(),
             last_id,
-            address: None,
-            node_key: None,
+            ..Self::default()
         }
     }
 

@@ -255,15 +255,10 @@ impl CallError {
         match self {
             Self::TooLarge { .. } => Some("message_bytes_max"),
             Self::QueueFull { .. } => Some("queue_max"),
+            _ if self.kind() == CallErrorKind::Deadline => None,
             Self::QueueTimeout { .. }
-            | Self::StillStarting {
-                deadline_passed: false,
-                ..
-            }
-            | Self::BehindClosedStream {
-                deadline_passed: false,
-                ..
-            } => Some("queue_timeout_ms"),
+            | Self::StillStarting { .. }
+            | Self::BehindClosedStream { .. } => Some("queue_timeout_ms"),
             _ => None,
         }
     }

@@ -17,7 +17,7 @@ use super::Members;
 use super::from::{self, OldData};
 
 /// What the user has chosen for a local cluster. All else stays as it was, or has its default.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ClusterOptions {
     /// Number of nodes.
     pub nodes: Option<u16>,

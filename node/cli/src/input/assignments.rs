@@ -53,13 +53,9 @@ fn toml_or_text(text: String) -> Json {
 
 /// Apply assignments to settings.
 pub(crate) fn apply(settings: &mut Map<String, Json>, assignments: Vec<Assignment>) -> Result {
-    for Assignment {
-        setting,
-        key,
-        value,
-    } in assignments
-    {
-        let (table, name) = match key {
+    for assignment in assignments {
+        let setting = assignment.setting;
+        let (table, name) = match assignment.key {
             None => (&mut *settings, setting),
             Some(key) => {
                 let table = settings.entry(&setting).or_insert(Json::Null);
@@ -73,7 +69,7 @@ pub(crate) fn apply(settings: &mut Map<String, Json>, assignments: Vec<Assignmen
                 (table, key)
             }
         };
-        match value {
+        match assignment.value {
             Some(value) => table.insert(name, value),
             None => table.remove(&name),
         };

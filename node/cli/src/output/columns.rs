@@ -39,7 +39,7 @@ impl Rows {
 }
 
 /// The table.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Columns {
     titles: Vec<&'static str>,
     widths: Vec<usize>,
@@ -56,11 +56,9 @@ impl Columns {
     pub fn new(titles: Vec<&'static str>, flexible: Option<&str>) -> Self {
         Self {
             flexible: titles.iter().position(|title| Some(*title) == flexible),
-            has_mark: false,
             widths: titles.iter().map(|title| title.len()).collect(),
             titles,
-            buffered: Vec::new(),
-            has_begun: false,
+            ..Self::default()
         }
     }
 

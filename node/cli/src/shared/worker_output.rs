@@ -8,18 +8,12 @@ use crate::{Context, Result};
 
 /// Print a line of a worker after a prefix, or as a JSON object.
 pub(crate) fn print(context: &Context, node: u64, prefix: &str, entry: &WorkerLogLine) -> Result {
-    let WorkerLogLine {
-        time_ms,
-        pool,
-        worker_id,
-        text,
-    } = entry;
     if context.is_json() {
-        return context.json_line(
-            &json!({ "time_ms": time_ms, "node": node, "pool": pool, "worker": worker_id, "text": text }),
-        );
+        return context.json_line(&json!({
+            "time_ms": entry.time_ms, "node": node, "pool": entry.pool, "worker": entry.worker_id, "text": entry.text,
+        }));
     }
-    let mut parts = unfolded(text).into_iter();
+    let mut parts = unfolded(&entry.text).into_iter();
     parts.try_for_each(|part| line(&format!("{prefix}{part}")))
 }
 

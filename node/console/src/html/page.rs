@@ -12,7 +12,7 @@ use super::text::{Text, plural};
 
 pub(crate) type Result<T = Page> = std::result::Result<T, Problem>;
 
-#[derive(Debug, Template)]
+#[derive(Debug, Default, Template)]
 #[template(path = "page.html")]
 pub(crate) struct Page {
     title: String,
@@ -132,9 +132,7 @@ impl Page {
     pub fn new(title: impl Into<String>) -> Self {
         Self {
             title: title.into(),
-            above: None,
-            parts: Vec::new(),
-            live: None,
+            ..Self::default()
         }
     }
 

@@ -40,13 +40,11 @@ struct Request<'a> {
     adapter: &'a str,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Response {
-    #[serde(default)]
     ready: bool,
-    #[serde(default)]
     pid: i32,
-    #[serde(default)]
     error: String,
 }
 

@@ -56,7 +56,6 @@ impl BenchClient {
                 let message = bridge::GetVariableRequest {
                     session_id,
                     variable_identifier,
-                    bypass_cache: false,
                     ..Default::default()
                 };
                 RepeatedCall::new(channel, GET, &message)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use snakepit_admin::members::ClusterOptions;
 use snakepit_admin::{Connect as _, status};
 use snakepit_local::project::MANIFEST;
-use snakepit_local::{Layout, RaftSpec, Record};
+use snakepit_local::{Layout, Record};
 
 use self::reloading::Reloader;
 use crate::input::signals::{stop_requested, stop_signals};
@@ -50,11 +50,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let options = ClusterOptions {
         nodes: existing.is_none().then_some(args.nodes.unwrap_or(1)),
         base_port: args.base_port,
-        address: None,
-        raft: RaftSpec::default(),
-        from: None,
-        changes_pool: false,
-        is_default_dir: false,
+        ..ClusterOptions::default()
     };
     let members = context.members(START_TIMEOUT);
     let record = members.prepare_cluster(&layout, options, async |_| Ok(None));

@@ -141,16 +141,13 @@ pub(crate) async fn set_variable(
         updates: vec![update],
         metadata: request.metadata,
     };
-    let (index, answer) = scope.propose(Body::SetVariables(body)).await?;
-    let Answer::VariablesSet {
-        versions,
-        mut refused,
-    } = answer
+    let (index, Answer::VariablesSet { versions, refused }) =
+        scope.propose(Body::SetVariables(body)).await?
     else {
         return Err(request_id_reused());
     };
-    if let Some(rejection) = refused.remove(&identifier) {
-        return Err(rejection.into());
+    if let Some(rejection) = refused.get(&identifier) {
+        return Err(rejection.clone().into());
     }
     let new_version = versions.get(&identifier).ok_or_else(request_id_reused)?;
     let context = &scope.context;

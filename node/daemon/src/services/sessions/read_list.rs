@@ -82,14 +82,10 @@ impl PageToken {
     }
 
     fn encode(self) -> String {
-        let ListCursor {
-            position,
-            skip,
-            remaining,
-        } = self.cursor;
-        match remaining {
+        let (version, cursor) = (self.version_position, self.cursor);
+        match cursor.remaining {
             0 => String::new(),
-            _ => format!("{}.{position}.{skip}.{remaining}", self.version_position),
+            remaining => format!("{version}.{}.{}.{remaining}", cursor.position, cursor.skip),
         }
     }
 }

@@ -102,15 +102,11 @@ impl VariableChange {
         variable.version = convert::to_wire_int(self.version);
         variable.source = source.into();
         variable.last_updated_at = Some(times::timestamp(self.event.time_ms));
-        let update_source = match source {
-            bridge::variable::Source::Python => "python",
-            bridge::variable::Source::Elixir => "elixir",
-        };
         Ok(bridge::VariableUpdate {
             variable_id: self.id.clone(),
             dependents: variable.dependents.clone(),
             variable: Some(variable),
-            update_source: update_source.to_owned(),
+            update_source: source.as_str_name().to_lowercase(),
             update_metadata: metadata,
             timestamp: Some(times::timestamp(self.event.time_ms)),
             update_type: self.kind.to_owned(),
@@ -204,6 +200,7 @@ pub(super) fn read(
 }
 
 /// What an event says about a variable.
+#[derive(Default)]
 struct VariableFields<'a> {
     kind: &'static str,
     id: Option<&'a String>,
@@ -220,14 +217,12 @@ fn variable_fields(payload: &Payload) -> Option<VariableFields<'_>> {
         kind,
         id,
         name,
-        value: None,
-        version: None,
-        type_name: None,
-        access_json: None,
+        ..VariableFields::default()
     };
     macro_rules! version {
-        ($kind:expr, $body:expr) => {
+        ($kind:expr, $body:expr, $value:expr) => {
             VariableFields {
+                value: $value,
                 version: Some($body.version),
                 type_name: Some(&$body.r#type),
                 access_json: Some(&$body.access_json),
@@ -241,21 +236,12 @@ fn variable_fields(payload: &Payload) -> Option<VariableFields<'_>> {
                 1 => "registered",
                 _ => "constraint_change",
             };
-            VariableFields {
-                value: body.value.as_ref(),
-                ..version!(kind, body)
-            }
+            version!(kind, body, body.value.as_ref())
         }
-        Payload::VariableSet(body) => VariableFields {
-            value: body.value.as_ref(),
-            ..version!("value_change", body)
-        },
-        Payload::VariableRolledBack(body) => VariableFields {
-            value: body.value.as_ref(),
-            ..version!("rollback", body)
-        },
-        Payload::VariableDeleted(body) => version!("deleted", body),
-        Payload::ListChanged(body) => version!("list_change", body),
+        Payload::VariableSet(body) => version!("value_change", body, body.value.as_ref()),
+        Payload::VariableRolledBack(body) => version!("rollback", body, body.value.as_ref()),
+        Payload::VariableDeleted(body) => version!("deleted", body, None),
+        Payload::ListChanged(body) => version!("list_change", body, None),
         Payload::VariableAccessSet(body) => VariableFields {
             access_json: Some(&body.access_json),
             ..minimal_fields("access_change", Some(&body.id), &body.name)

@@ -55,7 +55,6 @@ mod stream;
 mod supervisor;
 mod throttle;
 
-pub use self::metrics::describe_metrics;
 pub use call::{
     Assigned, Assignment, CallContext, CallOutcome, CallResult, ChainLink, Load, PoolReadiness,
     ToolCall, ValueSource,
@@ -69,10 +68,7 @@ pub use offer::OfferEndpoint;
 pub use pool::standby::{Standby, StartFailure, Supply};
 pub use pools::Pools;
 pub use reads::Reads;
-pub use settings::{
-    Affinity, BUSY_HEARTBEAT_FACTOR, CancelGrace, Concurrency, DrainTimeout, Journal, PoolSettings,
-    STOP_GRACE_DEFAULT, Start,
-};
+pub use settings::{Affinity, Concurrency, Journal, PoolSettings, STOP_GRACE_DEFAULT, Start};
 pub use settings_struct::out_of_range;
 #[cfg(feature = "model")]
 pub use state::model::node as model;

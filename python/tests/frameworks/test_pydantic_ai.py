@@ -201,6 +201,16 @@ def test_a_retried_turn_saves_the_same_history(needs_approval: bool) -> None:
     assert asyncio.run(main()) == ["user-prompt", "tool-call", "tool-return", "text"]
 
 
+def test_a_turn_does_not_wait_for_a_variable() -> None:
+    @durable(serial=True)
+    async def turn(session: AsyncTransaction) -> None:
+        async for _ in chat_turn(Agent(FunctionModel(stream_function=echo)), session, question("q")):
+            await session.wait_for("approved", timeout_s=60)
+
+    with testing.connect([turn]) as client, pytest.raises(errors.ToolError, match="chat turn can't wait"):
+        client.call("turn", client.create_session("s"))
+
+
 def test_an_approval_does_not_fit_a_later_call_with_the_same_id() -> None:
     refunds: list[int] = []
 

@@ -39,9 +39,12 @@ def test_the_first_value_of_a_matching_principal_is_the_answer(client, session, 
     assert (job.result(), session["reviews"], notes(tmp_path)) == ("first", [1], ["notice", "refund"])
 
 
-def test_an_earlier_answer_counts(session):
+def test_an_earlier_answer_counts_until_it_is_deleted(session):
     answer(session, "", False)
-    assert session.submit("strict", wait_s=0).result() is False
+    assert session.submit("strict", wait_s=-1).result() is False
+    del session["approved"]
+    answer(session, "", "new")
+    assert session.submit("strict", wait_s=0).result() == "new"
 
 
 def test_a_timeout_returns_the_default_or_fails_the_job(client, session, tmp_path):
@@ -94,8 +97,8 @@ def test_a_rollback_is_no_approval(client, session, tmp_path):
 def test_mistakes_are_explained(client, session):
     with pytest.raises(errors.ToolError, match="works only in a job"):
         client.call("strict", session, wait_s=1)
-    with pytest.raises(errors.ToolError, match="timeout_s is -1"):
-        session.submit("strict", wait_s=-1).result()
+    with pytest.raises(errors.ToolError, match="timeout_s is inf"):
+        session.submit("strict", wait_s=float("inf")).result()
 
 
 def test_the_stream_of_a_tool_with_running_max_is_a_job(client, session):

@@ -58,6 +58,8 @@ class Checkpoints(AbstractCapability[Any]):
     def __init__(self, session: AsyncTransaction, opening: list[ModelMessage], own: Stored) -> None:
         self._draft, self._opening, self._own = session.draft, opening, own
         self._changes, self._lock = self._draft.changes(), asyncio.Lock()
+        if current_job(None) is not None:
+            cast(Any, current.get()).steps.is_chat_turn = True
 
     async def before_tool_execute(self, ctx: RunContext[Any], *, args: Any, **_: Any) -> Any:
         """Record that the calls of the last response are starting."""

@@ -49,6 +49,8 @@ class StepRuns:
         self._has_failed = False
         # The attempt's outcome once `wait_for` has suspended it, even if the tool catches the exception.
         self.wait: ToolError | None = None
+        # Set by `chat_turn`. A wait would block the chat, and take the answer so far off the page.
+        self.is_chat_turn = False
 
     def begin(self, digest: bytes, *, each_call: bool) -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""

@@ -49,6 +49,9 @@ def wait_for(
         raise mark_final(Refused(message, hint="upgrade all nodes, and remove raft.machine_version_max"))
     if scope.id != call.call.session_id:
         raise mark_final(Invalid("a job can wait only for the variables of its own session"))
+    if call.steps.is_chat_turn:
+        hint = "use requires_approval=True, or submit a job that waits"
+        raise mark_final(Refused("a chat turn can't wait for a variable", hint=hint))
     identity = json.dumps(["snakepit.wait_for", name, by]).encode()
     key = call.steps.begin(hashlib.sha256(identity).digest(), each_call=True).key
     outcome_key = hashlib.sha256(key).digest()

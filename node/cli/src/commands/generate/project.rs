@@ -160,7 +160,7 @@ async fn note_next_steps(dir: &Path, absolute: &Path, template: Template) {
         note!("\nto run it:\n  {install} 'pydantic-ai-slim[openai]' fastapi uvicorn\n  cd {dir}");
         note!("  npm install && npm run build\n  snakepit dev");
         return note!(
-            "then, in a second terminal, serve http://localhost:8000:\n  {word} -m uvicorn web:app"
+            "then, in a second terminal, serve http://localhost:8000:\n  {word} -m uvicorn web:app\nask it to refund order A17, and approve as the user staff-eve"
         );
     }
     note!("\nto test it, and then run it:");

@@ -242,7 +242,11 @@ def wait_for(scope: Scope, name: str, by: str, timeout_s: float, default: object
     for label, text in (("name", name), ("by", by)):
         if not isinstance(text, str) or not 0 < len(text.encode()) <= _NAME_BYTES_MAX:
             raise Invalid(f"{label} must be a string of 1 to {_NAME_BYTES_MAX} bytes")
-    return (yield from call.wait_for(scope, name, by, to_ms("timeout_s", timeout_s), default))
+    # A timeout that is computed from a date is negative once the job wakes at that date.
+    is_past = isinstance(timeout_s, int | float) and timeout_s < 0
+    return (
+        yield from call.wait_for(scope, name, by, 0 if is_past else to_ms("timeout_s", timeout_s), default)
+    )
 
 
 def waiting_in_tool(job_id: str) -> Refused:

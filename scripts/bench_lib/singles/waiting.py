@@ -1,6 +1,6 @@
 """Measure what jobs in `wait_for` cost, and how quickly a write wakes one.
 
-Two clusters take turns: one has many waiting jobs, and the other has run as many jobs to their end.
+Two clusters take turns: one has many waiting jobs, and the other has none.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ def wait(session: Session, name: str) -> float:
     return began
 
 
-def fill(client: Client, count: int, *, waits: bool) -> None:
-    """Submit jobs, and return when all of them are waiting or have finished."""
+def fill(client: Client, count: int) -> None:
+    """Submit jobs, and return when all of them are waiting."""
     for first in range(0, count, JOBS_PER_SESSION):
         with client.create_session(f"s{first}").transaction() as transaction:
             for number in range(first, min(count, first + JOBS_PER_SESSION)):
-                last = transaction.submit("wait", name=f"v{number}" if waits else "")
+                last = transaction.submit("wait", name=f"v{number}")
         while last.status().state in ("ready", "running"):
             time.sleep(0.05)
     while next(client.jobs(state=("ready", "running")), None):
@@ -70,7 +70,7 @@ def start_ms(session: Session, name: str) -> float:
 
 
 def main(parser: argparse.ArgumentParser) -> None:
-    """Fill both clusters, and compare them."""
+    """Fill one cluster, and compare it with the other."""
     add_binary(parser)
     parser.add_argument("--jobs", type=int, default=100_000, help="the number of waiting jobs (100000)")
     parser.add_argument("--nodes", type=int, default=3, help="the nodes of each cluster (3)")
@@ -78,15 +78,15 @@ def main(parser: argparse.ArgumentParser) -> None:
     options = parser.parse_args()
     with ExitStack() as stack:
         clusters, sessions = {}, {}
-        for name in ("waiting", "finished"):
+        for name, count in (("waiting", options.jobs), ("empty", 0)):
             cluster = LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=1)
             clusters[name] = stack.enter_context(cluster)
             client = stack.enter_context(cluster.connect(timeout_s=120))
-            fill(client, options.jobs, waits=name == "waiting")
-            sessions[name] = client.session("s0")
+            fill(client, count)
+            sessions[name] = client.create_session("s0")
             sessions[name]["x"] = 0
             busy = sum(worker.state == "busy" for worker in client.workers())
-            print(f"{options.jobs:,} {name} jobs: {busy} busy workers", flush=True)
+            print(f"{count:,} waiting jobs: {busy} busy workers", flush=True)
         time.sleep(IDLE_S)
         before = {name: used_s(cluster.pids) for name, cluster in clusters.items()}
         time.sleep(IDLE_S)
@@ -96,9 +96,9 @@ def main(parser: argparse.ArgumentParser) -> None:
             {name: set_ms(sessions[name]) for name in in_turn(list(sessions), turn)}
             for turn in range(options.rounds)
         ]
-        ratios = [times["waiting"] / times["finished"] for times in rounds]
+        ratios = [times["waiting"] / times["empty"] for times in rounds]
         print(
-            f"set latency, waiting / finished: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+            f"set latency, waiting / empty: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
         )
         session = sessions["waiting"]
         starts = [(start_ms(session, f"w{turn}"), start_ms(session, "")) for turn in range(WAKES)]

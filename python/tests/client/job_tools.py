@@ -100,10 +100,12 @@ async def lazy_async(is_async: bool) -> Any:
 
 
 @tool
-async def count_async(to: int) -> AsyncIterator[int]:
+async def count_async(to: int, gate: str = "") -> AsyncIterator[int]:
     for number in range(1, to + 1):
         await asyncio.sleep(0)
         yield number
+    # This blocks the event loop.
+    _wait(gate)
 
 
 @tool

@@ -1,11 +1,16 @@
-"""The items of one job must not harm the other calls of its worker."""
+"""The items of jobs share messages, and those of one job must not harm the other calls of its worker."""
 
 from __future__ import annotations
 
 import asyncio
+from unittest import mock
+
+import pytest
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Progress, Result
+from snakepit.worker import _outbox
 from snakepit.worker._outbox import Outbox
+from tests.support.waiting import WAIT_S
 
 FRAMES, CHAT, OTHER = 1, 2, 3
 
@@ -32,3 +37,37 @@ def test_large_frames_neither_displace_nor_delay_other_calls() -> None:
     asyncio.run(run())
     assert written[:5] == [(CHAT, 1), (CHAT, 2), (FRAMES, 26), (CHAT, 0), (OTHER, 0)]
     assert written[5:] == [(FRAMES, number) for number in (*range(27, 41), 0)]
+
+
+@pytest.mark.parametrize("trigger", ["timer", "first item", "full message", "result"])
+def test_frequent_items_share_one_write_and_wake_nobody(
+    monkeypatch: pytest.MonkeyPatch, trigger: str
+) -> None:
+    # All items count as frequent, and only the test fires the timer.
+    monkeypatch.setattr(_outbox, "_FLUSH_INTERVAL_S", float("inf"))
+
+    async def run() -> None:
+        loop = mock.Mock(wraps=asyncio.get_running_loop(), call_later=mock.Mock())
+        outbox, written = Outbox(loop, lambda _: None), asyncio.Queue[FromWorker]()
+        writer = asyncio.create_task(outbox.write_all(written.put))
+        outbox.send_item(Progress(sequence=CHAT, number=2), 5)
+        assert len((await written.get()).results.progress) == 1
+
+        items = [Progress(sequence=job, number=number) for job in (CHAT, FRAMES) for number in range(3, 53)]
+        for item in items:
+            outbox.send_item(item, 5)
+            await asyncio.sleep(0)
+        assert (written.empty(), loop.call_soon_threadsafe.call_count) == (True, 1)
+
+        if trigger == "timer":
+            _, flush, *arguments = loop.call_later.call_args.args
+            flush(*arguments)
+        elif trigger == "result":
+            outbox.post(Result(sequence=CHAT))
+        else:
+            number, size = (1, 5) if trigger == "first item" else (2, _outbox.BATCH_BYTES_MAX)
+            outbox.send_item(Progress(sequence=OTHER, number=number), size)
+        assert list((await written.get()).results.progress)[: len(items)] == items
+        writer.cancel()
+
+    asyncio.run(asyncio.wait_for(run(), WAIT_S))

@@ -83,6 +83,18 @@ def test_a_node_that_wants_items_gets_all_before_the_result(link: Link) -> None:
     assert progress(link, sequence) == [{"at": number} for number in range(1, 2001)]
 
 
+@pytest.mark.parametrize("tool", ["count", "count_async"])
+def test_a_blocked_generator_holds_back_neither_its_items_nor_heartbeats(
+    link: Link, gate: Gate, tool: str
+) -> None:
+    job = wire.JobAttempt(id="j@s", attempt=1, wants_items=True)
+    sequence = start(link, tool, {**NEW, "job": job}, to=500, gate=gate.path)
+    assert link.wait(lambda: len(progress(link, sequence)) == 500)
+    assert link.beats(2)
+    gate.open()
+    assert link.result(sequence).success
+
+
 @pytest.mark.parametrize("tool", ["endless", "endless_async"])
 def test_a_cancelled_generator_ends_at_its_next_item(link: Link, tool: str, tmp_path: Path) -> None:
     sequence = start(link, tool, ATTEMPT, closed=str(tmp_path / "closed"))

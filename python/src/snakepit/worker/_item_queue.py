@@ -24,20 +24,21 @@ class ItemQueue:
         # Both have only the calls whose items wait.
         self._items: dict[int, deque[tuple[Progress, int]]] = {}
         self._sizes: dict[int, int] = {}
-        self._bytes = 0
+        self.bytes = 0
         # Whether items wait or are being written.
         self.is_busy = False
 
-    def add(self, item: Progress, value_bytes: int) -> None:
-        """Add an item whose values have this size."""
+    def add(self, item: Progress, value_bytes: int) -> int:
+        """Add an item whose values have this size. Returns the size of the queue."""
         size, sequence = value_bytes + _OVERHEAD_BYTES, item.sequence
         with self._lock:
             self._items.setdefault(sequence, deque()).append((item, size))
             self._sizes[sequence] = self._sizes.get(sequence, 0) + size
-            self._bytes += size
+            self.bytes += size
             self.is_busy = True
-            while self._bytes > _BYTES_MAX:
+            while self.bytes > _BYTES_MAX:
                 self._pop(max(self._sizes, key=self._sizes.__getitem__))
+            return self.bytes
 
     def has(self, sequence: int) -> bool:
         """Whether items of a call wait. Its result must not overtake them."""
@@ -50,9 +51,9 @@ class ItemQueue:
         """
         items: list[tuple[Progress, int]] = []
         with self._lock:
-            if self._bytes <= message_bytes_max:
+            if self.bytes <= message_bytes_max:
                 whole = [item for queue in self._items.values() for item, _ in queue]
-                self._items, self._sizes, self._bytes = {}, {}, 0
+                self._items, self._sizes, self.bytes = {}, {}, 0
                 return [whole] if whole else []
             share = message_bytes_max // max(len(self._sizes), 1)
             for sequence in sorted(self._sizes, key=self._sizes.__getitem__):
@@ -78,7 +79,7 @@ class ItemQueue:
     def _pop(self, sequence: int) -> tuple[Progress, int]:
         item, size = self._items[sequence].popleft()
         self._sizes[sequence] -= size
-        self._bytes -= size
+        self.bytes -= size
         if not self._items[sequence]:
             del self._items[sequence], self._sizes[sequence]
         return item, size

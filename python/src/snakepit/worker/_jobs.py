@@ -190,19 +190,24 @@ class Items:
         invocation = self._invocation
         is_token = type(item) is str and self._takes_text
         data = item if is_token else _chunks.parts(item)[0]
+        progress = Progress()
+        value, payload = progress.value, None
         try:
-            value, payload = self._last = (
-                (_encoding.encode_text(data), None) if is_token else self._encode(data)
-            )
+            if is_token:
+                _encoding.write_text(data, value)
+            else:
+                encoded, payload = self._encode(data)
+                value.CopyFrom(encoded)
         except Invalid as error:
             mark_final(error)
             raise
+        self._last = value, payload
         if self._texts is not None and isinstance(data, str):
             self._texts.append(data)
         else:
             self._texts = None
         invocation.item_count += 1
-        progress, size = Progress(sequence=invocation.sequence, value=value), len(value.value)
+        progress.sequence, size = invocation.sequence, len(value.value)
         if payload:
             progress.binary_value, size = payload, size + len(payload)
         if self._sends_all:

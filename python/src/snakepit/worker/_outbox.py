@@ -1,4 +1,8 @@
-"""Sends messages to the node. Collects results while the previous write is in progress, without a timer."""
+"""Sends messages to the node.
+
+Results are collected while the previous write is in progress, without a timer. The items of jobs, such as
+tokens, are far more frequent, so all jobs share one write every few milliseconds.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,8 @@ from snakepit.worker._item_queue import ItemQueue
 BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
 _PROGRESS_INTERVAL_S: Final = 0.1
+# The longest time that an item of a job waits for others.
+_FLUSH_INTERVAL_S: Final = 0.004
 
 
 class Outbox:
@@ -52,6 +58,11 @@ class Outbox:
         self._due_progress: deque[int] = deque()
         self._is_progress_planned = False
         self._items = ItemQueue()
+        # Whether the writer should take the queued items now.
+        self._are_items_due = False
+        # Whether `_flush` will run, so that a new item need not wake the loop.
+        self._is_flush_planned = False
+        self._flushed_at = 0.0
 
     def post(self, item: Result | Chunk) -> None:
         """Send a result or a chunk. Can be called from any thread."""
@@ -71,10 +82,34 @@ class Outbox:
                 self._loop.call_soon_threadsafe(self.collect, context=self._context)
 
     def send_item(self, item: Progress, value_bytes: int) -> None:
-        """Send an item of a job now, unless it is too large. Can be called from any thread."""
-        if value_bytes <= self._batch_bytes_max:
-            self._items.add(item, value_bytes)
+        """Send an item of a job, unless it is too large. Can be called from any thread.
+
+        A job's first item and a full message leave at once, and other items with the next flush.
+        """
+        if value_bytes > self._batch_bytes_max:
+            return
+        if self._items.add(item, value_bytes) >= self._batch_bytes_max or item.number == 1:
+            self._are_items_due = True
             self.wake()
+        elif not self._is_flush_planned:
+            self._is_flush_planned = True
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._flush, context=self._context)
+
+    def _flush(self, is_timer: bool = False) -> None:
+        """Write the queued items. While they are frequent, a timer repeats this; rare ones need none.
+
+        The timer is on the connection's loop, so a tool that blocks its own can't hold back its items.
+        """
+        now = self._loop.time()
+        if self._items.is_busy and (is_timer or now - self._flushed_at < _FLUSH_INTERVAL_S):
+            self._loop.call_later(_FLUSH_INTERVAL_S, self._flush, True)
+        else:
+            self._is_flush_planned = False
+        self._flushed_at = now
+        if self._items.is_busy:
+            self._are_items_due = True
+            self._has_work.set()
 
     def show_progress(self, progress: Progress) -> None:
         """Send an item of a job soon, unless a newer one replaces it. Can be called from any thread."""
@@ -156,7 +191,8 @@ class Outbox:
             await self._has_work.wait()
             if self._control:
                 await write(self._control.popleft())
-            elif self._ready or self._items.is_busy:
+            elif self._ready or self._are_items_due:
+                self._are_items_due = False
                 if self._items.is_busy:
                     await self._write_items(write)
                 if self._ready:
@@ -174,6 +210,9 @@ class Outbox:
                 self._has_work.clear()
 
     async def _write_items(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
+        has_backlog = self._items.bytes > self._batch_bytes_max
+        if has_backlog:
+            self._are_items_due = True
         try:
             for items in self._items.take(self._batch_bytes_max):
                 message = FromWorker()
@@ -181,8 +220,9 @@ class Outbox:
                 await write(message)
         finally:
             self._items.written()
-        # A generator can keep this busy, and writing need not suspend it.
-        await asyncio.sleep(0)
+        if has_backlog:
+            # A generator can keep this busy, and writing need not suspend it.
+            await asyncio.sleep(0)
 
     async def _write_batch(self, write: Callable[[FromWorker], Awaitable[None]]) -> None:
         has_chunks = bool(self._unacknowledged)

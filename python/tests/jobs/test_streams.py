@@ -15,8 +15,10 @@ import grpc
 import pytest
 
 from snakepit import CallOptions, LocalCluster, StreamEvent, connect, errors, testing
+from snakepit._transport import _aio_connections
 from snakepit._transport._channels import wants_grpcio
 from snakepit._transport._connections import Stream
+from snakepit._transport._deferred_call import DeferredCall
 from snakepit._transport._http2.aio_stream import StreamCall
 from snakepit._transport._http2.failure import Failure
 from tests.api.client import Api
@@ -105,15 +107,24 @@ def test_three_conflicts_use_an_attempt(local: LocalCluster, session: Any) -> No
 
 
 @needs_nodes
-def test_later_async_streams_of_a_serial_tool_need_no_grpcio(local: LocalCluster) -> None:
+def test_even_the_first_async_streams_of_a_serial_tool_need_no_grpcio(
+    local: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_aio_connections, "_LOOKUP_TIMEOUT_S", WAIT_S)
+
+    async def uses_own_transport(stream: Any) -> bool:
+        assert "".join([item async for item in stream]) == "ab"
+        call = stream._stream._call
+        return isinstance(call._call if isinstance(call, DeferredCall) else call, StreamCall)
+
     async def main() -> None:
         async with local.connect_async() as client:
             session, own = await client.create_session(f"s-{uuid.uuid4().hex[:8]}"), []
-            for tool, arguments in [("spell", {"text": "ab"}), ("keyed", {"idempotency_key": "ab"})] * 2:
-                stream = client.stream(tool, session, **arguments)
-                assert "".join([item async for item in stream]) == "ab"
-                own.append(isinstance(stream._stream._call, StreamCall))
-            assert own == [False, False, not wants_grpcio(), False]
+            for _ in range(2):
+                spelled = [client.stream("spell", session, text="ab") for _ in range(2)]
+                keyed = client.stream("keyed", session, idempotency_key="ab")
+                own += await asyncio.gather(*map(uses_own_transport, [*spelled, keyed]))
+            assert own == [not wants_grpcio(), not wants_grpcio(), False] * 2
 
     asyncio.run(main())
 

@@ -130,6 +130,8 @@ def test_each_kind_of_request_learns_and_tells(client: Any, node: FakeNode, kind
 
 @pytest.mark.parametrize("kind", REQUESTS)
 def test_the_next_attempt_tells_what_an_error_has_named(client: Any, node: FakeNode, kind: str) -> None:
+    # Before its first stream, the asyncio client lists the tools, which must not get the failure.
+    REQUESTS[kind](client)
     sent(node)
     node.bridge.history = "wrong"
     node.bridge.fail_next = [(UNAVAILABLE, "no leader", {"done": "no", "history": "ab.3"})]

@@ -14,11 +14,13 @@ import pytest
 
 from snakepit import errors
 from snakepit._proto.session_v1_pb2 import JobUpdate, StreamJobRequest
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
+from snakepit._transport import _aio_connections
 from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
 from snakepit._transport._http2.call import Call
 from snakepit._transport._http2.failure import Failure
-from snakepit._transport._methods import STREAM_JOB
+from snakepit._transport._methods import EXECUTE_STREAMING_TOOL, LIST_TOOLS, STREAM_JOB
 from tests.support.waiting import WAIT_S
 
 
@@ -134,6 +136,54 @@ def test_readers_share_a_stream_and_let_other_tasks_run():
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0):
                     await read(backlog)
+
+    asyncio.run(main())
+
+
+def test_first_streams_share_one_lookup_and_survive_its_failure(monkeypatch):
+    monkeypatch.setattr(_aio_connections, "_LOOKUP_TIMEOUT_S", WAIT_S)
+    seen, may_answer = [], asyncio.Event()
+
+    async def list_tools(_request, context):
+        seen.append("lookup")
+        await may_answer.wait()
+        await context.abort(grpc.StatusCode.PERMISSION_DENIED, "no")
+
+    async def tool(request, _context):
+        seen.append(ExecuteToolRequest.FromString(request).tool_name)
+        yield ToolChunk(data=b"1").SerializeToString()
+
+    class Node(grpc.GenericRpcHandler):
+        def service(self, details):
+            if details.method == LIST_TOOLS.path:
+                return grpc.unary_unary_rpc_method_handler(list_tools)
+            return grpc.unary_stream_rpc_method_handler(tool)
+
+    async def read(stream):
+        return [chunk.data async for chunk in stream]
+
+    async def main():
+        server = grpc.aio.server(handlers=[Node()])
+        endpoints = AsyncEndpoints([f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"])
+        await server.start()
+
+        def stream(name, timeout_s=WAIT_S):
+            request = ExecuteToolRequest(tool_name=name)
+            return endpoints.stream(EXECUTE_STREAMING_TOOL, request, timeout_s=timeout_s)
+
+        try:
+            closed = stream("closed")
+            reading = asyncio.gather(read(stream("first")), read(closed))
+            with pytest.raises(errors.SnakepitError, match=r"(?i)deadline|time"):
+                await read(stream("late", 0.01))
+            await closed.aclose()
+            may_answer.set()
+            assert await reading == [[b"1"], []]
+            assert await read(stream("later")) == [b"1"]
+            assert seen == ["lookup", "first", "later"]
+        finally:
+            await endpoints.close()
+            await server.stop(0)
 
     asyncio.run(main())
 

@@ -3,34 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, Self
+from typing import Any, Final, Generic, Self
 
 import grpc
 import grpc.aio
 
+from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
 from snakepit._transport import _methods
-from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S
+from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S, request_headers
 from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
 from snakepit._transport._channels import LARGE_BYTES, Tls, open_async_channel
+from snakepit._transport._deferred_call import DeferredCall
 from snakepit._transport._http2.aio_channel import AsyncChannel
 from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
 from snakepit._transport._http2.dialer import can_dial
 from snakepit._transport._http2.failure import Failure
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
-from snakepit.errors import Invalid
+from snakepit.errors import Invalid, SnakepitError
+
+# How long the first streams to a node wait to learn which tools are jobs. After that, they use grpcio.
+_LOOKUP_TIMEOUT_S: Final = 1.0
 
 
 class _Channels:
     """The channels of one event loop, and their methods. A channel belongs to the loop that opened it."""
 
-    __slots__ = ("callables", "http2", "opened", "streams")
+    __slots__ = ("callables", "http2", "lookups", "opened", "streams")
 
     def __init__(self) -> None:
         self.http2: dict[str, AsyncChannel] = {}
         self.streams: dict[str, AsyncChannel] = {}
+        # By node: the one request for its tools.
+        self.lookups: dict[str, asyncio.Task[None]] = {}
         self.opened: dict[tuple[str, bool], grpc.aio.Channel] = {}
         self.callables: dict[tuple[str, str, bool], Callable[..., Any]] = {}
 
@@ -41,7 +49,7 @@ class AsyncConnections(BaseEndpoints):
     def __init__(self, targets: Sequence[str], tls: Tls | None = None, **options: Any) -> None:
         super().__init__(targets, tls, **options)
         self._channels: dict[asyncio.AbstractEventLoop, _Channels] = {}
-        # The tools whose latest stream was a job.
+        # The tools whose streams are jobs, according to a node's list or to their latest stream.
         self._job_tools: set[str] = set()
 
     def stream(
@@ -114,16 +122,32 @@ class AsyncConnections(BaseEndpoints):
 
         The node then closes the connection. Only the stream of a job can always continue after that.
         """
-        is_job = method.path == _methods.STREAM_JOB.path or (
-            isinstance(request, ExecuteToolRequest) and request.tool_name in self._job_tools
-        )
-        if not is_job or request.ByteSize() >= LARGE_BYTES or self._wants_grpcio or not can_dial(target):
+        may_be_job = isinstance(request, ExecuteToolRequest) or method.path == _methods.STREAM_JOB.path
+        if not may_be_job or request.ByteSize() >= LARGE_BYTES or self._wants_grpcio or not can_dial(target):
             return super()._streamer(target, method, request)
-        channels = (self._channels.get(asyncio.get_running_loop()) or self._add_loop()).streams
-        if target not in channels:
-            bytes_max = self._message_bytes_max
-            channels[target] = AsyncChannel(target, self._tls, bytes_max, self._histories, WINDOW_BYTES)
-        return functools.partial(StreamCall, channels[target], method)
+        channels = self._channels.get(asyncio.get_running_loop()) or self._add_loop()
+        if (channel := channels.streams.get(target)) is None:
+            channel = AsyncChannel(target, self._tls, self._message_bytes_max, self._histories, WINDOW_BYTES)
+            channels.streams[target] = channel
+        if not isinstance(request, ExecuteToolRequest) or request.tool_name in self._job_tools:
+            return functools.partial(StreamCall, channel, method)
+        if (lookup := channels.lookups.get(target)) is None:
+            lookup = channels.lookups[target] = asyncio.create_task(self._find_job_tools(channel))
+        if lookup.done():
+            return super()._streamer(target, method, request)
+        return functools.partial(DeferredCall, lookup, lambda: self._streamer(target, method, request))
+
+    async def _find_job_tools(self, channel: AsyncChannel) -> None:
+        """Ask a node for its tools, on the connection that their streams will use.
+
+        A failure only costs speed, because the first response of a stream also tells whether it is a job.
+        """
+        headers = request_headers(_methods.LIST_TOOLS, self._metadata) + self._histories.headers
+        call = StreamCall(channel, _methods.LIST_TOOLS, ListToolsRequest(), _LOOKUP_TIMEOUT_S, headers)
+        with contextlib.suppress(SnakepitError):
+            async for page in AsyncStream[ListToolsResponse](call, lambda: None, self._histories):
+                specs = (tool.spec for tool in page.tools)
+                self._job_tools.update(it.name for it in specs if it.durable.serial or it.durable.rate_runs)
 
     def _callable(
         self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import json
 import os
+import threading
 import time
 from typing import Any
 
@@ -76,6 +77,8 @@ def do(session: Transaction, steps: list[list[Any]]) -> list[Any]:
             asyncio.run(put_async(session.id, *arguments))
         elif verb == "step":
             results.append(step(session))
+        elif verb == "thread":
+            results.append(threading.get_ident())
         elif verb == "names":
             results.append(list(session))
         elif verb == "beside":

@@ -393,3 +393,10 @@ def test_links_run_in_order_and_take_no_slot_while_they_wait(
     assert calls[2] not in link.results
     gate.open()
     assert [outcome(link.result(call)) for call in calls] == [1, [], 2, RETURNED, RETURNED]
+
+
+def test_sync_links_stay_on_one_thread(node: FakeNode) -> None:
+    # A switch to another thread goes through the connection's loop, which sends each result by itself.
+    bench = Bench(node, node.start(MODULE, SNAKEPIT_WORKER_SLOTS="8")[0])
+    threads = bench.outcomes(*[do(["thread"])] * 32)
+    assert threads == [threads[0]] * 32

@@ -57,7 +57,8 @@ class Dispatcher:
     called if calls still run at the deadline of a drain.
 
     The links of a chain run one after the other. A single slot does so by itself. With several, a link takes
-    none of them before the link ahead of it is finished.
+    none of them before the link ahead of it is finished. Sync links stay on one thread, so that their results
+    share messages, and their commits share log entries.
     """
 
     def __init__(
@@ -140,6 +141,7 @@ class Dispatcher:
             outbox,
             claim=self._claim,
             run=self._run,
+            take_next_link=self._take_next_link if self._slots > 1 else None,
             shared_slots=self._shared_slots,
             inline_reader=self._inline_reader,
             main=self._main if self._slots == 1 else None,
@@ -192,7 +194,10 @@ class Dispatcher:
 
     def _finish_link(self, invocation: Invocation) -> None:
         """Let the next link start, unless this one was cancelled while it waited for others."""
-        links = self._links[invocation.call.chain]
+        links = self._links.get(invocation.call.chain)
+        if links is None or invocation not in links:
+            # Its thread has already taken the next link.
+            return
         was_first = links[0] is invocation
         links.remove(invocation)
         if not links:
@@ -200,6 +205,20 @@ class Dispatcher:
         elif was_first:
             self._enqueue(links[0])
             self._schedule_sweep()
+
+    def _take_next_link(self, invocation: Invocation) -> Invocation | None:
+        """Pass the slot of a link that has run to the next one, if that can use it. For the slot's thread."""
+        with self._lock:
+            links = self._links.get(invocation.call.chain)
+            if links is None or len(links) < 2 or links[0] is not invocation:
+                return None
+            next_link = links[1]
+            if next_link.entry.is_async or next_link.thread_sensitive:
+                return None
+            links.popleft()
+            next_link.executor = ON_SLOTS
+            self._on_slots += 1
+            return next_link
 
     def _admit(self, call: Call, now: float) -> Invocation | None:
         """Create the state of a call; None if the call was answered with an error or must not be answered."""

@@ -42,7 +42,8 @@ class Slots:
     Waking the event loop costs more than a quick call. So if the next call in the queue is of a tool that is
     known to be quick, results are sent together. If the tool takes longer than expected, the dispatcher's
     sweep sends them. With an `inline_reader`, the only thread reads calls and writes results itself, without
-    the loop. With `main`, the only thread is the process's main thread.
+    the loop. With `main`, the only thread is the process's main thread. If `take_next_link` returns a call,
+    the thread that has run its predecessor runs it next.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class Slots:
         *,
         claim: Callable[[Invocation], bool],
         run: Callable[[Invocation], Result],
+        take_next_link: Callable[[Invocation], Invocation | None] | None = None,
         shared_slots: SharedSlots | None = None,
         inline_reader: InlineReader | None = None,
         main: MainThread | None = None,
@@ -59,6 +61,7 @@ class Slots:
         self._outbox = outbox
         self._claim = claim
         self._run = run
+        self._take_next_link = take_next_link
         self._shared_slots = shared_slots
         self._inline_reader = inline_reader
         self._main = main
@@ -100,8 +103,9 @@ class Slots:
         typical_ns_by_tool: dict[str, int] = {}
         inline_reader = self._inline_reader
         unsent = unsent_since_ns = quick_calls = 0
+        next_link: Invocation | None = None
         while True:
-            invocation, is_claimed = self._poll(), False
+            invocation, is_claimed, next_link = next_link or self._poll(), False, None
             if invocation is _NOTHING:
                 if unsent:
                     self._flush()
@@ -129,7 +133,7 @@ class Slots:
             ):
                 self._flush()
                 unsent, start_ns = 0, time.perf_counter_ns()
-            self._outbox.enqueue(contexts.run(self._run, invocation))
+            next_link = self._finish(invocation, contexts.run(self._run, invocation))
             duration_ns = time.perf_counter_ns() - start_ns
             self._release_slot()
             if not unsent:
@@ -147,6 +151,15 @@ class Slots:
                 # While the thread waits for the stream, it cannot run an event loop.
                 busy = self._main is not None and self._main.has_async_work
                 inline_reader.requested = quick_calls >= _QUICK_CALLS_MIN and not busy
+
+    def _finish(self, invocation: Invocation, result: Result) -> Invocation | None:
+        """Enqueue a result. Returns the next link of its chain, if this thread must run it."""
+        # This comes first: once the loop has the result, it gives the next link to any thread.
+        next_link = (
+            self._take_next_link(invocation) if self._take_next_link and invocation.call.chain else None
+        )
+        self._outbox.enqueue(result)
+        return next_link
 
     def _poll(self) -> Invocation | InlineReader | _Nothing | None:
         """The next item of the queue, without waiting.

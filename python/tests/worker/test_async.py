@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 
 import pytest
@@ -156,3 +157,10 @@ def test_stop_iteration_in_a_thread_ends_the_call(node: FakeNode) -> None:
     assert error.type == "RuntimeError"
     assert "StopIteration" in error.traceback
     assert "snakepit/worker" not in error.traceback
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="event loop policies are deprecated")
+@pytest.mark.parametrize("slots", ["1", "4"])
+def test_an_adapter_can_choose_its_event_loop(node: FakeNode, slots: str) -> None:
+    link, _ = node.start("tests.worker.loop_tools", SNAKEPIT_WORKER_SLOTS=slots)
+    assert link.ask("loop_class") == "ChosenLoop"

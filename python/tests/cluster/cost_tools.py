@@ -1,0 +1,35 @@
+"""Tools whose cost doesn't depend on the speed of the machine."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from snakepit import Transaction, durable, tool
+from snakepit._client import _sent_values
+from snakepit.worker import _outbox
+from tests.support.waiting import FOREVER_S
+
+# No timer may fire: prefetched values stay fresh, and batched tokens leave with the result.
+_sent_values.FRESH_S = FOREVER_S
+_outbox._FLUSH_INTERVAL_S = FOREVER_S
+
+
+@tool
+def step(session: Transaction) -> None:
+    session["count"] = session.get("count", 0) + 1
+
+
+@durable
+def double(number: int) -> int:
+    return 2 * number
+
+
+@durable(serial=True)
+def answer(session: Transaction, text: str) -> Iterator[str]:
+    session.last("chat", 20)
+    for token in text:
+        # Without batching, each token would get its own frame.
+        time.sleep(0.001)
+        yield token
+    session.extend("chat", [text, text])

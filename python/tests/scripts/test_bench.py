@@ -11,6 +11,7 @@ import sys
 from collections import Counter
 from concurrent.futures import Future
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -221,7 +222,7 @@ def test_a_chat_counts_only_complete_streams_and_finds_lost_turns(bench):
             return 0
 
         async def tokens(self, session, text):
-            async for token in chats.model([chats.message("user", text)], 0):
+            async for token in chats.model([chats.message("user", text)], "first_token"):
                 yield "" if session == "cut" else token
 
     load = bench("programs.steps").Load(Forgetful("stream"), ["whole", "cut"], [0, 0])
@@ -230,3 +231,32 @@ def test_a_chat_counts_only_complete_streams_and_finds_lost_turns(bench):
     result = asyncio.run(load.run(2, window))
     assert (result["calls"], result["errors"]) == (1, {"ValueError": 1})
     assert asyncio.run(load.check()) == {"lost": 1, "surplus": 0}
+
+
+def test_the_search_for_the_best_concurrency_stops_at_a_collapse(bench):
+    # Anything above 125 chats would be a KeyError.
+    rates = {15: 30, 31: 38, 62: 35, 125: 6}
+    assert bench("tables.concurrency").fastest(rates.__getitem__, 500) == 31
+
+
+@pytest.mark.parametrize("limit", [0, 1, 7, 100, 499, 500, 900])
+def test_the_search_for_a_limit_never_overestimates_it(bench, limit):
+    found = bench("tables.concurrency").most(lambda chats: chats <= limit, 500)
+    assert min(limit, 500) / 1.1 <= found <= min(limit, 500)
+
+
+def test_the_delay_of_a_paced_token_counts_from_the_schedule_of_the_model(bench, monkeypatch):
+    chats, now = bench("programs.chats"), [0.0]
+    monkeypatch.setattr(chats, "time", SimpleNamespace(perf_counter=lambda: now[0]))
+
+    class Buffered(chats.Chats):
+        """Delivers all tokens when the model has finished."""
+
+        async def tokens(self, session, text):
+            now[0] = 1.0
+            for token in text:
+                yield token
+
+    client = Buffered("paced")
+    asyncio.run(client.step("paced", "s", "x" * chats.TOKENS))
+    assert [delay for _, delay in client.delays_s] == pytest.approx([n / 50 for n in range(49, -1, -1)])

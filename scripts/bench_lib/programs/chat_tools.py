@@ -22,11 +22,11 @@ async def chat(session: AsyncSession, text: str) -> str:
 
 
 @durable(serial=True, retries=3, timeout_s=120, rate="100000/s")
-async def answer(session: AsyncTransaction, text: str, token_s: float) -> AsyncIterator[str]:
+async def answer(session: AsyncTransaction, text: str, op: str) -> AsyncIterator[str]:
     """Read 20 messages, stream the answer, and add two."""
     question, reply = message("user", text), ""
     history = await session.last("chat", 20)
-    async for token in until_stopped(model([*history, question], token_s)):
+    async for token in until_stopped(model([*history, question], op)):
         reply += token
         yield token
     session.extend("chat", [question, message("assistant", reply)])

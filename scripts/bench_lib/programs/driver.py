@@ -84,7 +84,7 @@ class Window:
             "operations_per_s": self.count / self.duration_s,
             "client_cpu_us": round(cpu_s / self.count * 1e6, 1) if self.count else 0.0,
             "errors": {},
-            "latency_us": {f"p{q}": _quantile_us(latencies_s, q / 100) for q in (50, 90, 99)},
+            "latency_us": {f"p{q}": quantile_us(latencies_s, q / 100) for q in (50, 90, 99)},
         }
 
 
@@ -124,7 +124,8 @@ def responses() -> Callable[[object], None]:
     return lambda response: print(json.dumps(response), file=output, flush=True)
 
 
-def _quantile_us(latencies_s: list[float], quantile: float) -> float:
+def quantile_us(latencies_s: list[float], quantile: float) -> float:
+    """Return a quantile of sorted latencies, or 0 if there are none."""
     if not latencies_s:
         return 0.0
     index = min(int(len(latencies_s) * quantile), len(latencies_s) - 1)

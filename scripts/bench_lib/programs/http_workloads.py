@@ -1,4 +1,4 @@
-"""The driver for Postgres and Restate: ``python -m bench_lib.programs.http_workloads WORKLOAD URL…``.
+"""The driver for the HTTP services: ``python -m bench_lib.programs.http_workloads WORKLOAD URL…``.
 
 WORKLOAD is `steps`, `chats` or `jobs`. Connections stay open.
 """
@@ -42,7 +42,7 @@ class Steps:
 
 
 class Chats(chats.Chats):
-    """Calls the service in `postgres_chats`."""
+    """Calls the service in `postgres_chats`, or one with the same paths."""
 
     def __init__(self, client: Any, urls: list[str], op: str) -> None:
         super().__init__(op)
@@ -53,20 +53,23 @@ class Chats(chats.Chats):
         await self._post(session, "create")
 
     async def append(self, session: str) -> None:
-        """Add two messages."""
-        await self._post(session, "append")
+        """Add the messages of a turn."""
+        await self._post(session, "append", self.op)
 
     async def count(self, session: str) -> int:
         """Read the number of turns, or the count."""
-        return int(await self._post(session, "turns" if self.appends else "count"))
+        return int(await self._post(session, "turns" if self.appends else "count", self.op))
 
     async def call(self, session: str, text: str) -> object:
         """Call the handler."""
         return await self._post(session, "step" if self.op == "atomic" else self.op, text)
 
     async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
-        """Read server-sent events."""
+        """Read server-sent events, or the whole answer from a system that can't stream."""
         async with self.client.post(self._url(session, self.op), json=text) as response:
+            if response.content_type == "application/json":
+                yield await response.json()
+                return
             async for line in response.content:
                 if line.startswith(b"data: "):
                     yield json.loads(line[6:])

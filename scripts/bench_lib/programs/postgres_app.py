@@ -31,12 +31,10 @@ class Service:
         """Handle a request, or the start and the end of the process."""
         if scope["type"] == "lifespan":
             await receive()
-            sizes = {"min_size": CONNECTIONS, "max_size": CONNECTIONS}
-            folder = os.environ["BENCH_POSTGRES"]
-            self.pool = await asyncpg.create_pool(host=folder, user="postgres", reset=_keep, **sizes)
+            await self._start(os.environ["BENCH_POSTGRES"])
             await send({"type": "lifespan.startup.complete"})
             await receive()
-            await self.pool.close()
+            await self._stop()
             await send({"type": "lifespan.shutdown.complete"})
             return
         body, has_more = b"", True
@@ -45,6 +43,13 @@ class Service:
             body, has_more = body + message.get("body", b""), message.get("more_body", False)
         _, _, session, handler = scope["path"].split("/")
         await self._respond(handler, session, json.loads(body), send)
+
+    async def _start(self, folder: str) -> None:
+        sizes = {"min_size": CONNECTIONS, "max_size": CONNECTIONS}
+        self.pool = await asyncpg.create_pool(host=folder, user="postgres", reset=_keep, **sizes)
+
+    async def _stop(self) -> None:
+        await self.pool.close()
 
     async def _respond(self, handler: str, session: str, text: str, send: Send) -> None:
         answer = json.dumps(await self._handle(handler, session, text)).encode()

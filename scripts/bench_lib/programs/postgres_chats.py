@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
+from collections.abc import AsyncIterator
 
 from bench_lib.programs.chats import MODEL_S, TOKEN_S, message, model
 from bench_lib.programs.postgres_app import Send, Service
@@ -28,15 +29,20 @@ class ChatService(Service):
             await super()._respond(handler, session, text, send)
             return
         async with self.locks[session]:
-            length, history = await self._last(session, 20)
-            headers, reply = [(b"content-type", b"text/event-stream")], ""
+            headers = [(b"content-type", b"text/event-stream")]
             await send({"type": "http.response.start", "status": 200, "headers": headers})
-            async for token in model([*history, message("user", text)], TOKEN_S[handler]):
-                reply += token
+            async for token in self._tokens(handler, session, text):
                 event = f"data: {json.dumps(token)}\n\n".encode()
                 await send({"type": "http.response.body", "body": event, "more_body": True})
-            await self.pool.execute(APPEND, session, length, text, reply)
         await send({"type": "http.response.body", "body": b""})
+
+    async def _tokens(self, op: str, session: str, text: str) -> AsyncIterator[str]:
+        """Run a streamed turn. It ends when its messages are stored."""
+        (length, history), reply = await self.last(session, 20), ""
+        async for token in model([*history, message("user", text)], op):
+            reply += token
+            yield token
+        await self.pool.execute(APPEND, session, length, text, reply)
 
     async def _handle(self, handler: str, session: str, text: str) -> object:
         if handler == "chat":
@@ -45,21 +51,21 @@ class ChatService(Service):
             return await self._plain(session, text)
         if handler not in ("append", "turns"):
             return await super()._handle(handler, session, text)
-        length, _ = await self._last(session, 1)
+        length, _ = await self.last(session, 1)
         if handler == "append":
             await self.pool.execute(APPEND, session, length, *(message("")["content"] for _ in range(2)))
         return length // 2
 
     async def _chat(self, session: str, text: str) -> str:
         async with self.locks[session]:
-            length, history = await self._last(session, 100)
+            length, history = await self.last(session, 100)
             messages = [*history, message("user", text)]
             await asyncio.sleep(MODEL_S)
             reply = messages[-1]["content"][::-1]
             await self.pool.execute(APPEND, session, length, text, reply)
         return reply
 
-    async def _last(self, session: str, count: int) -> tuple[int, list[dict[str, str]]]:
+    async def last(self, session: str, count: int) -> tuple[int, list[dict[str, str]]]:
         """Return the length of a chat, and its last messages."""
         rows = await self.pool.fetch(LAST, session, count)
         return rows[0][0] if rows else 0, [{"role": row[1], "content": row[2]} for row in reversed(rows)]

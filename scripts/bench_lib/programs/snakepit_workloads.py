@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -105,7 +106,7 @@ class Chats(chats.Chats):
         if not self.appends:
             return int(await variables.get("count", 0))
         # Without items, this only returns the length.
-        return await variables.extend("chat", []) // 2
+        return await variables.extend("chat", []) // self.turn_messages
 
     async def call(self, session: str, text: str) -> object:
         """Call the tool, or write three times."""
@@ -115,14 +116,29 @@ class Chats(chats.Chats):
 
     def tokens(self, session: str, text: str) -> AsyncIterator[str]:
         """Submit a turn, and follow it."""
-        return self.client.stream("answer", session, text=text, token_s=chats.TOKEN_S[self.op])
+        return self.client.stream("answer", session, text=text, op=self.op)
+
+
+class AgentChats(Chats):
+    """Calls the tools in `agent_tools`."""
+
+    async def append(self, session: str) -> None:
+        """Let a worker add a turn, because only the workers have pydantic-ai."""
+        await self.client.call("append", session)
+
+    async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
+        """Submit a turn as `useChat` would, and pick the text from its chunks."""
+        question = {"id": uuid.uuid4().hex, "role": "user", "parts": [{"type": "text", "text": text}]}
+        async for chunk in self.client.stream("chat", session, request={"messages": [question]}):
+            if chunk["type"] == "text-delta":
+                yield chunk["delta"]
 
 
 class ChatRunner(chats.Runner):
     """Also measures jobs without a session."""
 
     def __init__(self, client: AsyncClient) -> None:
-        super().__init__(lambda op: Chats(client, op))
+        super().__init__(lambda op: (AgentChats if op == "agent" else Chats)(client, op))
         self.jobs = Jobs(client, "ordinary")
 
     async def measure(self, clients: int, window: driver.Window) -> dict[str, Any]:

@@ -41,12 +41,14 @@ class Load:
         self.acknowledged: Counter[str] = Counter()
         self.failed: Counter[str] = Counter()
 
-    async def run(self, clients: int, window: Window) -> dict[str, Any]:
-        """Let each caller go through its sessions until the window is over."""
+    async def run(self, clients: int, window: Window, ramp_s: float = 0.0) -> dict[str, Any]:
+        """Let each caller go through its sessions until the window is over. They start within `ramp_s`."""
         errors: Counter[str] = Counter()
         size = len(window.value)
 
-        async def call(sessions: Sequence[str]) -> None:
+        async def call(number: int, sessions: Sequence[str]) -> None:
+            if ramp_s:
+                await asyncio.sleep(ramp_s * number / clients)
             for session in itertools.cycle(sessions):
                 if window.over():
                     return
@@ -61,7 +63,7 @@ class Load:
                     window.done(started)
                     self.acknowledged[session] += 1
 
-        await asyncio.gather(*map(call, shares(self.sessions, clients)))
+        await asyncio.gather(*map(call, range(clients), shares(self.sessions, clients)))
         return window.row(clients) | {"errors": errors, "calls": self.acknowledged.total()}
 
     async def check(self) -> dict[str, int]:

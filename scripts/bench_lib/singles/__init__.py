@@ -10,7 +10,7 @@ import sys
 
 # The modules of this folder. Only the chosen one is imported, because some need further packages.
 MODULES = {
-    "chat": "an LLM chat, tools and jobs beside Postgres with the same number of copies",
+    "chat": "an LLM chat, tools and jobs beside Postgres, DBOS, LangGraph and Restate",
     "compare": "several builds or settings, in turn",
     "flood": "a client beside a flood of requests",
     "growth": "disk, joins, restores and diffs with ten times the history, and calls beside uploads",

@@ -1,7 +1,10 @@
 """Measure an LLM chat, tools and jobs beside a service on Postgres, with the same number of copies.
 
 Snakepit has the defaults of a project. The two sides of each row take turns, and the result is the first
-table of docs/reference/benchmarks.md. All rows take about seven minutes. Name some with --rows.
+table of docs/reference/benchmarks.md. The default rows take about seven minutes. Name some with --rows.
+
+The rows `dbos`, `langgraph`, `restate`, `agent` and `paced` run only if you name them. They install other
+systems outside the clone, and search for the right number of chats for each side, up to --chats.
 """
 
 from __future__ import annotations
@@ -9,11 +12,14 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import math
 import os
 import signal
+import statistics
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,13 +31,31 @@ from bench_lib.host import machine
 from bench_lib.programs.chats import MESSAGE_CHARS
 from bench_lib.singles import add_binary
 from bench_lib.systems import postgres, snakepit
+from bench_lib.systems.restate import Restate
 from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.system import measure_cell, running, say
+from bench_lib.tables import concurrency
 from bench_lib.tables.ratios import in_turn, ratio
 from bench_lib.tables.report import OTHERS_CORES_MAX, Row, Run, Series, relative_latency
 from bench_lib.tables.sessions import CALLERS, SESSIONS_OF_ONE
 
 PREVIOUS_COMMIT = "0e69e7b8"
+PYDANTIC_AI = "pydantic-ai-slim==2.84.0"
+# What the services on Postgres need. Each has the module NAME_chats in `bench_lib.programs`.
+PACKAGES = {
+    "postgres": (),
+    "dbos": ("dbos==3.9.0", PYDANTIC_AI),
+    "langgraph": (
+        "langgraph==1.3.6",
+        "langgraph-checkpoint-postgres==3.3.0",
+        "psycopg-binary==3.3.11",
+        "psycopg==3.3.11",
+    ),
+}
+OPTIONAL_ROWS = ("dbos", "langgraph", "restate", "agent", "paced")
+# The systems that stream, by their titles in the row `paced`.
+STREAMING = {"Postgres, two standbys": "postgres 3", "DBOS": "dbos 3", "LangGraph": "langgraph 3"}
+TOKEN_DELAY_MS_MAX = 50
 
 
 class Comparison(NamedTuple):
@@ -45,6 +69,8 @@ class Comparison(NamedTuple):
     # The length of a measurement, in units of --duration.
     scale: float = 1.0
     compares_latency: bool = False
+    # Whether each side gets the number of callers at which it is fastest.
+    searches: bool = False
 
 
 def rows_of(flags: argparse.Namespace) -> dict[str, Comparison]:
@@ -58,7 +84,11 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Comparison]:
         ours, theirs = (("snakepit 3", Cell(name, 1, sessions=sessions)) for name in (op, other_op))
         return Comparison(title, ours, theirs, other, 0.5, compares_latency=True)
 
-    chat, stream = (Cell(op, flags.chats, sessions=flags.chats) for op in ("chat", "stream"))
+    def rival(title: str, cell: Cell, ours: str, theirs: str, other: str) -> Comparison:
+        return Comparison(title, (ours, cell), (theirs, cell), other, 2.5, searches=True)
+
+    chat, stream, agent = (Cell(op, flags.chats, sessions=flags.chats) for op in ("chat", "stream", "agent"))
+    best, dbos = "Streaming chat, best concurrency", f"DBOS, tokens per write: {flags.dbos_tokens}"
     plain, atomic = (Cell(op, CALLERS, sessions=CALLERS) for op in ("plain", "atomic"))
     jobs = Cell("jobs", CALLERS)
     previous = "The previous release, its defaults" if flags.previous else "This release, one slot per worker"
@@ -82,6 +112,10 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Comparison]:
         "single-chat": versus("Chat, one node", chat, 1.5, copies=1),
         "single-stream": versus("Streaming chat, one node", stream, 1.5, copies=1),
         "single-atomic": versus(f"Atomic tool, {CALLERS} sessions, one node", atomic, copies=1),
+        "dbos": rival(best, stream, "snakepit 3", "dbos 3", dbos),
+        "langgraph": rival(best, stream, "snakepit 3", "langgraph 3", "LangGraph"),
+        "restate": rival(best, stream, "snakepit 3", "restate 3", "Restate, without streaming"),
+        "agent": rival("pydantic-ai agent, best concurrency", agent, "agent 3", "dbos 3", dbos),
     }
 
 
@@ -91,6 +125,7 @@ class Systems:
     def __init__(self, flags: argparse.Namespace, folder: Path, stack: contextlib.ExitStack) -> None:
         self.flags, self.folder, self.stack = flags, folder, stack
         self.started: dict[str, Stepper] = {}
+        self.fastest: dict[tuple[str, Cell], Cell] = {}
 
     def __getitem__(self, name: str) -> Stepper:
         if name not in self.started:
@@ -101,10 +136,18 @@ class Systems:
     def _create(self, name: str, port: int) -> Stepper:
         flags, (kind, _, copies) = self.flags, name.partition(" ")
         binary = Path(flags.binary).resolve()
-        if kind == "postgres":
-            service = postgres.Postgres(port, "chats")
-            service.name, service.standbys = name, int(copies) - 1
+        if kind in PACKAGES:
+            service = postgres.Postgres(port, "chats", PACKAGES[kind])
+            service.name, service.standbys, service.application = name, int(copies) - 1, f"{kind}_chats"
+            service.env = {"BENCH_DBOS_TOKENS": str(flags.dbos_tokens), "LANGSMITH_TRACING": "false"}
             return service
+        if kind == "restate":
+            return Restate(port, "chats")
+        if kind == "agent":
+            project = snakepit.Project(
+                binary, port, int(copies), flags.workers, module="agent_tools", packages=[PYDANTIC_AI]
+            )
+            return SnakepitLoad(name, "chats", project)
         if kind == "snakepit":
             return SnakepitLoad(name, "chats", snakepit.Project(binary, port, int(copies), flags.workers))
         source = before.checkout(PREVIOUS_COMMIT, self.folder) if flags.previous else None
@@ -128,20 +171,66 @@ def measure(system: Stepper, number: int, cell: Cell, duration_s: float) -> Run:
     return run
 
 
+def at_best(systems: Systems, side: tuple[str, Cell], duration_s: float, runs: list[Run]) -> tuple[str, Cell]:
+    """Return a side with the number of callers at which it is fastest. Add the search to `runs`."""
+    name, cell = side
+
+    def rate_of(clients: int) -> float:
+        runs.append(measure(systems[name], 0, cell._replace(clients=clients), duration_s))
+        return float(runs[-1]["result"]["operations_per_s"])
+
+    if side not in systems.fastest:
+        systems.fastest[side] = cell._replace(clients=concurrency.fastest(rate_of, cell.clients))
+    return name, systems.fastest[side]
+
+
 def compare(systems: Systems, plan: Comparison, rounds: int) -> tuple[str, list[Run]]:
     """Measure a row. Return its line, and its runs."""
-    ours, theirs = Series(), Series()
+    ours, theirs, search = Series(), Series(), Series()
+    duration_s, sides = systems.flags.duration * plan.scale, [plan.ours, plan.theirs]
+    if plan.searches:
+        sides = [at_best(systems, side, duration_s, search) for side in sides]
     for number in range(rounds):
-        for series, (name, cell) in in_turn([(ours, plan.ours), (theirs, plan.theirs)], number):
-            series.append(measure(systems[name], number, cell, systems.flags.duration * plan.scale))
+        for series, (name, cell) in in_turn([(ours, sides[0]), (theirs, sides[1])], number):
+            series.append(measure(systems[name], number, cell, duration_s))
     if plan.compares_latency:
         figures = [f"{series.latency_ms():.1f} ms" for series in (ours, theirs)]
         relation = relative_latency(Row([], ours, theirs))
     else:
         figures = [f"{series.rate:,.0f}/s, {series.latency_ms():,.1f} ms" for series in (ours, theirs)]
         relation = ratio(ours.rates, theirs.rates)
+    if plan.searches:
+        figures = [f"{text}, {cell.clients} chats" for text, (_, cell) in zip(figures, sides, strict=True)]
     relation = relation if rounds > 1 else relation.partition(" ")[0]
-    return f"| {plan.title} | {figures[0]} | {plan.other} | {figures[1]} | {relation} |", [*ours, *theirs]
+    line = f"| {plan.title} | {figures[0]} | {plan.other} | {figures[1]} | {relation} |"
+    return line, [*search, *ours, *theirs]
+
+
+def paced(systems: Systems) -> tuple[str, list[Run]]:
+    """Find how many chats of 50 tokens per second each system keeps up with. Return the lines and runs."""
+    flags, runs = systems.flags, Series()
+
+    def keeps_up(name: str, clients: int) -> bool:
+        delays_ms = []
+        for number in range(flags.rounds):
+            run = measure(
+                systems[name], number, Cell("paced", clients, sessions=flags.chats), flags.duration * 2.5
+            )
+            runs.append(run)
+            delays_ms.append(math.inf if faults([run]) else run["result"]["token_delay_p99_us"] / 1000)
+            say(f"{'':15} added delay per token: p99 {delays_ms[-1]:.1f} ms")
+        return statistics.median(delays_ms) <= TOKEN_DELAY_MS_MAX
+
+    def text_of(chats: int) -> str:
+        return f"{chats:,} or more" if chats == flags.chats else f"{chats:,}"
+
+    title = f"Chats at 50 tokens/s within {TOKEN_DELAY_MS_MAX} ms at p99"
+    ours, lines = concurrency.most(partial(keeps_up, "snakepit 3"), flags.chats), []
+    for other, name in STREAMING.items():
+        theirs = concurrency.most(partial(keeps_up, name), flags.chats)
+        relation = f"{ours / theirs:.2f}" if theirs and max(ours, theirs) < flags.chats else "-"
+        lines.append(f"| {title} | {text_of(ours)} | {other} | {text_of(theirs)} | {relation} |")
+    return "\n".join(lines), runs
 
 
 def memory(system: Stepper, streams: int) -> tuple[str, Run]:
@@ -172,14 +261,17 @@ def faults(runs: list[Run]) -> list[str]:
 def main(parser: argparse.ArgumentParser) -> None:
     """Print the table. Exit with an error if a system has failed or lost a step."""
     add_binary(parser)
-    names = ["memory", *rows_of(argparse.Namespace(chats=1, long=1, duration=1, workers=1, previous=None))]
+    example = argparse.Namespace(chats=1, long=1, duration=1, workers=1, previous=None, dbos_tokens=1)
+    names = ["memory", *rows_of(example), "paced"]
+    default = ",".join(name for name in names if name not in OPTIONAL_ROWS)
     add = parser.add_argument
-    add("--rows", default=",".join(names), help=f"some of {', '.join(names)}, with commas between them")
+    add("--rows", default=default, help=f"some of {', '.join(names)}, with commas between them")
     add("--rounds", type=int, default=3, help="number of turns of each side (3)")
     add("--duration", type=float, default=2.0, help="seconds of a turn; chats get more, latencies less (2)")
     add("--long", type=float, default=60.0, help="seconds of the single turn of the row `minute` (60)")
     add("--chats", type=int, default=500, help="number of chats at once (500)")
     add("--streams", type=int, default=1000, help="number of open streams in the row `memory` (1000)")
+    add("--dbos-tokens", type=int, default=1, help="tokens in each write to a stream of DBOS (1)")
     cores = len(os.sched_getaffinity(0))
     add(
         "--workers", type=int, default=cores, help="workers of each node (one for each core, as in a project)"
@@ -190,6 +282,8 @@ def main(parser: argparse.ArgumentParser) -> None:
     add("--previous", type=Path, metavar="BINARY", help=previous)
     flags = parser.parse_args()
     chosen, rows = flags.rows.split(","), rows_of(flags)
+    if flags.dbos_tokens < 1:
+        parser.error("--dbos-tokens must be at least 1")
     if unknown := set(chosen) - set(names):
         parser.error(f"no such row: {', '.join(sorted(unknown))}")
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
@@ -205,8 +299,9 @@ def main(parser: argparse.ArgumentParser) -> None:
             notes, runs = [note], [run]
             say(note)
         print("| Workload | Snakepit | Compared with | Its result | Ratio |\n|---|---:|---|---:|---|")
-        for name in filter(rows.__contains__, chosen):
-            line, new_runs = compare(systems, rows[name], 1 if name == "minute" else flags.rounds)
+        for name in (name for name in chosen if name != "memory"):
+            rounds = 1 if name == "minute" else flags.rounds
+            line, new_runs = paced(systems) if name == "paced" else compare(systems, rows[name], rounds)
             print(line, flush=True)
             runs += new_runs
     worst = max(run["others_cores"] for run in runs)

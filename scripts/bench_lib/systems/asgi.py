@@ -1,10 +1,13 @@
-"""The ASGI processes and the HTTP client that the service on Postgres and Restate share."""
+"""The ASGI processes and the HTTP client that the services on Postgres and Restate share."""
 
 from __future__ import annotations
 
+import http.client
+import json
 import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from bench_lib.host.processes import Child
@@ -19,9 +22,9 @@ PROCESSES = 2
 class Served(Stepper):
     """A system whose function runs in Granian, with uvloop and without a log of requests."""
 
-    def __init__(self, base_port: int, workload: str = "steps") -> None:
+    def __init__(self, base_port: int, workload: str = "steps", packages: Sequence[str] = ()) -> None:
         super().__init__()
-        self.base_port, self.workload, self.python = base_port, workload, python_with(*PACKAGES)
+        self.base_port, self.workload, self.python = base_port, workload, python_with(*PACKAGES, *packages)
 
     def serve(
         self, module: str, port: int, options: Sequence[object], folder: Path, env: Mapping[str, str]
@@ -63,6 +66,16 @@ def require_free(ports: Sequence[int]) -> None:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 raise SystemExit(f"error: port {port} is in use\nhint: choose another --base-port") from None
+
+
+def post(port: int, path: str, content: object) -> bool:
+    """Return whether a request succeeds."""
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=5.0)) as connection:
+        try:
+            connection.request("POST", path, json.dumps(content), {"content-type": "application/json"})
+            return connection.getresponse().status < 300
+        except (OSError, http.client.HTTPException):
+            return False
 
 
 def _accepts(port: int) -> bool:

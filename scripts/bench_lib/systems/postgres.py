@@ -6,11 +6,13 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 from bench_lib.host import processes
 from bench_lib.host.processes import Child
-from bench_lib.systems.asgi import PROCESSES, Served, require_free
+from bench_lib.systems.asgi import PROCESSES, Served, post, require_free
 from bench_lib.systems.system import say
 
 SCHEMA = """
@@ -51,6 +53,9 @@ class Postgres(Served):
     home: Path | None = None
     # With standbys, a commit waits until one of them has flushed it.
     standbys = 0
+    # The module in `bench_lib.programs`, and its settings.
+    application = "postgres_app"
+    env: Mapping[str, str] = {}
 
     def start(self, folder: Path) -> None:
         """Create a database, and start the server, the service and the driver."""
@@ -76,7 +81,9 @@ class Postgres(Served):
         for number in range(1, self.standbys + 1):
             copy = data.with_name(f"standby-{number}")
             backup = [programs() / "pg_basebackup", "-h", home, "-U", "postgres", "-R", "-c", "fast"]
-            processes.output_of([*backup, "-D", copy], user=user)
+            # Without a slot, the checkpoint of the next backup could remove WAL that this standby needs.
+            slot = ["--create-slot", "--slot", f"standby_{number}"]
+            processes.output_of([*backup, *slot, "-D", copy], user=user)
             # The port only names its Unix socket.
             self.servers.append(
                 Child([*server, "-D", copy, "-p", number], folder / f"{copy.name}.log", user=user)
@@ -86,9 +93,13 @@ class Postgres(Served):
             processes.output_of([*psql, quorum, "-c", "select pg_reload_conf()"])
             count = [*psql, "select count(*) from pg_stat_replication where sync_state = 'quorum'", "-At"]
             self.wait_until(lambda: int(processes.output_of(count)) == self.standbys)
-        application = "postgres_chats" if self.workload == "chats" else "postgres_app"
         for port in ports:
-            self.serve(application, port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home)})
+            self.serve(
+                self.application, port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home), **self.env}
+            )
+            if self.workload == "chats":
+                # One at a time, because a framework creates its tables when it starts.
+                self.wait_until(partial(post, port, "/Steps/ready/turns", ""))
         self.drive(ports, folder)
 
     def stop(self) -> None:

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import platform
-from contextlib import closing
 from pathlib import Path
 
 from bench_lib.host.processes import Child
-from bench_lib.systems.asgi import PROCESSES, Served, require_free
+from bench_lib.systems.asgi import PROCESSES, Served, post, require_free
 from bench_lib.systems.environments import npm_package
 
 VERSION = "1.8.1"
 NODES = 3
 # Distances from the port on which a node talks to the others.
-INGRESS, ADMIN, SERVICE = 10, 20, 30
+INGRESS, ADMIN, SERVICE = 100, 200, 300
 # One for each node. With the default of 24, fewer writes share an fsync, and 64 sessions are half as fast.
 PARTITIONS = 3
 # As in Snakepit, a write is confirmed when it is on the disks of two nodes.
@@ -84,8 +82,8 @@ class Restate(Served):
             )
         self.serve("restate_app", service, ["--http", "2", "--workers", PROCESSES], folder, {})
         deployment = {"uri": f"http://127.0.0.1:{service}"}
-        self.wait_until(lambda: _post(ports[0] + ADMIN, "/deployments", deployment))
-        self.wait_until(lambda: all(_post(port + INGRESS, "/Steps/ready/count", "") for port in ports))
+        self.wait_until(lambda: post(ports[0] + ADMIN, "/deployments", deployment))
+        self.wait_until(lambda: all(post(port + INGRESS, "/Steps/ready/count", "") for port in ports))
         self.drive([port + INGRESS for port in ports], folder)
 
     def stop(self) -> None:
@@ -93,13 +91,3 @@ class Restate(Served):
         for child in self.servers:
             child.process.kill()
         super().stop()
-
-
-def _post(port: int, path: str, content: object) -> bool:
-    """Return whether a request succeeds."""
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=5.0)) as connection:
-        try:
-            connection.request("POST", path, json.dumps(content), {"content-type": "application/json"})
-            return connection.getresponse().status < 300
-        except (OSError, http.client.HTTPException):
-            return False

@@ -9,6 +9,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from snakepit._transport._methods import STATUS
 
 from bench_lib.cells import Cell
 from bench_lib.host import processes
+from bench_lib.systems.environments import python_with
 from bench_lib.systems.system import first_row
 from bench_lib.systems.talk import SCRIPTS, Driver
 
@@ -204,14 +206,29 @@ class Clients(Cluster):
 class Project(Cluster):
     """Nodes with the pool of a project. Like any new cluster, they have the first node as their leader."""
 
-    def __init__(self, binary: Path, base_port: int, nodes: int, workers: int) -> None:
-        super().__init__(binary, base_port, [0] * nodes, adapter="bench_lib.programs.chat_tools")
+    def __init__(
+        self,
+        binary: Path,
+        base_port: int,
+        nodes: int,
+        workers: int,
+        *,
+        module: str = "chat_tools",
+        packages: Sequence[str] = (),
+    ) -> None:
+        """`module` is in `bench_lib.programs`. With `packages`, the workers get their own environment."""
+        super().__init__(binary, base_port, [0] * nodes, adapter=f"bench_lib.programs.{module}")
         self.size = workers
+        self.runtime: dict[str, object] = {"python": sys.executable}
+        if packages:
+            ours = (f"{name}=={metadata.version(name)}" for name in ("grpcio", "hpack", "protobuf"))
+            python = python_with(*ours, *packages)
+            self.runtime = {"python": str(python), "env": import_path(SCRIPTS.parent / "python/src")}
 
     def start(self, folder: Path) -> None:
         """Start the nodes, add the pool, and wait for its workers."""
         super().start(folder)
-        pool = {"adapter": self.adapter, "size": self.size, "python": sys.executable, "cwd": str(SCRIPTS)}
+        pool = {"adapter": self.adapter, "size": self.size, "cwd": str(SCRIPTS), **self.runtime}
         with connect(self.endpoints) as client:
             client.put_pool("chat", PROJECT | pool)
         wait_until(lambda: all(self.ready_workers(node) >= self.size for node in range(len(self.workers))))

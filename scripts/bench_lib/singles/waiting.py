@@ -97,9 +97,7 @@ def main(parser: argparse.ArgumentParser) -> None:
             for turn in range(options.rounds)
         ]
         ratios = [times["waiting"] / times["empty"] for times in rounds]
-        print(
-            f"set latency, waiting / empty: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        )
+        print(f"set latency, waiting / empty: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
         session = sessions["waiting"]
         starts = [(start_ms(session, f"w{turn}"), start_ms(session, "")) for turn in range(WAKES)]
         wake_ms, submit_ms = map(median, zip(*starts, strict=True))

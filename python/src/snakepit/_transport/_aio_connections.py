@@ -146,8 +146,9 @@ class AsyncConnections(BaseEndpoints):
         call = StreamCall(channel, _methods.LIST_TOOLS, ListToolsRequest(), _LOOKUP_TIMEOUT_S, headers)
         with contextlib.suppress(SnakepitError):
             async for page in AsyncStream[ListToolsResponse](call, lambda: None, self._histories):
-                specs = (tool.spec for tool in page.tools)
-                self._job_tools.update(it.name for it in specs if it.durable.serial or it.durable.rate_runs)
+                for tool in page.tools:
+                    if (rules := tool.spec.durable).serial or rules.rate_runs or rules.running_max:
+                        self._job_tools.add(tool.spec.name)
 
     def _callable(
         self, target: str, method: Method[Q, A], *, streamed: bool = False, is_patient: bool = False

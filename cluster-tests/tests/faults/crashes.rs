@@ -124,3 +124,20 @@ async fn the_leader_is_paused_and_resumes_with_an_old_term() {
     cluster.wait_ready().await;
     load.end_and_check(&cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_is_paused_until_its_connections_time_out() {
+    let mut cluster = Cluster::start(Spec::nodes(3)).await;
+    let load = Load::begin(&cluster).await;
+    let (leader, paused) = (cluster.leader().await, cluster.follower().await);
+    cluster.node(paused).pause();
+    // The leader closes a connection after two seconds without a response.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.node(paused).resume();
+    // From now on, every write and read needs that follower.
+    let mut others = cluster.others(leader);
+    others.retain(|id| *id != paused);
+    cluster.kill(&others);
+    load.progress(WRITES).await;
+    load.end_and_check(&cluster).await;
+}

@@ -15,8 +15,6 @@ pub enum Bug {
     ForgetEnds,
     /// A write whose outcome is unknown is reported as not done.
     DenyUnknown,
-    /// A leader continues in its old term after a restart.
-    RestoreLeader,
     /// The leader's wall clock is the cluster's time.
     TrustWallClock,
     /// Nodes accept calls from any data directory, so that an id can be used twice.

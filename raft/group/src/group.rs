@@ -43,7 +43,7 @@ use crate::status::{GroupStatus, hears_from, spare_voters};
 use crate::store::job_index::JobIndex;
 use crate::store::log::RaftLog;
 use crate::store::log_size::LogSize;
-use crate::store::recovery::{cover_missing_log, cut_wrong_log, replace_short_snapshot};
+use crate::store::recovery::cut_wrong_log;
 use crate::store::state::State;
 use crate::store::{Raft, purge};
 use crate::{PEER_MESSAGE_BYTES_MAX, ProposeError, Proposed, ReadError, StartError};
@@ -83,7 +83,6 @@ pub(crate) struct Inner {
     pub(crate) channels: Arc<Channels>,
     state: State<StateBackend>,
     pub(crate) trust: SharedTrust,
-    votes_from: Instant,
     failover: Failover,
     guard: Guard,
     /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
@@ -132,19 +131,7 @@ impl Group {
         if current > max {
             return Err(StartError::Version { current, max });
         }
-        let is_only_voter = {
-            let voters = &store.applied()?.membership.configs;
-            voters.len() == 1 && voters[0].iter().eq([&node_id])
-        };
-        // Before its restart, the node may have granted a lease to a leader.
-        let may_have_granted_lease = log.vote()?.is_some() && !is_only_voter;
-        let votes_from = Instant::now()
-            + if may_have_granted_lease {
-                options.lease()
-            } else {
-                Duration::ZERO
-            };
-        let config = Arc::new(options.config(!may_have_granted_lease)?);
+        let config = Arc::new(options.config()?);
         let options = Arc::new(options);
         let trust = SharedTrust::default();
         let events = store.clone();
@@ -159,33 +146,23 @@ impl Group {
         let commit_delay_max = options.apply_lag_max / COMMIT_DELAY_DIVISOR;
         let state = State::new(store.clone(), options.apply_lag_max - commit_delay_max)?;
         state.skip(options.skip_entry).await;
-        let leases = Arc::new(Leases::new(options.lease(), votes_from));
+        // Before its restart, the node may have promised a lease to a leader.
+        let promise = log.vote()?.map_or(Duration::ZERO, |_| options.lease());
+        let leases = Arc::new(Leases::new(options.lease(), Instant::now() + promise));
         let network = Network {
             channels: channels.clone(),
             commit_delay_max,
             trust: trust.clone(),
             leases: leases.clone(),
         };
-        let log_store = log.clone();
+        cut_wrong_log(&log, &store).await?;
         let log_size = LogSize::new(options.log_bytes_max / LOG_SIZE_PARTS);
         log_size.estimate(&*log)?;
         let log = RaftLog::new(log, options.append_bytes_max).with_size(log_size.clone());
         let voted_term = log.voted_term();
-        cut_wrong_log(&log_store, &store).await?;
-        cover_missing_log(&log_store, &store).await?;
         let raft = Raft::new(node_id, config, network, log, state.clone())
             .await
             .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        if may_have_granted_lease {
-            let (raft, trust) = (raft.clone(), trust.clone());
-            runtime::spawn(async move {
-                runtime::sleep_until(votes_from).await;
-                if !trust.is_wrong() {
-                    raft.runtime_config().elect(true);
-                }
-            });
-        }
-        replace_short_snapshot(&raft).await?;
         let metrics = raft.metrics();
         clock.set_voters_source(Box::new(move || {
             let metrics = metrics.borrow_watched();
@@ -194,7 +171,8 @@ impl Group {
         }));
 
         let stop = CancellationToken::new();
-        let leadership = Leadership::new(node_id, raft.server_metrics(), addresses);
+        let votes = raft.watch_vote_progress();
+        let leadership = Leadership::new(node_id, raft.server_metrics(), votes, addresses);
         let forwarder = Forwarder::new(channels.clone());
         let (sender, queue) = mpsc::channel(options.propose_queue_max);
         let intake = Intake::new(sender, options.propose_queue_bytes_max);
@@ -282,7 +260,6 @@ impl Group {
                 channels,
                 state,
                 trust,
-                votes_from,
                 failover,
                 guard,
                 unlogged_goal: Default::default(),
@@ -380,7 +357,6 @@ impl Group {
             store: self.inner.store.clone(),
             applied: self.applied_index(),
             receiving: Arc::new(Mutex::default()),
-            votes_from: self.inner.votes_from,
             channels: self.inner.channels.clone(),
             failover: self.inner.failover.clone(),
             stopped: self.inner.stopped.clone(),
@@ -529,7 +505,7 @@ impl Group {
             tracing::info!(to, "leadership was handed over");
         }
         self.inner.stop.cancel();
-        if let Err(error) = self.inner.raft.shutdown().await {
+        if let Err(error) = self.inner.raft.try_shutdown().await {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
         if let Err(error) = self.inner.state.flush().await {
@@ -557,10 +533,11 @@ impl Group {
     }
 
     /// Wait until raft stops because of an error, and return the reason. The node cannot continue then. This checks the
-    /// metrics periodically: a subscription to them would wake this task for every entry.
+    /// metrics periodically: a subscription to them would wake this task for every entry. Votes rarely change, and their
+    /// channel closes when raft ends.
     pub async fn failed(&self) -> String {
         let metrics = self.inner.raft.metrics();
-        let mut server_metrics = self.inner.raft.server_metrics();
+        let mut votes = self.inner.raft.watch_vote_progress();
         let mut ended = false;
         loop {
             if let Err(fatal) = &metrics.borrow_watched().running_state {
@@ -572,7 +549,7 @@ impl Group {
             if ended {
                 return "raft has ended".to_owned();
             }
-            let change = runtime::timeout(FAILURE_CHECK_INTERVAL, server_metrics.changed()).await;
+            let change = runtime::timeout(FAILURE_CHECK_INTERVAL, votes.changed()).await;
             ended = matches!(change, Ok(Err(_)));
         }
     }

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use snakepit_machine::{Limits, VERSIONS};
 
-use crate::runtime::planted;
-
 /// Maximum size of a message that nodes accept from each other, in bytes. It does not depend on the settings: a node
 /// that refused an entry of the leader would stop the replication to it, and perhaps all writes. An entry has at most 64
 /// MiB, and a message may contain as much before it.
@@ -100,14 +98,9 @@ impl RaftOptions {
         Duration::from_millis(self.election_timeout_min_ms) / 10
     }
 
-    /// The settings for openraft. Without `elects_at_once`, the node starts no election until this is enabled at run
-    /// time.
-    pub(crate) fn config(
-        &self,
-        elects_at_once: bool,
-    ) -> Result<openraft::Config, openraft::ConfigError> {
-        let mut config = openraft::Config {
-            enable_elect: elects_at_once,
+    /// The settings for openraft.
+    pub(crate) fn config(&self) -> Result<openraft::Config, openraft::ConfigError> {
+        let config = openraft::Config {
             heartbeat_interval: self.heartbeat_interval_ms,
             election_timeout_min: self.election_timeout_min_ms,
             election_timeout_max: self.election_timeout_max_ms,
@@ -122,13 +115,12 @@ impl RaftOptions {
             install_snapshot_timeout: 600_000,
             broadcast_submitted_on_append: Some(true),
             enable_pre_vote: Some(true),
-            // Entries are sent before they are on this node's disk. If a leader continued in its old term after a
-            // restart, it could use the same log id for two different entries.
+            // A restarted leader would start an election without a pre-vote. Its log may be too short to win, and its new
+            // term would stop the election of `failover`.
             enable_leader_restore: Some(false),
-            backoff: "20ms 50ms 100ms ..500ms".to_owned(),
+            backoff: Some("10ms 20ms ..200ms".to_owned()),
             ..openraft::Config::default()
         };
-        planted!(RestoreLeader => config.enable_leader_restore = Some(true));
         config.validate()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::{Instant as _, RaftMetrics, ServerState};
+use openraft::{Instant, RaftMetrics, ServerState};
 use snakepit_storage::NodeAddress;
 
 use crate::types::TypeConfig;
@@ -79,7 +79,7 @@ pub(crate) fn hears_from(metrics: &RaftMetrics<TypeConfig>, node: u64, within: D
         .heartbeat
         .as_ref()
         .and_then(|responses| responses.get(&node).copied().flatten());
-    last_response.is_some_and(|time| time.elapsed() <= within)
+    last_response.is_some_and(|time| Instant::elapsed(&*time) <= within)
 }
 
 /// The number of voters that respond, minus the number that a majority needs. During a membership change, there are two
@@ -112,7 +112,7 @@ impl GroupStatus {
             let last_response = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
             Some(match id == metrics.id {
                 true => Duration::ZERO,
-                false => last_response.map_or(Duration::MAX, |time| time.elapsed()),
+                false => last_response.map_or(Duration::MAX, |time| Instant::elapsed(&*time)),
             })
         };
         Self {

@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use openraft_rt::AsyncRuntime as _;
+use openraft::AsyncRuntime as _;
 use simulated_raft::simulation::{Bug, Runtime, plant, set_network};
 
 use crate::world::Report;
@@ -58,12 +58,11 @@ struct Options {
 /// One line for each known bug: its name, and the seed that last found it.
 const BUG_SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bug_seeds.txt");
 
-const BUGS: [Bug; 20] = [
+const BUGS: [Bug; 19] = [
     Bug::ReadWithoutBarrier,
     Bug::ForgetRequests,
     Bug::ForgetEnds,
     Bug::DenyUnknown,
-    Bug::RestoreLeader,
     Bug::TrustWallClock,
     Bug::AnyDirectory,
     Bug::AcknowledgeEarly,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::Precondition;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::error::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::vote::RaftLeaderId as _;
 use snakepit_machine::Rejection;
 use snakepit_storage::{MembershipRecord, NodeAddress};

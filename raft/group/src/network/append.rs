@@ -1,6 +1,5 @@
 //! Sends log entries over a stream. Requests are pipelined, and the responses have the same order.
 
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,34 +12,14 @@ use snakepit_proto::peer::LeaseUse;
 
 use super::commit_delay::{self, ImmediateCommits};
 use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
-use crate::runtime;
 use crate::store::convert::wire;
 use crate::types::{LogId, TypeConfig};
 
 /// Minimum timeout for opening the stream.
 const OPEN_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// Wait after the first failure to open a stream, and the maximum wait after several failures.
-const RETRY_MIN: Duration = Duration::from_millis(10);
-const RETRY_MAX: Duration = Duration::from_millis(200);
-
-/// The number of consecutive failures to open a stream. openraft waits between attempts only on an open stream, so the
-/// wait before a new stream is implemented here.
-#[derive(Debug, Default)]
-pub(super) struct Failures(u32);
-
-impl Failures {
-    async fn wait(&self) {
-        if let Some(doublings) = self.0.checked_sub(1) {
-            let wait = RETRY_MIN
-                .saturating_mul(1 << doublings.min(8))
-                .min(RETRY_MAX);
-            runtime::sleep(wait).await;
-        }
-    }
-}
 
 pub(super) async fn stream<'s, S>(
-    connection: &'s mut Connection,
+    connection: &'s Connection,
     input: S,
     option: RPCOption,
 ) -> RpcResult<AppendResults<'s>>
@@ -55,34 +34,18 @@ where
     // The requests read the log, and a runtime that stops may leave them in the queue of their channel. If they kept the
     // channel, the log would stay open.
     let (sent_commit, clock) = (committed.clone(), connection.channels.reports.clock.clone());
-    let mut lacks_entries = false;
     // An entry that cannot be encoded ends the stream. openraft then reports the error and opens a new one.
     let requests = tokio_stream::StreamExt::map_while(input, move |request| {
         let commit = request.leader_commit.as_ref().map_or(0, LogId::index);
-        // If this node has purged the next entries, openraft sends empty requests for ever, and does not notice that it
-        // has decided to send a snapshot. A new stream begins with that decision.
-        let previous = request.prev_log_id.as_ref().map_or(0, LogId::index);
-        if request.entries.is_empty() && previous < commit && mem::replace(&mut lacks_entries, true)
-        {
-            return None;
-        }
         sent_commit.fetch_max(commit, Ordering::Relaxed);
         wire::append(request, clock.now_ms(), LeaseUse::Unused)
             .inspect_err(|error| tracing::error!(%error, "a log entry cannot be sent"))
             .ok()
     });
     let timeout = option.soft_ttl().max(OPEN_TIMEOUT_MIN);
-    connection.failures.wait().await;
     let mut client = connection.client(connection.purpose);
-    let opened = connection
-        .with_timeout(RPCTypes::AppendEntries, timeout, client.append(requests))
-        .await;
-    connection.failures.0 = if opened.is_ok() {
-        0
-    } else {
-        connection.failures.0.saturating_add(1)
-    };
-    let responses = opened?.into_inner();
+    let opened = connection.with_timeout(RPCTypes::AppendEntries, timeout, client.append(requests));
+    let responses = opened.await?.into_inner();
     let (reports, target) = (connection.channels.reports.clone(), connection.target);
     let acknowledged = connection.acknowledged.clone();
     let results = responses.map(move |response| match response {
@@ -117,6 +80,7 @@ mod tests {
     use crate::peers::local_node::LocalNode;
     use crate::peers::reports::Reports;
     use crate::read::lease::Leases;
+    use crate::runtime;
 
     #[tokio::test]
     async fn a_queued_request_does_not_keep_its_channel() {
@@ -133,7 +97,7 @@ mod tests {
             leases: Arc::new(Leases::new(Duration::ZERO, runtime::Instant::now())),
         };
         let channels = Arc::downgrade(&network.channels);
-        let mut connection = network.connection(2, &NodeAddress::default(), Purpose::Append);
+        let connection = network.connection(2, &NodeAddress::default(), Purpose::Append);
         drop(network);
 
         let log = Arc::new(());
@@ -144,11 +108,7 @@ mod tests {
         });
         let option = RPCOption::new(Duration::from_secs(1));
         // The task that takes requests from the queue has not run yet.
-        assert!(
-            stream(&mut connection, input, option)
-                .now_or_never()
-                .is_none()
-        );
+        assert!(stream(&connection, input, option).now_or_never().is_none());
         drop(connection);
         assert!(open_log.upgrade().is_some(), "the request is in the queue");
         assert!(channels.upgrade().is_none());

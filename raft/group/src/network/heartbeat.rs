@@ -4,7 +4,7 @@
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::network::{RPCOption, RPCTypes};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use snakepit_proto::peer::{self, LeaseUse};
 
 use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
@@ -41,7 +41,7 @@ async fn send(
     connection: &mut Connection,
     request: AppendEntriesRequest<TypeConfig>,
     option: &RPCOption,
-) -> RpcResult<StreamAppendResult<TypeConfig>> {
+) -> RpcResult<AppendResult<TypeConfig>> {
     let time_ms = connection.channels.reports.clock.now_ms();
     let (term, sent) = (wire::vote(&request.vote).term, Instant::now());
     let lease = connection.leases.announcement(sent);
@@ -50,6 +50,7 @@ async fn send(
         Some(idle) => idle,
         None => open(connection, option).await?,
     };
+    // openraft waits for this without a timeout. If the other node is frozen, the pings of the connection end the wait.
     let response = idle.request(request).await;
     let (mut response, idle) = response.map_err(|status| unreachable_peer(&status))?;
     let reports = &connection.channels.reports;

@@ -16,11 +16,11 @@ use std::time::Duration;
 use futures_util::Stream;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, RPCOption, RPCTypes, RaftNetworkFactory,
 };
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse};
 use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_storage::{NodeAddress, SnapshotRef};
 use tonic::Code;
@@ -35,7 +35,7 @@ use crate::{PEER_MESSAGE_BYTES_MAX, runtime};
 /// The result of a call to another node.
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 /// The results of a stream of log entries.
-type AppendResults<'s> = BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>;
+type AppendResults<'s> = BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>;
 
 /// Creates connections for openraft.
 #[derive(Clone)]
@@ -58,7 +58,6 @@ impl Network {
             member: node.clone(),
             acknowledged: self.channels.acknowledged(node),
             purpose,
-            failures: append::Failures::default(),
             idle: None,
         }
     }
@@ -92,7 +91,6 @@ pub(crate) struct Connection {
     /// Last committed entry that the other node has acknowledged.
     acknowledged: Arc<AtomicU64>,
     purpose: Purpose,
-    failures: append::Failures,
     idle: Option<heartbeat::Idle>,
 }
 

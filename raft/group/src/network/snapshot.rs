@@ -1,6 +1,6 @@
 //! Sends a snapshot: offers its files, and sends the parts that the other node lacks.
 
-use openraft::error::{NetworkError, StreamingError};
+use openraft::errors::{NetworkError, StreamingError};
 use openraft::raft::SnapshotResponse;
 use snakepit_storage::SnapshotManifest;
 use tokio::sync::mpsc;

@@ -139,7 +139,7 @@ fn connect_to(local: &LocalNode, address: &str) -> Transport {
 fn connect_to(local: &LocalNode, address: &str) -> Transport {
     use tonic::transport::Endpoint;
 
-    /// Idle time after which a ping is sent.
+    /// Idle time after which a ping is sent. Pings are the only timeout of heartbeats and streams.
     const PING_AFTER: Duration = Duration::from_millis(1_000);
     /// Maximum time for the response to a ping before the connection is closed.
     const PING_TIMEOUT: Duration = Duration::from_millis(1_000);

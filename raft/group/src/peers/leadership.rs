@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::Membership;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
+use openraft::raft::VoteProgress;
 use openraft::vote::RaftLeaderId as _;
 use snakepit_machine::NodeRow;
 use snakepit_storage::NodeAddress;
@@ -25,8 +26,8 @@ const RETRY_MAX: Duration = Duration::from_millis(20);
 pub(crate) type Metrics =
     openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
-/// The leader and the members of the group; cheap to clone. It uses only openraft's server metrics, because the other
-/// metrics change with every entry and would wake each waiting task.
+/// The leader and the members of the group; cheap to clone. It uses only openraft's server metrics, and wakes waiting
+/// tasks only when the leader changes.
 #[derive(Clone)]
 pub(crate) struct Leadership {
     pub(crate) local: u64,
@@ -38,17 +39,23 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    pub(crate) fn new(local: u64, metrics: Metrics, addresses: Arc<Addresses>) -> Self {
+    pub(crate) fn new(
+        local: u64,
+        metrics: Metrics,
+        mut votes: VoteProgress<TypeConfig>,
+        addresses: Arc<Addresses>,
+    ) -> Self {
         let leader = metrics.borrow_watched().current_leader;
         let (sender, leader_changes) = watch::channel((leader, Instant::now()));
         let mut changes = metrics.clone();
         let stop = CancellationToken::new();
         let watcher = async move {
             while changes.changed().await.is_ok() {
-                let (leader, term) = {
+                let (leader, vote) = {
                     let metrics = changes.borrow_and_update();
-                    (metrics.current_leader, metrics.vote.leader_id().term())
+                    (metrics.current_leader, metrics.vote)
                 };
+                let term = vote.leader_id().term();
                 let changed = sender.borrow().0 != leader;
                 if changed {
                     sender.send_replace((leader, Instant::now()));
@@ -57,6 +64,10 @@ impl Leadership {
                     Some(leader) if changed => tracing::info!(leader, term, "a leader is known"),
                     None if changed => tracing::warn!(term, "no leader is known"),
                     _ => {}
+                }
+                // A follower's metrics change with every message, but its leader changes only with its vote.
+                if leader.is_some() {
+                    let _ = votes.wait_until(|stored| *stored != Some(vote)).await;
                 }
             }
         };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 use snakepit_machine::wording::NO_SPACE;
 use snakepit_machine::{Body, Command, EndOutage, Outcome, Proposal, VERSIONS};
 use snakepit_storage::{NodeAddress, StateStorage, codec};

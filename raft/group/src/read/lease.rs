@@ -20,10 +20,11 @@
 //! later leader needs the votes of a quorum. That quorum shares a voter with the one of rule 4, also while members change
 //! (see [`crate::read::voted_term`]). This voter is not the leader of T, which would have stopped leading. So it has
 //! answered a heartbeat of T that was sent at s, with t < s + lease time. It had not voted in a later term then, or it
-//! would have refused the heartbeat. It can have voted afterwards in three ways:
+//! would have refused the heartbeat. It can have voted afterwards in four ways:
 //!
-//! - *After openraft's wait.* That began after s and survives a restart (`votes_from`), so the vote came after t.
+//! - *After openraft's wait.* That began after s, and begins again with a restart, so the vote came after t.
 //! - *In a transfer of leadership.* The leader of T has started it, and has answered no read since.
+//! - *For the leader of T itself.* It has given up T before it asked.
 //! - *By rule 5, for the term T + 1.* If it released T before it recorded the promise, the response named T, and was not
 //!   counted. Otherwise the release had to wait for the end of the promise, which is after t. One lock orders the two. It
 //!   does not matter whether Raft handles the heartbeat or the request for the vote first.

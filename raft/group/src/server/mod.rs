@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
-use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use snakepit_proto::peer::{self, raft_server};
 use snakepit_storage::snapshot::bytes_received;
 use snakepit_storage::{SnapshotManifest, StateStorage};
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::failover::Failover;
 use crate::peers::channels::Channels;
 use crate::read::applied::AppliedIndex;
-use crate::runtime::{self, Instant, StateBackend};
+use crate::runtime::{self, StateBackend};
 use crate::store::Raft;
 use crate::store::convert::{self, wire};
 use crate::store::snapshot_parts::{self, disk_error, invalid};
@@ -35,9 +35,6 @@ pub(crate) struct RaftService {
     /// Held while a snapshot is received and installed, even if the sender disconnects. Only one snapshot is received
     /// at a time.
     pub(crate) receiving: Arc<Mutex<()>>,
-    /// The time from which this node may vote. Before its restart, it may have granted a lease to a leader, and `lease`
-    /// reads depend on it.
-    pub(crate) votes_from: Instant,
     pub(crate) channels: Arc<Channels>,
     pub(crate) failover: Failover,
     /// Cancelled when raft has stopped and all requests are answered. An idle leader does not close its stream, so this
@@ -46,20 +43,6 @@ pub(crate) struct RaftService {
 }
 
 impl RaftService {
-    /// Decode a request for a vote, and check that this node may vote.
-    fn check_vote_request(
-        &self,
-        request: Request<peer::VoteRequest>,
-    ) -> Result<VoteRequest<TypeConfig>, Status> {
-        let request = wire::from_vote_request(request.into_inner()).map_err(invalid)?;
-        if request.leadership_transfer || Instant::now() >= self.votes_from {
-            return Ok(request);
-        }
-        Err(Status::unavailable(
-            "this node has just started; it will vote once the last leader's lease has expired",
-        ))
-    }
-
     fn vote_response(
         &self,
         result: Result<VoteResponse<TypeConfig>, impl std::fmt::Display>,
@@ -118,11 +101,13 @@ impl raft_server::Raft for RaftService {
         &self,
         request: Request<peer::VoteRequest>,
     ) -> Result<Response<peer::VoteResponse>, Status> {
-        let mut request = self.check_vote_request(request)?;
+        let mut request = request.into_inner();
         // The mark of a transfer makes openraft skip its wait after the last message of the leader.
-        let term = wire::vote(&request.vote).term;
+        let term = request.vote.map_or(0, |vote| vote.term);
         request.leadership_transfer =
             request.leadership_transfer || self.failover.release_for(term);
+        let leader = self.failover.leadership.leader();
+        let request = wire::from_vote_request(request, leader).map_err(invalid)?;
         self.vote_response(self.raft.vote(request).await)
     }
 
@@ -130,7 +115,7 @@ impl raft_server::Raft for RaftService {
         &self,
         request: Request<peer::VoteRequest>,
     ) -> Result<Response<peer::VoteResponse>, Status> {
-        let request = self.check_vote_request(request)?;
+        let request = wire::from_vote_request(request.into_inner(), None).map_err(invalid)?;
         self.vote_response(self.raft.pre_vote(request).await)
     }
 

@@ -1,5 +1,6 @@
 //! Conversions between the types of openraft, of the stores and of the peer protocol.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use openraft::Membership;
@@ -51,14 +52,17 @@ pub(crate) fn membership_record(membership: &Membership<u64, NodeAddress>) -> Me
     }
 }
 
-/// Fails if the record is not a valid membership. An empty set of voters is invalid, because any nodes would be a
-/// quorum of it.
+/// Fails if the record is not a valid membership. An empty set of voters is invalid, because it could never
+/// have a quorum.
 pub(crate) fn membership(record: MembershipRecord) -> io::Result<Membership<u64, NodeAddress>> {
     if record.configs.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(record.configs, record.nodes)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
+    if record.configs.iter().any(BTreeSet::is_empty) {
+        return Err(invalid("the membership has an empty set of voters".into()));
+    }
+    Membership::new(record.configs, record.nodes).map_err(|error| invalid(error.to_string()))
 }
 
 pub(crate) fn stored_membership(state: &AppliedState) -> io::Result<StoredMembership> {
@@ -101,8 +105,9 @@ pub(crate) mod wire {
     //! Conversions to and from the peer protocol.
 
     use openraft::raft::{
-        AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse,
     };
+    use snakepit_proto::peer::append_response::Result as Response;
 
     use super::*;
 
@@ -205,18 +210,17 @@ pub(crate) mod wire {
     }
 
     pub(crate) fn appended(
-        result: &StreamAppendResult<TypeConfig>,
+        result: &AppendResult<TypeConfig>,
         eager: bool,
         report: peer::Report,
         released_term: u64,
     ) -> peer::AppendResponse {
-        use peer::append_response::Result as AppendResult;
         let result = match result {
-            Ok(last) => AppendResult::Matched(peer::Matched {
+            Ok(last) => Response::Matched(peer::Matched {
                 last: last.as_ref().map(id),
             }),
-            Err(StreamAppendError::Conflict(log_id)) => AppendResult::Conflict(id(log_id)),
-            Err(StreamAppendError::HigherVote(higher)) => AppendResult::HigherVote(vote(higher)),
+            Err(AppendError::Conflict { log_id, hint: _ }) => Response::Conflict(id(log_id)),
+            Err(AppendError::HigherVote(higher)) => Response::HigherVote(vote(higher)),
         };
         peer::AppendResponse {
             result: Some(result),
@@ -228,34 +232,40 @@ pub(crate) mod wire {
 
     pub(crate) fn from_appended(
         response: peer::AppendResponse,
-    ) -> Result<StreamAppendResult<TypeConfig>, BadMessage> {
-        use peer::append_response::Result as AppendResult;
-        Ok(
-            match response.result.ok_or(BadMessage::Missing("result"))? {
-                AppendResult::Matched(matched) => Ok(matched.last.map(from_id)),
-                AppendResult::Conflict(log_id) => Err(StreamAppendError::Conflict(from_id(log_id))),
-                AppendResult::HigherVote(higher) => {
-                    Err(StreamAppendError::HigherVote(from_vote(Some(higher))?))
-                }
-            },
-        )
+    ) -> Result<AppendResult<TypeConfig>, BadMessage> {
+        let result = match response.result.ok_or(BadMessage::Missing("result"))? {
+            Response::Matched(matched) => Ok(matched.last.map(from_id)),
+            Response::Conflict(log_id) => Err(AppendError::Conflict {
+                log_id: from_id(log_id),
+                hint: None,
+            }),
+            Response::HigherVote(higher) => Err(AppendError::HigherVote(from_vote(Some(higher))?)),
+        };
+        Ok(result)
     }
 
     pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>) -> peer::VoteRequest {
         peer::VoteRequest {
             vote: Some(vote(&request.vote)),
             last: request.last_log_id.as_ref().map(id),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 
+    /// openraft honours a transfer only if it names the leader that this node follows. The protocol has just a flag, as
+    /// in 0.4.0. That is enough: the transfer comes from the term before the election, and a term has one leader.
     pub(crate) fn from_vote_request(
         request: peer::VoteRequest,
+        leader: Option<u64>,
     ) -> Result<VoteRequest<TypeConfig>, BadMessage> {
-        let mut vote_request =
-            VoteRequest::new(from_vote(request.vote)?, request.last.map(from_id));
-        vote_request.leadership_transfer = request.leadership_transfer;
-        Ok(vote_request)
+        let vote = from_vote(request.vote)?;
+        let term = vote.leader_id().term().saturating_sub(1);
+        let from = leader.filter(|_| request.leadership_transfer);
+        Ok(VoteRequest {
+            vote,
+            last_log_id: request.last.map(from_id),
+            leadership_transfer_from: from.map(|leader| Vote::new_committed(term, leader)),
+        })
     }
 
     pub(crate) fn vote_response(
@@ -278,5 +288,27 @@ pub(crate) mod wire {
             response.last.map(from_id),
             response.granted,
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_set_of_voters_is_invalid() {
+        let check = |configs: &[&[u64]]| {
+            let configs = configs.iter().map(|set| set.iter().copied().collect());
+            let record = MembershipRecord {
+                configs: configs.collect(),
+                nodes: [(1, NodeAddress::default())].into(),
+            };
+            membership(record).map(drop).map_err(|error| error.kind())
+        };
+        assert_eq!(check(&[&[1]]), Ok(()));
+        assert_eq!(check(&[]), Ok(()), "the node has not joined a cluster");
+        assert_eq!(check(&[&[]]), Err(io::ErrorKind::InvalidData));
+        assert_eq!(check(&[&[1], &[]]), Err(io::ErrorKind::InvalidData));
+        assert_eq!(check(&[&[2]]), Err(io::ErrorKind::InvalidData));
     }
 }

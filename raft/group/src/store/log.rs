@@ -120,12 +120,7 @@ impl<L: LogStorage> RaftLogReader<TypeConfig> for RaftLog<L> {
         };
         let entries = self.read(start..end, bytes_max)?;
         self.next_read = entries.last().map(|last| last.log_id.index() + 1);
-        // The first entries may have been purged in the meantime. openraft would send the rest as if nothing was
-        // missing. With no entries it sends a heartbeat, and then detects that the follower needs a snapshot.
-        let is_complete = entries
-            .first()
-            .is_none_or(|first| first.log_id.index() == start);
-        Ok(if is_complete { entries } else { Vec::new() })
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -1,5 +1,5 @@
 //! openraft's access to the stored Raft log (`log`), the state machine (`state`) and its snapshots. `convert` translates
-//! between the types of openraft and our own, which are the only ones on disk. `recovery` repairs the stores at
+//! between the types of openraft and our own, which are the only ones on disk. `recovery` repairs the log at
 //! startup, and `job_index` follows the rows of jobs.
 
 pub(crate) mod convert;

@@ -88,12 +88,15 @@ async fn the_longest_log_wins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_restarts_at_once_is_replaced() {
     let (mut cluster, leader) = start().await;
+    let term = cluster.group(leader).status().term;
     // A new process opens its port long before it answers.
     let starting = TcpListener::bind("127.0.0.1:0").await.unwrap();
     cluster.kill_behind(leader, Some(starting.local_addr().unwrap()));
     cluster.start(leader).await;
     write(&cluster, others(leader)[0], "after").await;
     assert_eq!(cluster.version(leader, "v").await, 2);
+    // In its old term, it could use the id of an entry again that it had sent but not yet stored.
+    assert_eq!(cluster.group(leader).status().term, term + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -300,3 +300,53 @@ async fn no_write_is_lost_or_takes_effect_twice() {
         "{with_id_done} writes were done, but {effects} took effect"
     );
 }
+
+/// Heartbeats have no timeout, and the next one is sent only when the last one has ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_replaces_connections_that_hang() {
+    let cluster = Cluster::form(no_timeouts()).await;
+    cluster.wait_until_equal().await;
+    let leader = cluster.leader().await;
+    for follower in others(leader) {
+        cluster.proxy(follower).freeze_connections();
+    }
+    assert_eq!(cluster.version(leader, "v").await, 1);
+    cluster.write(leader, set("v")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_backs_off_from_a_dead_follower() {
+    let mut cluster = Cluster::form(no_timeouts()).await;
+    let (leader, dead) = (cluster.leader().await, cluster.follower().await);
+    let proxy = cluster.proxy(dead);
+    let (began, before) = (Instant::now(), proxy.connections());
+    cluster.kill(dead);
+    cluster.write(leader, set("v")).await;
+    eventually("the leader retries", || proxy.connections() > before + 20).await;
+    let elapsed = began.elapsed();
+    assert!(elapsed > Duration::from_millis(300), "{elapsed:?}");
+}
+
+/// A follower's metrics change with every message of the leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_for_a_failure_costs_nothing_per_entry() {
+    let cluster = Cluster::form(no_timeouts()).await;
+    cluster.wait_until_equal().await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let (group, began) = (cluster.group(follower), Instant::now());
+    let waiting = tokio::spawn(async move {
+        let (mut failed, mut polls) = (std::pin::pin!(group.failed()), 0);
+        let counted = std::future::poll_fn(|context| {
+            polls += 1;
+            failed.as_mut().poll(context)
+        });
+        counted.await;
+        polls
+    });
+    for _ in 0..100 {
+        cluster.write(leader, set("v")).await;
+    }
+    cluster.group(follower).stop().await;
+    let (polls, checks) = (waiting.await.unwrap(), began.elapsed().as_millis() / 100);
+    assert!(polls <= checks + 10, "{polls} polls for {checks} checks");
+}

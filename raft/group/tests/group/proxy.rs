@@ -13,6 +13,9 @@ use tokio::sync::watch;
 struct Shared {
     /// The address of the node; `None` while the node is down or disconnected.
     target: watch::Sender<Option<SocketAddr>>,
+    /// Changes when the open connections must stop forwarding.
+    freezes: watch::Sender<()>,
+    connections: AtomicU64,
     bytes_received: AtomicU64,
     /// Number of received bytes after which one connection is closed. The first connection that exceeds it resets this
     /// to `None`.
@@ -31,6 +34,8 @@ impl Proxy {
         let address = listener.local_addr().unwrap();
         let shared = Arc::new(Shared {
             target: watch::Sender::new(None),
+            freezes: watch::Sender::new(()),
+            connections: AtomicU64::new(0),
             bytes_received: AtomicU64::new(0),
             close_after: Mutex::new(None),
         });
@@ -63,11 +68,23 @@ impl Proxy {
         self.shared.close_after.lock().unwrap().is_none()
     }
 
+    /// Keep the current connections open, but forward nothing on them. New connections work.
+    pub fn freeze_connections(&self) {
+        self.shared.freezes.send_replace(());
+    }
+
+    /// Number of accepted connections so far.
+    pub fn connections(&self) -> u64 {
+        self.shared.connections.load(Ordering::SeqCst)
+    }
+
     pub fn bytes_received(&self) -> u64 {
         self.shared.bytes_received.load(Ordering::SeqCst)
     }
 
     async fn forward(self, stream: TcpStream) {
+        self.shared.connections.fetch_add(1, Ordering::SeqCst);
+        let mut freezes = self.shared.freezes.subscribe();
         let mut target = self.shared.target.subscribe();
         let Some(node) = *target.borrow_and_update() else {
             return;
@@ -84,6 +101,7 @@ impl Proxy {
         tokio::select! {
             biased;
             _ = target.changed() => {}
+            _ = freezes.changed() => std::future::pending().await,
             _ = async {
                 let mut buffer = vec![0; 64 << 10];
                 let mut bytes = 0;

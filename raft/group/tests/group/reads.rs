@@ -8,7 +8,6 @@ use snakepit_proto::peer::raft_client::RaftClient;
 use snakepit_proto::peer::read_index_response::Result as Answer;
 use snakepit_proto::peer::{LogId, RaftVote, ReadIndexRequest, VoteRequest, Vouch};
 use snakepit_raft::{Consistency, PeerChannel, RaftOptions};
-use tonic::Code;
 
 use crate::cluster::*;
 
@@ -110,31 +109,34 @@ async fn reads_on_all_nodes_see_the_writes_of_each_new_leader() {
 /// could accept writes while the old one still answered `lease` reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_votes_only_after_the_last_lease_has_ended() {
-    let mut cluster = Cluster::form(long_lease()).await;
+    let mut cluster = Cluster::form(no_timeouts()).await;
     let leader = cluster.leader().await;
-    let follower = cluster.follower().await;
+    let [follower, candidate] = others(leader);
+    cluster.wait_until_equal().await;
+    let term = cluster.group(leader).status().term;
     cluster.kill(follower);
+    // Otherwise, a new heartbeat would renew the lease.
+    cluster.kill(leader);
     cluster.start(follower).await;
-    let channel = cluster.channel(leader, follower);
-    let mut client = RaftClient::new(channel);
-    let request = VoteRequest {
-        vote: Some(RaftVote {
-            term: 99,
-            node_id: leader,
-            committed: false,
-        }),
-        last: Some(LogId {
-            term: 99,
-            index: 1_000,
-        }),
-        leadership_transfer: false,
+    let client = RaftClient::new(cluster.channel(candidate, follower));
+    let is_granted = async |term, leadership_transfer| {
+        let request = VoteRequest {
+            vote: Some(RaftVote {
+                term,
+                node_id: candidate,
+                committed: false,
+            }),
+            last: Some(LogId { term, index: 1_000 }),
+            leadership_transfer,
+        };
+        let response = client.clone().vote(request).await;
+        response.unwrap().into_inner().granted
     };
-    let refused = client.vote(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    assert!(!is_granted(term + 1, false).await);
+    assert!(
+        !is_granted(term + 2, true).await,
+        "this transfer comes from another leader"
+    );
     // In a leadership transfer, the leader has given up its lease.
-    let request = VoteRequest {
-        leadership_transfer: true,
-        ..request
-    };
-    assert!(client.vote(request).await.unwrap().into_inner().granted);
+    assert!(is_granted(term + 1, true).await);
 }

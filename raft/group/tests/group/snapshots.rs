@@ -128,6 +128,44 @@ async fn an_interrupted_transfer_continues_where_it_stopped() {
     );
 }
 
+/// A leader without a quorum pauses all replication at times, so that the others can elect a new one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_regains_its_quorum_with_a_snapshot() {
+    let mut cluster = Cluster::form(short_log()).await;
+    let behind = cluster.follower().await;
+    cluster.kill(behind);
+    write_until_purged(&cluster, behind, 16 << 10).await;
+    let (leader, other) = (cluster.leader().await, cluster.follower().await);
+    cluster.kill(other);
+    let group = cluster.group(leader);
+    eventually("the quorum is lost", || group.spare_voters() < 0).await;
+    cluster.proxy(behind).close_after(256 << 10);
+    cluster.start(behind).await;
+    cluster.write(leader, set("v")).await;
+    cluster.wait_until_equal().await;
+    assert!(cluster.proxy(behind).has_closed_connection());
+}
+
+/// A snapshot that ends before the log begins is useless to a follower.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_replaces_a_lost_snapshot_when_it_starts() {
+    let mut cluster = Cluster::form(short_log()).await;
+    let behind = cluster.follower().await;
+    cluster.kill(behind);
+    write_until_purged(&cluster, behind, 100).await;
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    let stores = open(cluster.dir(leader), leader).await;
+    for snapshot in std::fs::read_dir(cluster.dir(leader).join("snapshots")).unwrap() {
+        std::fs::remove_dir_all(snapshot.unwrap().path()).unwrap();
+    }
+    drop(stores);
+    cluster.kill(cluster.running()[0]);
+    cluster.start(leader).await;
+    cluster.start(behind).await;
+    cluster.wait_until_equal().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_trusted_state_with_the_same_history_is_copied() {
     let cluster = Cluster::form(options()).await;

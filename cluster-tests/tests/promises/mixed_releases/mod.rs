@@ -3,6 +3,8 @@
 //! `SNAKEPIT_PREVIOUS_BIN` is the program of that release. `SNAKEPIT_PREVIOUS_PYTHON` is a Python with its package, for
 //! the workers of old nodes. Without it, they use today's. `scripts/test mixed_releases` builds both.
 
+mod consensus;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

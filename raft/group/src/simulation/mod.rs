@@ -2,24 +2,26 @@
 //! belongs to the [`Process`] in which it was spawned. When the process is killed, its tasks stop immediately. While
 //! it is frozen, they wait.
 
+mod executor;
+
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::ops::{Add, Sub};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, select};
-use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
-use openraft_rt_sim::{Elapsed, SimInstant, SimJoinError, SimJoinHandle, SimRuntime, SimTimeout};
+use futures_util::future::BoxFuture;
+use openraft::{AsyncRuntime, OptionalSend};
+use openraft_rt_tokio::TokioRuntime;
+use rand::rngs::StdRng;
+use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
-pub(crate) use openraft_rt_sim::SimSleep as Sleep;
-
+pub use self::executor::{Instant, JoinHandle, Sleep};
 pub use crate::bugs::Bug;
 
 /// A simulated process.
@@ -81,12 +83,12 @@ impl Process {
     }
 
     /// Run a task in this process. If the process is killed first, the returned handle never completes.
-    pub fn spawn<F>(&self, future: F) -> SimJoinHandle<F::Output>
+    pub fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        SimRuntime::spawn(ProcessTask {
+        executor::spawn(ProcessTask {
             future: Some(Box::pin(future)),
             process: Some(self.clone()),
         })
@@ -126,12 +128,12 @@ impl Drop for RestoreProcess {
 }
 
 /// Run a task in the current process.
-pub fn spawn<F>(future: F) -> SimJoinHandle<F::Output>
+pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    SimRuntime::spawn(ProcessTask {
+    executor::spawn(ProcessTask {
         future: Some(Box::pin(future)),
         process: CURRENT_PROCESS.with_borrow(Clone::clone),
     })
@@ -139,11 +141,11 @@ where
 
 /// Wait for a simulated time.
 pub fn sleep(duration: Duration) -> Sleep {
-    SimRuntime::sleep(duration)
+    sleep_until(Instant::now() + duration)
 }
 
 pub(crate) fn sleep_until(deadline: Instant) -> Sleep {
-    SimRuntime::sleep_until(deadline.0)
+    Sleep::until(deadline)
 }
 
 /// A future did not complete in time.
@@ -152,21 +154,32 @@ pub(crate) fn sleep_until(deadline: Instant) -> Sleep {
 pub struct TimedOut;
 
 /// Run a future with a time limit.
-pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Output, TimedOut> {
-    timeout_at(Instant::now() + duration, future).await
+pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
+    timeout_at(Instant::now() + duration, future)
 }
 
-pub(crate) async fn timeout_at<F: Future>(
-    deadline: Instant,
-    future: F,
-) -> Result<F::Output, TimedOut> {
-    let (future, sleep) = (
-        std::pin::pin!(future),
-        std::pin::pin!(sleep_until(deadline)),
-    );
-    match select(future, sleep).await {
-        Either::Left((output, _)) => Ok(output),
-        Either::Right(_) => Err(TimedOut),
+pub(crate) fn timeout_at<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
+    Timeout {
+        future: Box::pin(future),
+        sleep: sleep_until(deadline),
+    }
+}
+
+/// A future with a time limit.
+pub struct Timeout<F> {
+    future: Pin<Box<F>>,
+    sleep: Sleep,
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, TimedOut>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Poll::Ready(output) = self.future.as_mut().poll(context) {
+            return Poll::Ready(Ok(output));
+        }
+        let sleep = Pin::new(&mut self.sleep);
+        sleep.poll(context).map(|()| Err(TimedOut))
     }
 }
 
@@ -176,57 +189,27 @@ pub(crate) fn blocking<T: Send>(
     std::future::ready(work())
 }
 
-/// A point in simulated time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Instant(SimInstant);
-
-impl Instant {
-    /// The current simulated time.
-    pub fn now() -> Self {
-        Self(SimInstant::now())
-    }
-
-    /// Time that has passed since this point.
-    pub fn elapsed(&self) -> Duration {
-        self.0.elapsed()
-    }
-}
-
-impl Add<Duration> for Instant {
-    type Output = Self;
-
-    fn add(self, duration: Duration) -> Self {
-        Self(self.0 + duration)
-    }
-}
-
-impl Sub for Instant {
-    type Output = Duration;
-
-    fn sub(self, earlier: Self) -> Duration {
-        self.0 - earlier.0
-    }
-}
-
 /// The simulated runtime for openraft, whose tasks also belong to processes.
 #[derive(Debug)]
-pub struct Runtime(SimRuntime);
+pub struct Runtime {
+    seed: u64,
+}
 
 impl Runtime {
-    /// A runtime whose task order and random numbers depend on a seed.
+    /// A runtime whose random numbers depend on a seed.
     pub fn with_seed(seed: u64) -> Self {
-        Self(SimRuntime::with_seed(seed))
+        Self { seed }
     }
 }
 
 impl AsyncRuntime for Runtime {
-    type JoinError = SimJoinError;
-    type JoinHandle<T: OptionalSend + 'static> = SimJoinHandle<T>;
+    type JoinError = oneshot::error::RecvError;
+    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
     type Sleep = Sleep;
-    type Instant = SimInstant;
-    type TimeoutError = Elapsed;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = SimTimeout<T>;
-    type ThreadLocalRng = <SimRuntime as AsyncRuntime>::ThreadLocalRng;
+    type Instant = Instant;
+    type TimeoutError = TimedOut;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type ThreadLocalRng = StdRng;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -237,49 +220,49 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        SimRuntime::sleep(duration)
+        sleep(duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        SimRuntime::sleep_until(deadline)
+        sleep_until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        SimRuntime::timeout(duration, future)
+        timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        SimRuntime::timeout_at(deadline, future)
+        timeout_at(deadline, future)
     }
 
-    fn is_panic(join_error: &Self::JoinError) -> bool {
-        SimRuntime::is_panic(join_error)
+    fn is_panic(_: &Self::JoinError) -> bool {
+        true
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SimRuntime::thread_rng()
+        executor::random()
     }
 
-    type Mpsc = <SimRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <SimRuntime as AsyncRuntime>::Watch;
-    type Oneshot = <SimRuntime as AsyncRuntime>::Oneshot;
-    type Mutex<T: OptionalSend + 'static> = <SimRuntime as AsyncRuntime>::Mutex<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
-    fn new(threads: usize) -> Self {
-        Self(SimRuntime::new(threads))
+    fn new(_threads: usize) -> Self {
+        Self::with_seed(0)
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
     where
         F: Future<Output = T>,
     {
-        self.0.block_on(future)
+        executor::run(self.seed, future)
     }
 
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, io::Error>> + Send

@@ -210,7 +210,7 @@ async fn all_nodes_restart_with_identical_data() {
         cluster.write(id, set("v")).await;
     }
     cluster.wait_until_equal().await;
-    let before = cluster.store(1).head();
+    let before = cluster.store(1).events(1, usize::MAX, usize::MAX).unwrap();
     for id in IDS {
         cluster.kill(id);
     }
@@ -225,11 +225,9 @@ async fn all_nodes_restart_with_identical_data() {
         "the members are read from disk"
     );
     cluster.wait_until_equal().await;
-    let after = cluster.store(1).head();
-    assert_eq!(
-        (after.position, after.chain_head),
-        (before.position, before.chain_head)
-    );
+    // If the restart takes more than two seconds, the leader adds an event for the outage.
+    let after = cluster.store(1).events(1, before.len(), usize::MAX);
+    assert_eq!(after.unwrap(), before);
     cluster.write(3, set("v")).await;
     assert_eq!(cluster.version(1, "v").await, 5);
     cluster.wait_until_equal().await;

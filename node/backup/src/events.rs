@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind};
 
 use futures_util::StreamExt as _;
-use snakepit_client::{ClientError, EventQuery, StatusResponse};
+use snakepit_client::{ClientError, EventQuery, GetCheckpointResponse, StatusResponse};
 use snakepit_evidence::source::for_replay;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::cluster::LostEvents;
@@ -14,6 +14,7 @@ use snakepit_report::{Error, Kind, Notes, Result, tell};
 use snakepit_storage::backup::{
     self, BackupRequest, BackupRun, Events, Folder, Loss, Manifest, Run, Takeover,
 };
+use snakepit_storage::tree::STORED_LEVELS;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -186,13 +187,21 @@ impl Remote {
         })
     }
 
-    /// Wait for a request that reads the event at a position.
+    /// The checkpoint of the first `size` events. Its tree may need those since the last multiple of 256.
+    fn head(&self, size: u64) -> io::Result<GetCheckpointResponse> {
+        let first = size.min((size >> STORED_LEVELS << STORED_LEVELS) + 1);
+        self.wait(first, size, self.source.client.checkpoint(size))
+    }
+
+    /// Wait for a request that reads the event at a position, and perhaps those from `first` on.
     fn wait<T>(
         &self,
+        first: u64,
         position: u64,
         request: impl Future<Output = Result<T, ClientError>>,
     ) -> io::Result<T> {
-        let is_dropped = position <= self.source.status.dropped_position;
+        let dropped = self.source.status.dropped_position;
+        let is_dropped = position <= dropped;
         // Clients would retry until their timeout. The hash of the last lost event is known.
         if self.is_lost(position, position + 1) || (is_dropped && self.is_archive_down.get()) {
             let message = format!("the node cannot read event {position} from its archive");
@@ -200,15 +209,15 @@ impl Remote {
         }
         self.block_on(request)?.map_err(|error| match error {
             ClientError::Data(cause) => io::Error::new(ErrorKind::NotFound, cause.text),
-            ClientError::Unavailable(ref cause) if is_dropped => {
+            ClientError::Unavailable(ref cause) if first <= dropped => {
                 // The failed read has made the node check its archive.
                 let status = self.runtime.block_on(self.source.client.status());
                 self.lost.replace(status.unwrap_or_default().lost_events);
-                if self.is_lost(position, position) {
+                if (first..=position).any(|it| self.is_lost(it, it)) {
                     return io::Error::new(ErrorKind::NotFound, cause.text.clone());
                 }
                 self.is_archive_down.set(true);
-                match self.accepts_loss {
+                match self.accepts_loss || !is_dropped {
                     true => as_io(error.into()),
                     false => io::Error::new(ErrorKind::NotFound, as_io(error.into())),
                 }
@@ -227,12 +236,20 @@ impl Remote {
 
 impl backup::Original for Remote {
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
-        let checkpoint = self.wait(position, self.source.client.checkpoint(position))?;
-        Ok(checkpoint.chain_hash.to_vec())
+        match self.head(position) {
+            // Only the tree may be lost.
+            Err(error)
+                if error.kind() == ErrorKind::NotFound && !self.is_lost(position, position) =>
+            {
+                let event = self.events(position, position).next().ok_or(error)?;
+                Ok(event?.hash.to_vec())
+            }
+            head => Ok(head?.chain_hash.to_vec()),
+        }
     }
 
     fn checkpoint(&self, size: u64) -> io::Result<(Vec<u8>, String)> {
-        let checkpoint = self.wait(size, self.source.client.checkpoint(size))?;
+        let checkpoint = self.head(size)?;
         Ok((checkpoint.root.to_vec(), checkpoint.note))
     }
 
@@ -249,7 +266,8 @@ impl backup::Original for Remote {
         let mut events = self.source.client.read_events(EventQuery::range(from, to));
         let mut positions = from..;
         Box::new(std::iter::from_fn(move || {
-            let event = self.wait(positions.next()?, async { events.next().await.transpose() });
+            let at = positions.next()?;
+            let event = self.wait(at, at, async { events.next().await.transpose() });
             let event = event.transpose()?;
             let event = event.inspect(|event| {
                 self.progress
@@ -265,7 +283,7 @@ impl backup::Original for Remote {
     }
 
     fn peaks(&self, size: u64) -> io::Result<Vec<[u8; 32]>> {
-        let peaks = self.wait(size, self.source.client.checkpoint(size))?.peaks;
+        let peaks = self.head(size)?.peaks;
         Ok(Vec::from_iter(
             peaks.iter().filter_map(|peak| peak[..].try_into().ok()),
         ))

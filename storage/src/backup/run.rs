@@ -150,7 +150,16 @@ impl Run<'_> {
 
     /// Write the first file after the unreadable events from `from` on, if there are others up to `to`.
     pub(super) fn copy_after_gap(&mut self, from: u64, to: u64) -> io::Result<Manifest> {
-        let lost = self.original.end_of_loss(from, to)?;
+        let mut lost = self.original.end_of_loss(from, to)?;
+        // A file begins with the hash before it. If that is lost too, the next event has to provide it.
+        let lacks_hash = |lost| {
+            self.original
+                .hash_at(lost)
+                .is_err_and(|it| is_unreadable(&it))
+        };
+        if (from..to).contains(&lost) && lacks_hash(lost) {
+            lost += 1;
+        }
         if !(from..to).contains(&lost) {
             let message = format!("the events from {from} on cannot be read");
             return Err(io::Error::new(ErrorKind::NotFound, message));
@@ -226,7 +235,11 @@ impl Run<'_> {
         }
         let head = writer.head();
         let last = last.ok_or_else(|| io::Error::other("there are no events to copy"))?;
-        let (root, checkpoint) = self.original.checkpoint(head.size)?;
+        let (root, checkpoint) = match self.original.checkpoint(head.size) {
+            // Its tree needs up to 255 earlier events, which may be lost. The chain hash still proves the copy.
+            Err(error) if is_unreadable(&error) => (head.root.to_vec(), String::new()),
+            checkpoint => checkpoint?,
+        };
         if root != head.root || self.original.hash_at(head.size)? != head.chain_hash {
             return Err(io::Error::other(
                 "the copied events do not match the cluster's Merkle tree; hint: a node is damaged; run `snakepit log verify`",

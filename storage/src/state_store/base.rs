@@ -51,7 +51,8 @@ impl StateStore {
         }
     }
 
-    /// Position and chain hash of the last event that is neither on this node nor in its archive.
+    /// Position and chain hash of the last event that is neither on this node nor in its archive. If that hash is lost
+    /// too, it is the next event.
     fn last_lost(&self) -> io::Result<Option<(u64, [u8; 32])>> {
         let db = self.db();
         if let Some(row) = events::logged_segment(&db, self.last_missing()?)? {
@@ -75,7 +76,8 @@ impl StateStore {
                 || (size != Some(span.files.segment_bytes)
                     && events::read(&db, last, 2, 0).is_err())
             {
-                return Ok(Some((last, events::hash_at(&db, last)?)));
+                let end = |last| Ok(Some((last, events::hash_at(&db, last)?)));
+                return end(last).or_else(|_: io::Error| end(last + 1));
             }
         }
         Ok(None)
@@ -201,8 +203,10 @@ fn visit_records(
             {
                 let (key, mut value) = item.map_err(rocksdb_error("read an index"))?;
                 if name == columns::TREE && *key == [DROPPED] {
-                    // The backup has the later ones.
-                    value = keys::number(lost.min(keys::decode_number("event", &value)?)).into();
+                    // The backup has the later ones. The last segment may go on beyond the dropped events.
+                    let span = Directory::of(db)?.span_at(keys::decode_number("event", &value)?)?;
+                    let end = span.map_or(0, |span| *span.positions.end());
+                    value = keys::number(lost.min(end)).into();
                 } else if name != columns::TREE && keys::decode_indexed_event(&key)? > lost {
                     continue;
                 }

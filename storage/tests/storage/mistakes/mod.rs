@@ -11,6 +11,8 @@ mod bucket;
 mod cluster;
 mod world;
 
+use std::io::ErrorKind;
+
 use rand::RngExt as _;
 use snakepit_machine::Value;
 use snakepit_storage::base::Base;
@@ -122,6 +124,62 @@ fn a_cluster_that_has_lost_its_own_events_recognizes_a_fork_in_an_emptied_archiv
     assert!(position > 256 && world.cluster().leader().chain_hash(position).is_err());
     assert_eq!(world.upload(false), None);
     assert!(world.back_up(false, true, false).is_some());
+}
+
+#[test]
+fn new_events_are_saved_although_the_hash_of_the_last_dropped_one_is_lost() {
+    for is_manual in [false, true] {
+        let mut world = World::new(1);
+        world.fill();
+        // Now a segment ends with the base, so the restore drops all of its events but the last.
+        world.back_up(false, false, false);
+        world.upload(false);
+        world.restore(0, Purpose::Replace, true);
+        world.archive.files().clear();
+        world.empty_caches();
+        let state = world.cluster().leader();
+        assert!(state.chain_hash(state.dropped()).is_err());
+        match is_manual {
+            true => world.back_up(false, false, false).unwrap(),
+            false => world.upload(false).unwrap(),
+        };
+        world.restore(0, Purpose::Replace, false);
+        let state = world.cluster().leader();
+        assert_eq!(
+            state.event(state.dropped()).unwrap_err().kind(),
+            ErrorKind::NotFound
+        );
+        state.event(state.dropped() + 1).unwrap();
+    }
+}
+
+#[test]
+fn events_are_copied_again_although_their_tree_needs_lost_ones() {
+    let mut world = World::new(1);
+    for _ in 0..2 {
+        world.write();
+        world.back_up(false, false, false);
+    }
+    world.fill();
+    let files = Vec::from_iter(world.folder().manifests().take(2).cloned());
+    // The restore leaves only indexed segments in the archive.
+    let is_kept = |name: &str| name.starts_with("events-1-") || !name.ends_with(".index");
+    world.archive.files().retain(|name, _| is_kept(name));
+    world.restore(0, Purpose::Replace, true);
+    for file in &files {
+        world.archive.files().remove(&file.file);
+    }
+    world.empty_caches();
+    assert!(
+        world
+            .cluster()
+            .leader()
+            .tree_root(files[1].position)
+            .is_err()
+    );
+    let gap = world.upload(false).unwrap().unwrap();
+    let expected = format!("lacks the events 1 to {},", files[0].position);
+    assert!(gap.contains(&expected), "{gap}");
 }
 
 #[test]

@@ -3,13 +3,16 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{PutUserRequest, WatchQuery};
-use snakepit_cluster_tests::command::text;
+use snakepit_cluster_tests::command::{fail, text};
 use snakepit_cluster_tests::signing::signing_cluster;
 use snakepit_cluster_tests::{Cluster, Spec, skip};
+
+use super::dropping::{spec, wait_for_problem, wait_until_dropped, write};
 
 /// A cluster with `x` in the session `s`.
 async fn with_variable(spec: Spec) -> Cluster {
@@ -106,6 +109,48 @@ async fn a_watch_notices_a_second_restore_of_the_same_events() {
     }
     let error = watch.next().await.unwrap().unwrap_err();
     assert!(error.to_string().contains("restored"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_has_lost_its_events_tells_its_own_backup_from_a_fork() {
+    let dir = tempfile::tempdir().unwrap();
+    let [archive, snapshot, fork, own] =
+        ["archive", "snapshot", "fork", "own"].map(|name| dir.path().join(name));
+    let restart_with_empty_archive = async |cluster: &mut Cluster| {
+        fs::remove_dir_all(&archive).unwrap();
+        fs::create_dir(&archive).unwrap();
+        cluster.restart(&[1]).await;
+    };
+    fs::create_dir(&archive).unwrap();
+    let mut cluster = with_variable(spec(1, &archive)).await;
+    let data = cluster.node_ref(1).data();
+    cluster.node(1).stop();
+    let copied = Command::new("cp")
+        .arg("-a")
+        .args([&data, &snapshot])
+        .status();
+    assert!(copied.unwrap().success());
+    cluster.restart(&[1]).await;
+    // Only the tree of the first 256 events can tell the two backups apart.
+    write(&cluster, "old", 256).await;
+    cluster.succeed(&["backup", text(&fork)]);
+
+    lose(&mut cluster);
+    fs::rename(&snapshot, &data).unwrap();
+    restart_with_empty_archive(&mut cluster).await;
+    write(&cluster, "old", 256).await;
+    cluster.succeed(&["backup", text(&own)]);
+    let end = cluster.agree().await.position;
+    write(&cluster, "new", 150).await;
+    wait_until_dropped(&cluster, end + 10).await;
+    cluster.node(1).stop();
+    restart_with_empty_archive(&mut cluster).await;
+    wait_for_problem(&cluster, 1, "lacks dropped events").await;
+
+    let refusal = fail(cluster.command(&["backup", text(&fork)]), 2);
+    assert!(refusal.contains("the log has forked"), "{refusal}");
+    let gap = fail(cluster.command(&["backup", text(&own)]), 1);
+    assert!(gap.contains("the live data and the events after"), "{gap}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

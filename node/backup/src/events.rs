@@ -236,11 +236,10 @@ impl Remote {
 
 impl backup::Original for Remote {
     fn hash_at(&self, position: u64) -> io::Result<Vec<u8>> {
+        let is_lost = self.is_lost(position, position);
         match self.head(position) {
             // Only the tree may be lost.
-            Err(error)
-                if error.kind() == ErrorKind::NotFound && !self.is_lost(position, position) =>
-            {
+            Err(error) if error.kind() == ErrorKind::NotFound && !is_lost => {
                 let event = self.events(position, position).next().ok_or(error)?;
                 Ok(event?.hash.to_vec())
             }

@@ -122,8 +122,8 @@ impl Backup {
 
     /// Position of its first event: 1, unless it begins with a base because earlier events were lost.
     pub fn first(&self) -> u64 {
-        let first = self.manifests.first().filter(|_| self.folder.floor == 0);
-        first.map_or(1, |manifest| manifest.first)
+        let first = self.manifests.first().map(|manifest| manifest.first);
+        first.filter(|it| *it > self.folder.floor + 1).unwrap_or(1)
     }
 
     /// The position and the chain hash of the last event whose manifest was skipped, if there is one.

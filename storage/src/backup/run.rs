@@ -152,19 +152,15 @@ impl Run<'_> {
     pub(super) fn copy_after_gap(&mut self, from: u64, to: u64) -> io::Result<Manifest> {
         let mut lost = self.original.end_of_loss(from, to)?;
         // A file begins with the hash before it. If that is lost too, the next event has to provide it.
-        let lacks_hash = |lost| {
-            self.original
-                .hash_at(lost)
-                .is_err_and(|it| is_unreadable(&it))
-        };
-        if (from..to).contains(&lost) && lacks_hash(lost) {
+        let hash_at = |position| self.original.hash_at(position);
+        if (from..to).contains(&lost) && hash_at(lost).is_err_and(|it| is_unreadable(&it)) {
             lost += 1;
         }
         if !(from..to).contains(&lost) {
             let message = format!("the events from {from} on cannot be read");
             return Err(io::Error::new(ErrorKind::NotFound, message));
         }
-        let hash = self.original.hash_at(lost)?.try_into().unwrap_or_default();
+        let hash = hash_at(lost)?.try_into().unwrap_or_default();
         // Readers then know that a manifest is missing, and don't look for a base that begins the backup.
         self.copy_after_loss((lost, hash), to, &format!("manifest-of-event-{lost}"))
     }

@@ -135,7 +135,10 @@ fn new_events_are_saved_although_the_hash_of_the_last_dropped_one_is_lost() {
         world.back_up(false, false, false);
         world.upload(false);
         world.restore(0, Purpose::Replace, true);
-        world.archive.files().clear();
+        // Readers skip the manifest of the first segment, and must still notice the gap after it.
+        let first = world.folder().manifests().next().unwrap().clone();
+        let is_kept = |name: &str| name == first.name || name.starts_with("events-1-");
+        world.archive.files().retain(|name, _| is_kept(name));
         world.empty_caches();
         let state = world.cluster().leader();
         assert!(state.chain_hash(state.dropped()).is_err());
@@ -170,13 +173,8 @@ fn events_are_copied_again_although_their_tree_needs_lost_ones() {
         world.archive.files().remove(&file.file);
     }
     world.empty_caches();
-    assert!(
-        world
-            .cluster()
-            .leader()
-            .tree_root(files[1].position)
-            .is_err()
-    );
+    let state = world.cluster().leader();
+    assert!(state.tree_root(files[1].position).is_err());
     let gap = world.upload(false).unwrap().unwrap();
     let expected = format!("lacks the events 1 to {},", files[0].position);
     assert!(gap.contains(&expected), "{gap}");

@@ -517,7 +517,7 @@ fn first_in_name(name: &str) -> Option<u64> {
 }
 
 /// The end of the manifests that a reader of the events from `from` on can skip. These are before the last base, and their
-/// names must show that each event is in exactly one file. Otherwise they may hide another history, with later erasures.
+/// names must show that each event is in one file, which a manifest continues. Otherwise they may hide another history.
 fn floor(files: &Listing, from: u64) -> u64 {
     let from = from.min(Base::all(files).last().map_or(0, |base| base.position));
     let id = |name: &str| Some(name.rsplit_once('-')?.1.split_once('.')?.0.to_owned());
@@ -534,7 +534,7 @@ fn floor(files: &Listing, from: u64) -> u64 {
     let mut floor = 0;
     for (firsts, lasts) in firsts.windows(2).zip(lasts.windows(2)) {
         let ((first, id), (last, same_id)) = (&firsts[0], &lasts[0]);
-        let is_alone = firsts[1].0 > *last && lasts[1].0 > *last;
+        let is_alone = firsts[1] == (*last + 1, lasts[1].1.clone()) && lasts[1].0 > *last;
         if *first != floor + 1 || id != same_id || !is_alone || *last >= from {
             break;
         }

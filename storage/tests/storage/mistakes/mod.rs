@@ -135,10 +135,7 @@ fn new_events_are_saved_although_the_hash_of_the_last_dropped_one_is_lost() {
         world.back_up(false, false, false);
         world.upload(false);
         world.restore(0, Purpose::Replace, true);
-        // Readers skip the manifest of the first segment, and must still notice the gap after it.
-        let first = world.folder().manifests().next().unwrap().clone();
-        let is_kept = |name: &str| name == first.name || name.starts_with("events-1-");
-        world.archive.files().retain(|name, _| is_kept(name));
+        world.archive.files().clear();
         world.empty_caches();
         let state = world.cluster().leader();
         assert!(state.chain_hash(state.dropped()).is_err());
@@ -178,6 +175,23 @@ fn events_are_copied_again_although_their_tree_needs_lost_ones() {
     let gap = world.upload(false).unwrap().unwrap();
     let expected = format!("lacks the events 1 to {},", files[0].position);
     assert!(gap.contains(&expected), "{gap}");
+}
+
+#[test]
+fn a_backup_that_starts_over_with_a_base_is_restored_although_its_first_files_exist() {
+    let mut world = World::new(1);
+    for _ in 0..2 {
+        world.write();
+        world.back_up(false, false, false);
+    }
+    let first_files = world.archive.files().clone();
+    world.fill();
+    world.drop_events(0, u64::MAX).unwrap();
+    *world.archive.files() = first_files;
+    world.empty_caches();
+    world.back_up(false, false, false).unwrap();
+    world.restore(0, Purpose::Replace, false);
+    assert_eq!(world.members.len(), 2);
 }
 
 #[test]

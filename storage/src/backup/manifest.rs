@@ -47,7 +47,7 @@ pub struct Manifest {
     pub root: String,
     /// Roots of the perfect subtrees that form this tree, the largest first.
     pub peaks: Vec<String>,
-    /// The signed checkpoint of this tree; empty if the cluster has no signing key.
+    /// The signed checkpoint of this tree; empty without a signing key, or if the tree needs lost events.
     pub checkpoint: String,
     /// Position of the first event in the file.
     pub first: u64,

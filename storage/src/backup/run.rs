@@ -210,7 +210,8 @@ impl Run<'_> {
         is_full: Option<impl Fn(&BackupWriter<'_>) -> bool>,
     ) -> io::Result<(BackupWriter<'m>, BackupRun)> {
         let mut writer = BackupWriter::create(&self.folder.store, before)?;
-        let mut events = self.original.events(writer.position() + 1, to);
+        let start = writer.position();
+        let mut events = self.original.events(start + 1, to);
         let mut last: Option<StoredEvent> = None;
         while writer.position() < to {
             let position = writer.position();
@@ -231,9 +232,12 @@ impl Run<'_> {
         }
         let head = writer.head();
         let last = last.ok_or_else(|| io::Error::other("there are no events to copy"))?;
+        let needs_earlier_events = head.size >> STORED_LEVELS << STORED_LEVELS < start;
         let (root, checkpoint) = match self.original.checkpoint(head.size) {
             // Its tree needs up to 255 earlier events, which may be lost. The chain hash still proves the copy.
-            Err(error) if is_unreadable(&error) => (head.root.to_vec(), String::new()),
+            Err(error) if is_unreadable(&error) && needs_earlier_events => {
+                (head.root.to_vec(), String::new())
+            }
             checkpoint => checkpoint?,
         };
         if root != head.root || self.original.hash_at(head.size)? != head.chain_hash {

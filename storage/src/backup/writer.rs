@@ -28,7 +28,7 @@ pub struct BackupRun {
     pub cluster_id: String,
     /// The moment of the backup in UTC, for example `2026-12-22T02:00:07.120Z`.
     pub time: String,
-    /// The signed checkpoint of all events so far; empty if the cluster has no signing key.
+    /// The signed checkpoint of all events so far; empty without a signing key, or if the tree needs lost events.
     pub checkpoint: String,
     /// See [`Manifest::sequence`].
     pub sequence: u64,

@@ -204,8 +204,9 @@ fn visit_records(
                 let (key, mut value) = item.map_err(rocksdb_error("read an index"))?;
                 if name == columns::TREE && *key == [DROPPED] {
                     // The backup has the later ones. The last segment may go on beyond the dropped events.
-                    let span = Directory::of(db)?.span_at(keys::decode_number("event", &value)?)?;
-                    let end = span.map_or(0, |span| *span.positions.end());
+                    let dropped = keys::decode_number("event", &value)?;
+                    let span = Directory::of(db)?.span_at(dropped)?;
+                    let end = span.map_or(dropped, |span| *span.positions.end());
                     value = keys::number(lost.min(end)).into();
                 } else if name != columns::TREE && keys::decode_indexed_event(&key)? > lost {
                     continue;

@@ -159,13 +159,14 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 #[test]
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
-        // They were recorded before they got more fields. `ClusterRestored-ranked`, `ListChanged-dropped` and
-        // `JobStarted-paced` have them.
+        // They were recorded before they got more fields. `ClusterRestored-ranked`, `ListChanged-dropped`,
+        // `JobStarted-second` and `JobPostponed-variable` have them.
         let older = [
             "ClusterRestored",
             "ListChanged",
             "JobStarted",
             "JobStarted-again",
+            "JobPostponed",
         ];
         if older.contains(&name.as_str()) {
             continue;

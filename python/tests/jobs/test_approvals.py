@@ -97,7 +97,8 @@ def test_a_late_answer_does_not_count_even_if_the_job_runs_later(client, session
 
 def test_a_fork_or_a_replay_by_staff_is_no_approval(nodes, client, session, outside):
     session.with_options(principal="customer")["approved"] = True
-    nodes.command("session", "fork", session.id, "copy", "--principal", "staff-eve")
+    position = str(next(session.history("approved")).position)
+    nodes.command("session", "fork", session.id, "--at", position, "--as", "copy", "--principal", "staff-eve")
     submit_review(client.session("copy"), outside)
     job = session.submit("review", outside=outside.path, wait_s=1)
     assert job.result() is False
@@ -148,7 +149,7 @@ def test_a_job_that_is_refused_during_an_upgrade_can_wait_afterwards(outside):
             job.result()
         del nodes._environment[pin]
         nodes.restart_all()
-        wait_until(lambda: session.touch() and nodes.cluster.status()[0]["machine_version"] >= 12)
+        wait_until(lambda: session.put("x", 1) and nodes.cluster.status()[0]["machine_version"] >= 12)
         job.retry()
         wait_until(lambda: job.status().reason == REASON)
         session.with_options(principal="staff-eve")["approved"] = True

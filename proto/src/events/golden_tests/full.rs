@@ -230,7 +230,26 @@ pub(super) fn log() -> Vec<(String, Event)> {
         log.add("", "", payload, None);
     }
     add_code_events(&mut log);
+    add_wait(&mut log);
     log.events
+}
+
+/// The attempt that is still running ends with a wait for a variable.
+fn add_wait(log: &mut Log) {
+    let event = |name: &str| &log.events.iter().find(|(it, _)| it == name).unwrap().1;
+    let Payload::JobPostponed(earlier) = event("JobPostponed").payload.clone() else {
+        panic!("the log has no postponed job");
+    };
+    let wait = stored::JobPostponed {
+        submitted: event("JobSubmitted-second").position,
+        previous: event("JobStopRequested").position,
+        why: "later".into(),
+        due_ms: 1_900_000_000_000,
+        variable: "approved".into(),
+        by: "staff-*".into(),
+        ..earlier
+    };
+    log.add("u", "variable", Payload::JobPostponed(wait), None);
 }
 
 /// Earlier events of calls again, with code identities.

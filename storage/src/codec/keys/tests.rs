@@ -25,7 +25,8 @@ fn key() -> impl Strategy<Value = RowKey> {
         (id(), id()).prop_map(|(id, program)| RowKey::Program(id, program)),
         (any::<u64>(), id()).prop_map(|(time, id)| RowKey::ProgramDeadline(time, id)),
         (id(), id()).prop_map(|(id, name)| RowKey::Tool(id, name)),
-        id().prop_map(RowKey::Pool),
+        // The parts of releases share this column, under a byte that no pool name has.
+        "[a-z0-9_-]{1,64}".prop_map(RowKey::Pool),
         any::<u64>().prop_map(RowKey::Segment),
         id().prop_map(RowKey::Subject),
         (id(), id(), any::<u64>()).prop_map(|(id, name, first)| RowKey::Chunk(id, name, first)),

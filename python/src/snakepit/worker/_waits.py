@@ -9,7 +9,7 @@ import hashlib
 import json
 import time
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from snakepit._client._ops.variables import HISTORY_PAGE, NO_DEFAULT
 from snakepit._client._scope import CLUSTER_SCOPE, Scope, Steps
@@ -20,15 +20,21 @@ from snakepit._proto.snakepit_bridge_pb2 import (
     VariableHistoryEntry,
     VariableWait,
 )
-from snakepit._proto.worker_v1_pb2 import JobAttempt
+from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
 from snakepit._running import WAITS_SINCE
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
 from snakepit._values import _encoding
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
+from snakepit.worker._step_runs import StepRuns
 
-if TYPE_CHECKING:
-    from snakepit.worker._invocation import Invocation
+
+class Attempt(Protocol):
+    """What a wait needs of the running call. `received` is a time of the monotonic clock."""
+
+    call: Call
+    steps: StepRuns
+    received: float
 
 
 class Suspended(BaseException):
@@ -40,7 +46,7 @@ class Suspended(BaseException):
 
 
 def wait_for(
-    call: Invocation, scope: Scope, name: str, by: str, *, timeout_ms: int, default: object
+    call: Attempt, scope: Scope, name: str, by: str, *, timeout_ms: int, default: object
 ) -> Steps[Any]:
     """Return the answer or the default, or raise `Suspended`."""
     job = call.call.job

@@ -126,7 +126,10 @@ async fn only_events(
     let arrive = async {
         loop {
             node.execute_tool(add_request(&[])).await.unwrap();
-            let event = events.message().await.unwrap().expect("the stream goes on");
+            // If the filter changes during a call, that call may have no event.
+            let next = tokio::time::timeout(Duration::from_secs(1), events.message());
+            let Ok(event) = next.await else { continue };
+            let event = event.unwrap().expect("the stream goes on");
             let is_selected = event.event_parts.join(".") == name;
             in_a_row = if is_selected { in_a_row + 1 } else { 0 };
             // Without a filter, each call has several events.

@@ -233,7 +233,7 @@ class Waiting:
         return max(0.0, self._deadline - self._clock())
 
 
-def wait_for(scope: Scope, name: str, by: str, timeout_s: float, default: object) -> Steps[Any]:
+def wait_for(scope: Scope, name: Any, by: Any, timeout_s: object, default: object) -> Steps[Any]:
     """Suspend the current job until a variable is set. The worker's runtime knows how."""
     call = current.get()
     if call is None or call.job is None:

@@ -24,6 +24,7 @@ const PAUSE_FACTOR: u32 = 4;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of changed files to name.
 const FILES_SHOWN: usize = 3;
+const REMEMBERED_LINES_MAX: usize = 10_000;
 
 /// The id of a running node, and a client for it.
 type Node = (u64, Client);
@@ -49,6 +50,8 @@ struct Reload {
     began: Instant,
     /// The outcome that the user was told last.
     reported: Option<Replacement>,
+    /// The first lines that workers have printed since it began.
+    printed: BTreeSet<String>,
 }
 
 impl<'a> Reloader<'a> {
@@ -134,6 +137,7 @@ impl<'a> Reloader<'a> {
             pending: nodes.iter().map(|(id, _)| *id).collect(),
             began: Instant::now(),
             reported: None,
+            printed: BTreeSet::new(),
         });
     }
 
@@ -225,8 +229,14 @@ impl<'a> Reloader<'a> {
                 1 => String::new(),
                 _ => format!("node {id} | "),
             };
-            for line in page.lines.iter().filter(|it| is_shown(&it.text, is_broken)) {
-                worker_output::print(self.context, *id, &prefix, line)?;
+            for line in &page.lines {
+                // A failure can come from a start with the previous code, so new lines may be those of a healthy worker.
+                let printed = self.reload.as_mut().map(|it| &mut it.printed);
+                let printed = printed.filter(|it| it.len() < REMEMBERED_LINES_MAX);
+                let is_new = printed.is_some_and(|it| it.insert(line.text.clone()));
+                if is_shown(&line.text, is_broken && !is_new) {
+                    worker_output::print(self.context, *id, &prefix, line)?;
+                }
             }
         }
         Ok(())

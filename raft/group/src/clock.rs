@@ -269,7 +269,13 @@ impl ClusterClock {
     /// Record a reading of the wall clock of another node.
     pub(crate) fn record_wall_clock(&self, node: u64, wall_ms: u64) {
         let now = self.clocks.elapsed();
-        lock(&self.state).others.insert(node, (wall_ms, now));
+        let mut state = lock(&self.state);
+        // Without a quorum, openraft leaves responses unread. After the outage, they would suggest that no time has passed.
+        let is_behind = state.is_outage(now) || state.outage_ms.is_some();
+        let is_stale = is_behind && wall_ms.abs_diff(state.available.1) <= 2 * CLOCKS_AGREE_MS;
+        if !is_stale {
+            state.others.insert(node, (wall_ms, now));
+        }
     }
 
     fn correct(&self, state: &mut State, now: Duration, last_event_ms: u64) {
@@ -602,5 +608,19 @@ mod tests {
         assert_eq!(majority_time(&mut [5, 9_000, 10_000], 5), None);
         assert_eq!(majority_time(&mut [7], 1), Some(7));
         assert_eq!(majority_time(&mut [], 1), None);
+    }
+
+    #[test]
+    fn a_response_from_before_an_outage_does_not_end_it() {
+        let mut test = TestClock::after_outage(0, 3, &[(2, 0)]);
+        assert!(test.clock.stamp_ms().is_some());
+        test.others.clear();
+        test.advance(3_600);
+        test.clock.record_wall_clock(2, START_MS + 1);
+        assert_eq!(test.clock.stamp_ms(), None);
+        test.clock.record_wall_clock(2, START_MS + HOUR_MS);
+        assert_eq!(test.clock.outage_end_ms(), Some(START_MS + HOUR_MS));
+        test.clock.record_wall_clock(2, START_MS + 2);
+        assert_eq!(test.clock.outage_end_ms(), Some(START_MS + HOUR_MS));
     }
 }

@@ -346,10 +346,13 @@ pub async fn write_large_value(world: &World, number: u64) -> Result<(), String>
         });
         match proposed.await {
             Some(Ok(_)) => return Ok(()),
-            // Another machine leads again. Or this one last heard from the others when their disks were full.
-            Some(Err(ProposeError::NoLeader { .. } | ProposeError::Exhausted(_)))
-                if began.elapsed() < LARGE_VALUE_TIMEOUT =>
-            {
+            // Another machine leads again, perhaps with a lower limit. Or this one last heard from the others when their
+            // disks were full.
+            Some(Err(
+                ProposeError::NoLeader { .. }
+                | ProposeError::TooLarge(_)
+                | ProposeError::Exhausted(_),
+            )) if began.elapsed() < LARGE_VALUE_TIMEOUT => {
                 sleep(PAUSE).await;
             }
             other => return Err(format!("a large value was not written: {other:?}")),

@@ -7,12 +7,16 @@ from unittest import mock
 
 import pytest
 
-from snakepit._proto.worker_v1_pb2 import FromWorker, Progress, Result
+from snakepit._proto.worker_v1_pb2 import FromWorker, Result
 from snakepit.worker import _outbox
 from snakepit.worker._outbox import Outbox
 from tests.support.waiting import WAIT_S
 
 FRAMES, CHAT, OTHER = 1, 2, 3
+
+
+def token(sequence, number):
+    return sequence, number, "string", b'"abc"', None
 
 
 def test_large_frames_neither_displace_nor_delay_other_calls() -> None:
@@ -25,10 +29,10 @@ def test_large_frames_neither_displace_nor_delay_other_calls() -> None:
 
     async def run() -> None:
         outbox = Outbox(asyncio.get_running_loop(), lambda _: None)
-        outbox.send_item(Progress(sequence=CHAT, number=1), 5)
+        outbox.send_item(token(CHAT, 1), 5)
         for number in range(1, 41):
-            outbox.send_item(Progress(sequence=FRAMES, number=number), 1 << 20)
-        outbox.send_item(Progress(sequence=CHAT, number=2), 5)
+            outbox.send_item(token(FRAMES, number), 1 << 20)
+        outbox.send_item(token(CHAT, 2), 5)
         for sequence in (FRAMES, CHAT, OTHER):
             outbox.post(Result(sequence=sequence))
         outbox.finish(FromWorker())
@@ -50,10 +54,10 @@ def test_frequent_items_share_one_write_and_wake_nobody(
         loop = mock.Mock(wraps=asyncio.get_running_loop(), call_later=mock.Mock())
         outbox, written = Outbox(loop, lambda _: None), asyncio.Queue[FromWorker]()
         writer = asyncio.create_task(outbox.write_all(written.put))
-        outbox.send_item(Progress(sequence=CHAT, number=2), 5)
+        outbox.send_item(token(CHAT, 2), 5)
         assert len((await written.get()).results.progress) == 1
 
-        items = [Progress(sequence=job, number=number) for job in (CHAT, FRAMES) for number in range(3, 53)]
+        items = [token(job, number) for job in (CHAT, FRAMES) for number in range(3, 53)]
         for item in items:
             outbox.send_item(item, 5)
             await asyncio.sleep(0)
@@ -66,8 +70,9 @@ def test_frequent_items_share_one_write_and_wake_nobody(
             outbox.post(Result(sequence=CHAT))
         else:
             number, size = (1, 5) if trigger == "first item" else (2, _outbox.BATCH_BYTES_MAX)
-            outbox.send_item(Progress(sequence=OTHER, number=number), size)
-        assert list((await written.get()).results.progress)[: len(items)] == items
+            outbox.send_item(token(OTHER, number), size)
+        sent = (await written.get()).results.progress[: len(items)]
+        assert [(it.sequence, it.number, it.value.type_url, it.value.value, None) for it in sent] == items
         writer.cancel()
 
     asyncio.run(asyncio.wait_for(run(), WAIT_S))

@@ -23,6 +23,7 @@ from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
 from snakepit.worker import _outcome
 from snakepit.worker._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
+from snakepit.worker._item_queue import Item, fill_progress
 from snakepit.worker._outcome import CANCELLED
 from snakepit.worker._runner import Runner
 from snakepit.worker._tool_loop import ToolLoop
@@ -107,12 +108,12 @@ class Worker:
         """Receive a chunk from the runner, in place of the connection to the node."""
         self._streams[chunk.sequence].put(chunk)
 
-    def send_item(self, progress: Progress, _value_bytes: int) -> None:
+    def send_item(self, item: Item, _value_bytes: int) -> None:
         """Receive an item of a job from the runner. Stops its generator if the job has ended."""
         attempt = self._attempt
         assert attempt is not None  # noqa: S101
         try:
-            self._node.show_progress(attempt, progress)
+            self._node.show_progress(attempt, fill_progress(Progress(), item))
         except errors.Refused as error:
             attempt.stop_reason = (CANCELLED, error.message)
 

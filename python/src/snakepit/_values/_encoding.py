@@ -100,9 +100,9 @@ def encode(
     return _any(type_name or inferred, text), None
 
 
-def write_text(text: str, target: Any) -> None:
-    """A faster `encode` for a string. It fills a field in place, which saves a message and its copy."""
-    target.type_url, target.value = _STRING_URL, _utf8(encode_basestring(text))
+def encode_text(text: str) -> tuple[str, bytes]:
+    """A faster `encode` for a string. It returns the type URL and the value, and builds no message."""
+    return _STRING_URL, _utf8(encode_basestring(text))
 
 
 def encode_json(value: object, *, name: str = "value", hook: Hook = None) -> bytes:

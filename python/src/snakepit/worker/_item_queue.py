@@ -4,13 +4,26 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from typing import Final
+from typing import Final, TypeAlias
 
 from snakepit._proto.worker_v1_pb2 import Progress
 
 _BYTES_MAX: Final = 16 << 20
 # What an item takes besides its values, at most.
 _OVERHEAD_BYTES: Final = 128
+
+# The call's sequence, the item's number, and its type URL, value and payload. A `Progress` for each token
+# would cost a fifth of a chat's worker time, so the writer builds them inside its message.
+Item: TypeAlias = tuple[int, int, str, bytes, bytes | None]
+
+
+def fill_progress(progress: Progress, item: Item) -> Progress:
+    """Copy an item into an empty message, and return the message."""
+    value = progress.value
+    progress.sequence, progress.number, value.type_url, value.value, payload = item
+    if payload:
+        progress.binary_value = payload
+    return progress
 
 
 class ItemQueue:
@@ -22,15 +35,15 @@ class ItemQueue:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         # Both have only the calls whose items wait.
-        self._items: dict[int, deque[tuple[Progress, int]]] = {}
+        self._items: dict[int, deque[tuple[Item, int]]] = {}
         self._sizes: dict[int, int] = {}
         self.bytes = 0
         # Whether items wait or are being written.
         self.is_busy = False
 
-    def add(self, item: Progress, value_bytes: int) -> int:
+    def add(self, item: Item, value_bytes: int) -> int:
         """Add an item whose values have this size. Returns the size of the queue."""
-        size, sequence = value_bytes + _OVERHEAD_BYTES, item.sequence
+        size, sequence = value_bytes + _OVERHEAD_BYTES, item[0]
         with self._lock:
             self._items.setdefault(sequence, deque()).append((item, size))
             self._sizes[sequence] = self._sizes.get(sequence, 0) + size
@@ -44,12 +57,12 @@ class ItemQueue:
         """Whether items of a call wait. Its result must not overtake them."""
         return sequence in self._items
 
-    def take(self, message_bytes_max: int) -> list[list[Progress]]:
+    def take(self, message_bytes_max: int) -> list[list[Item]]:
         """Remove each call's share of a message, or at least one item. Call `written` afterwards.
 
         Returns them grouped into messages. If one is not enough, calls with few bytes come first.
         """
-        items: list[tuple[Progress, int]] = []
+        items: list[tuple[Item, int]] = []
         with self._lock:
             if self.bytes <= message_bytes_max:
                 whole = [item for queue in self._items.values() for item, _ in queue]
@@ -61,7 +74,7 @@ class ItemQueue:
                 items.append(self._pop(sequence))
                 while self._sizes.get(sequence, 0) > rest:
                     items.append(self._pop(sequence))
-        messages: list[list[Progress]] = []
+        messages: list[list[Item]] = []
         room = 0
         for item, size in items:
             if size > room:
@@ -76,7 +89,7 @@ class ItemQueue:
         with self._lock:
             self.is_busy = bool(self._items)
 
-    def _pop(self, sequence: int) -> tuple[Progress, int]:
+    def _pop(self, sequence: int) -> tuple[Item, int]:
         item, size = self._items[sequence].popleft()
         self._sizes[sequence] -= size
         self.bytes -= size

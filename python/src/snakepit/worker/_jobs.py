@@ -21,6 +21,7 @@ from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
 from snakepit.worker import _failure_log
 from snakepit.worker._invocation import Invocation
+from snakepit.worker._item_queue import Item, fill_progress
 from snakepit.worker._outbox import Outbox
 from snakepit.worker._outcome import DEADLINE
 
@@ -123,7 +124,7 @@ class Items:
         self._invocation = invocation
         self._outbox = outbox
         self._encode = encode
-        self._last: tuple[WireAny, bytes | None] | None = None
+        self._last: Item | None = None
         self._sends_all = invocation.call.job.wants_items
         entry = invocation.entry
         # Whether strings need no check and no conversion. Models yield thousands of them.
@@ -176,9 +177,12 @@ class Items:
         types = () if results is None else results.item.choices
         # Without any item, only the annotation can tell.
         is_text = self._texts or any(one.hint is str or one.kind == "any" for one in types)
-        if self._texts is None or not is_text:
-            return None if self._last is None else Encoded(*self._last)
-        return Encoded(*_encoding.encode("".join(self._texts), name="result"))
+        if self._texts is not None and is_text:
+            return Encoded(*_encoding.encode("".join(self._texts), name="result"))
+        if self._last is None:
+            return None
+        _, _, type_url, value, payload = self._last
+        return Encoded(WireAny(type_url=type_url, value=value), payload)
 
     def _must_stop(self, items: object) -> bool:
         invocation = self._invocation
@@ -195,31 +199,28 @@ class Items:
         invocation = self._invocation
         is_token = type(item) is str and self._takes_text
         data = item if is_token else _chunks.parts(item)[0]
-        progress = Progress()
-        value, payload = progress.value, None
         try:
             if is_token:
-                _encoding.write_text(data, value)
+                (type_url, value), payload = _encoding.encode_text(data), None
             else:
                 encoded, payload = self._encode(data)
-                value.CopyFrom(encoded)
+                type_url, value = encoded.type_url, encoded.value
         except Invalid as error:
             mark_final(error)
             raise
-        self._last = value, payload
         if self._texts is not None and isinstance(data, str):
             self._texts.append(data)
         else:
             self._texts = None
         invocation.item_count += 1
-        progress.sequence, size = invocation.sequence, len(value.value)
-        if payload:
-            progress.binary_value, size = payload, size + len(payload)
+        # Older nodes get a sample of the items, without numbers.
+        number = invocation.item_count if self._sends_all else 0
+        self._last = invocation.sequence, number, type_url, value, payload
+        size = len(value) + len(payload) if payload else len(value)
         if self._sends_all:
-            progress.number = invocation.item_count
-            self._outbox.send_item(progress, size)
+            self._outbox.send_item(self._last, size)
         elif size <= PROGRESS_BYTES_MAX:
-            self._outbox.show_progress(progress)
+            self._outbox.show_progress(fill_progress(Progress(), self._last))
 
 
 def add_item_count(result: Result, invocation: Invocation) -> None:

@@ -14,7 +14,7 @@ from contextvars import Context
 from typing import Final
 
 from snakepit._proto.worker_v1_pb2 import Chunk, FromWorker, Progress, Result, Results
-from snakepit.worker._item_queue import ItemQueue
+from snakepit.worker._item_queue import Item, ItemQueue, fill_progress
 
 BATCH_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 1024 * 1024
@@ -81,14 +81,15 @@ class Outbox:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self.collect, context=self._context)
 
-    def send_item(self, item: Progress, value_bytes: int) -> None:
+    def send_item(self, item: Item, value_bytes: int) -> None:
         """Send an item of a job, unless it is too large. Can be called from any thread.
 
         A job's first item and a full message leave at once, and other items with the next flush.
         """
         if value_bytes > self._batch_bytes_max:
             return
-        if self._items.add(item, value_bytes) >= self._batch_bytes_max or item.number == 1:
+        is_first = item[1] == 1
+        if self._items.add(item, value_bytes) >= self._batch_bytes_max or is_first:
             self._are_items_due = True
             self.wake()
         elif not self._is_flush_planned:
@@ -216,7 +217,9 @@ class Outbox:
         try:
             for items in self._items.take(self._batch_bytes_max):
                 message = FromWorker()
-                message.results.progress.extend(items)
+                add_progress = message.results.progress.add
+                for item in items:
+                    fill_progress(add_progress(), item)
                 await write(message)
         finally:
             self._items.written()

@@ -37,6 +37,7 @@ pub mod replay;
 pub mod restore;
 mod rocks;
 mod segment;
+mod sha256;
 pub mod snapshot;
 pub mod state_store;
 mod sync;

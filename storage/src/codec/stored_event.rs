@@ -1,9 +1,8 @@
 //! A stored event and its link in the hash chain. Its value in the `events` column is: version (1 byte), chain hash (32),
 //! the event's bytes (Protobuf), which the hash covers.
 
-use sha2::{Digest as _, Sha256};
-
 use crate::error::CodecError;
+use crate::sha256::sha256;
 
 /// A stored event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,10 +33,7 @@ const HEADER_BYTES: usize = 33;
 /// Compute the hash of an event: SHA-256 of the previous event's hash and the event's stored bytes. Any standard
 /// library can check it. The first event follows [`GENESIS`].
 pub fn chain(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
-    let mut hasher = Sha256::new();
-    hasher.update(previous);
-    hasher.update(bytes);
-    hasher.finalize().into()
+    sha256(&[previous, bytes])
 }
 
 /// The hash before the first event.

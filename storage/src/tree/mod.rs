@@ -5,10 +5,10 @@ mod proof;
 mod reader;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 pub use self::proof::{ProofError, verify_consistency, verify_inclusion};
 pub use self::reader::{StoredTree, consistency, inclusion, peaks, root};
+use crate::sha256::sha256;
 
 /// A hash of the tree.
 pub type Hash = [u8; 32];
@@ -19,24 +19,17 @@ pub const STORED_LEVELS: u32 = 8;
 
 /// Hash of a leaf: SHA-256 of 0x00 and its bytes.
 pub fn leaf_hash(bytes: &[u8]) -> Hash {
-    let mut hasher = Sha256::new();
-    hasher.update([0]);
-    hasher.update(bytes);
-    hasher.finalize().into()
+    sha256(&[&[0], bytes])
 }
 
 /// Hash of an inner node: SHA-256 of 0x01, its left child and its right child.
 pub fn node_hash(left: &Hash, right: &Hash) -> Hash {
-    let mut hasher = Sha256::new();
-    hasher.update([1]);
-    hasher.update(left);
-    hasher.update(right);
-    hasher.finalize().into()
+    sha256(&[&[1], left, right])
 }
 
 /// Root of the empty tree: SHA-256 of an empty text.
 pub fn empty_root() -> Hash {
-    Sha256::digest([]).into()
+    sha256(&[])
 }
 
 /// Identifies a perfect subtree.

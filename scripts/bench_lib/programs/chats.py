@@ -17,10 +17,11 @@ TOKENS = 50
 MESSAGE_CHARS = 500
 # The number of messages with which the sessions of an operation begin.
 HISTORIES = {"chat": 100, "stream": 20, "first_token": 20, "paced": 20, "agent": 40}
+HISTORIES |= {"new_client": 20, "warm_client": 20}
 HISTORIES |= {"last_plain": 200, "last_atomic": 200, "last_plain_long": 2000, "last_atomic_long": 2000}
 # The time for each token, for the operations that stream.
 TOKEN_S = {"stream": MODEL_S / TOKENS, "first_token": 0.0, "hold": 0.1, "paced": 0.02}
-TOKEN_S["agent"] = TOKEN_S["stream"]
+TOKEN_S |= dict.fromkeys(("agent", "new_client", "warm_client"), TOKEN_S["stream"])
 # Sessions that are filled at the same time.
 BATCH = 100
 

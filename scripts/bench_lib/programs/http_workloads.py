@@ -1,6 +1,7 @@
 """The driver for the HTTP services: ``python -m bench_lib.programs.http_workloads WORKLOAD URL…``.
 
-WORKLOAD is `steps`, `chats` or `jobs`. Connections stay open.
+WORKLOAD is `steps`, `chats`, `jobs`, or `web` for chats through the HTTP API of Snakepit.
+Connections stay open.
 """
 
 from __future__ import annotations
@@ -84,6 +85,40 @@ class Chats(chats.Chats):
             return json.loads(await response.read())
 
 
+class WebChats(chats.Chats):
+    """Calls the tools in `chat_tools` through a node's HTTP API."""
+
+    def __init__(self, client: Any, url: str, op: str) -> None:
+        super().__init__(op)
+        self.client, self.url = client, f"{url}/v1"
+
+    async def create(self, session: str, _variables: int, _value_bytes: int, /) -> None:
+        """Create an empty session."""
+        async with self.client.put(f"{self.url}/session?session={session}") as response:
+            await response.read()
+
+    async def append(self, session: str) -> None:
+        """Add the messages of a turn."""
+        await self._extend(session, [chats.message("user"), chats.message("assistant")])
+
+    async def count(self, session: str) -> int:
+        """Read the number of turns."""
+        return await self._extend(session, []) // self.turn_messages
+
+    async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
+        """Read server-sent events. Only tokens are strings."""
+        url = f"{self.url}/stream/answer?session={session}"
+        async with self.client.post(url, json={"text": text, "op": self.op}) as response:
+            async for line in response.content:
+                if line.startswith(b'data: "'):
+                    yield json.loads(line[6:])
+
+    async def _extend(self, session: str, messages: list[dict[str, str]]) -> int:
+        body = {"changes": [{"name": "chat", "append": messages}]}
+        async with self.client.post(f"{self.url}/commit?session={session}", json=body) as response:
+            return int((await response.json())["changed"]["chat"]["length"])
+
+
 class OneWayCalls:
     """Restate's jobs. Successive requests go to successive nodes."""
 
@@ -112,6 +147,8 @@ async def main(workload: str, urls: list[str]) -> None:
             await driver.serve_async(partial(jobs.run, OneWayCalls(client, urls)), out)
         elif workload == "chats":
             await chats.Runner(partial(Chats, client, urls)).serve(out)
+        elif workload == "web":
+            await chats.Runner(partial(WebChats, client, urls[0])).serve(out)
         else:
             service = Steps(client, urls)
             await steps.Runner(lambda _: service).serve(out)

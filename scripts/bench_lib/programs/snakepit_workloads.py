@@ -135,17 +135,37 @@ class AgentChats(Chats):
 
 
 class ChatRunner(chats.Runner):
-    """Also measures jobs without a session."""
+    """Also measures jobs without a session, and the first streams of a client."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncClient, endpoints: str) -> None:
         super().__init__(lambda op: (AgentChats if op == "agent" else Chats)(client, op))
         self.jobs = Jobs(client, "ordinary")
+        self.endpoints = endpoints
 
     async def measure(self, clients: int, window: driver.Window) -> dict[str, Any]:
         """Measure an operation."""
         if window.op == "jobs":
             return await jobs.run(self.jobs, clients, window)
+        if window.op in ("new_client", "warm_client"):
+            return await self._measure_burst(window)
         return await super().measure(clients, window)
+
+    async def _measure_burst(self, window: driver.Window) -> dict[str, Any]:
+        """Run one turn in all chats at once, with a client that has streamed once or never."""
+        sessions = self.load.sessions
+
+        async def turn(session: str) -> None:
+            started = time.perf_counter()
+            await Chats(client, window.op).step(window.op, session, chats.message("user")["content"])
+            window.latencies_s.append(time.perf_counter() - started)
+            self.load.acknowledged[session] += 1
+
+        async with AsyncClient(self.endpoints) as client:
+            if window.op == "warm_client":
+                await turn(sessions[0])
+                window.latencies_s.clear()
+            await asyncio.gather(*map(turn, sessions))
+        return window.row(len(sessions)) | {"calls": len(sessions)}
 
 
 async def main(workload: str, endpoints: str) -> None:
@@ -156,7 +176,7 @@ async def main(workload: str, endpoints: str) -> None:
             queue = Jobs(client)
             await driver.serve_async(queue.measure, out, add_waiting=queue.add_waiting)
         elif workload == "chats":
-            await ChatRunner(client).serve(out)
+            await ChatRunner(client, endpoints).serve(out)
         else:
             await steps.Runner(lambda _: Steps(client)).serve(out)
 

@@ -31,12 +31,13 @@ from bench_lib.host import machine
 from bench_lib.programs.chats import MESSAGE_CHARS
 from bench_lib.singles import add_binary
 from bench_lib.systems import postgres, snakepit
+from bench_lib.systems.asgi import WebLoad
 from bench_lib.systems.restate import Restate
 from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.system import measure_cell, running, say
 from bench_lib.tables import concurrency
 from bench_lib.tables.ratios import in_turn, ratio
-from bench_lib.tables.report import OTHERS_CORES_MAX, Row, Run, Series, relative_latency
+from bench_lib.tables.report import OTHERS_CORES_MAX, Run, Series
 from bench_lib.tables.sessions import CALLERS, SESSIONS_OF_ONE
 
 PREVIOUS_COMMIT = "0e69e7b8"
@@ -68,7 +69,8 @@ class Comparison(NamedTuple):
     other: str
     # The length of a measurement, in units of --duration.
     scale: float = 1.0
-    compares_latency: bool = False
+    # The quantile of the latency that is compared instead of the throughput.
+    latency: str = ""
     # Whether each side gets the number of callers at which it is fastest.
     searches: bool = False
 
@@ -82,7 +84,7 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Comparison]:
 
     def latency(title: str, op: str, other_op: str, other: str, sessions: int) -> Comparison:
         ours, theirs = (("snakepit 3", Cell(name, 1, sessions=sessions)) for name in (op, other_op))
-        return Comparison(title, ours, theirs, other, 0.5, compares_latency=True)
+        return Comparison(title, ours, theirs, other, 0.5, latency="p50")
 
     def rival(title: str, cell: Cell, ours: str, theirs: str, other: str) -> Comparison:
         return Comparison(title, (ours, cell), (theirs, cell), other, 2.5, searches=True)
@@ -99,7 +101,15 @@ def rows_of(flags: argparse.Namespace) -> dict[str, Comparison]:
         "chat": versus(f"Chat, {flags.chats} at once", chat, 1.5),
         "minute": versus(f"The same for {flags.long:g} s", chat, flags.long / flags.duration),
         "stream": versus(f"Streaming chat, {flags.chats} at once", stream, 1.5),
+        "stream-http": versus("The same through HTTP", stream, 1.5)._replace(ours=("web 3", stream)),
         "first-token": latency("Time to the first token", "first_token", "sets", "Three sets", 10),
+        "first-streams": Comparison(
+            f"A new client's first {flags.chats} streams, p99",
+            ("snakepit 3", stream._replace(op="new_client")),
+            ("snakepit 3", stream._replace(op="warm_client")),
+            "A warm client",
+            latency="p99",
+        ),
         "plain": versus(f"Plain tool, {CALLERS} callers", plain),
         "atomic-one": versus("Atomic tool, one caller", Cell("atomic", 1, sessions=SESSIONS_OF_ONE)),
         "atomic-many": versus(f"Atomic tool, {CALLERS} sessions", atomic),
@@ -150,6 +160,8 @@ class Systems:
             return SnakepitLoad(name, "chats", project)
         if kind == "snakepit":
             return SnakepitLoad(name, "chats", snakepit.Project(binary, port, int(copies), flags.workers))
+        if kind == "web":
+            return WebLoad(name, "web", snakepit.Project(binary, port, int(copies), flags.workers))
         source = before.checkout(PREVIOUS_COMMIT, self.folder) if flags.previous else None
         binary, adapter = (flags.previous or binary).resolve(), "bench_lib.programs.job_tools"
         # `cluster up` starts two workers on each node.
@@ -193,9 +205,9 @@ def compare(systems: Systems, plan: Comparison, rounds: int) -> tuple[str, list[
     for number in range(rounds):
         for series, (name, cell) in in_turn([(ours, sides[0]), (theirs, sides[1])], number):
             series.append(measure(systems[name], number, cell, duration_s))
-    if plan.compares_latency:
-        figures = [f"{series.latency_ms():.1f} ms" for series in (ours, theirs)]
-        relation = relative_latency(Row([], ours, theirs))
+    if plan.latency:
+        figures = [f"{series.latency_ms(plan.latency):,.1f} ms" for series in (ours, theirs)]
+        relation = ratio(ours.values("latency_us", plan.latency), theirs.values("latency_us", plan.latency))
     else:
         figures = [f"{series.rate:,.0f}/s, {series.latency_ms():,.1f} ms" for series in (ours, theirs)]
         relation = ratio(ours.rates, theirs.rates)

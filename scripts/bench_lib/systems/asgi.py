@@ -12,7 +12,7 @@ from pathlib import Path
 
 from bench_lib.host.processes import Child
 from bench_lib.systems.environments import python_with
-from bench_lib.systems.stepper import Stepper
+from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.talk import READY_S, SCRIPTS
 
 PACKAGES = ("asyncpg==0.32.0", "aiohttp==3.14.5", "granian==2.8.10", "uvloop==0.24.0", "restate-sdk==1.5.5")
@@ -55,6 +55,16 @@ class Served(Stepper):
                     last = "\n".join(child.log.read_text(errors="replace").splitlines()[-8:])
                     raise SystemExit(f"error: {self.name} does not start; end of {child.log.name}:\n{last}")
             time.sleep(0.1)
+
+
+class WebLoad(SnakepitLoad):
+    """A cluster whose load comes from the same HTTP client as that of the other systems."""
+
+    def start(self, folder: Path) -> None:
+        """Start the nodes, then the driver."""
+        self.cluster.start(folder)
+        self.python = python_with(*PACKAGES)
+        self.start_driver(folder, "http_workloads", self.workload, self.cluster.web_url)
 
 
 def require_free(ports: Sequence[int]) -> None:

@@ -26,8 +26,8 @@ from bench_lib.systems.talk import SCRIPTS, Driver
 ADAPTER = "bench_lib.programs.tools"
 READY_S = 90.0
 POLL_INTERVAL_S = 0.005
-# Difference between a node's ports for HTTP and for clients.
-HTTP_OFFSET = 200
+# Offsets from a node's client port: metrics, and the HTTP API.
+HTTP_OFFSET, WEB_OFFSET = 200, 300
 # The workers of each node when calls are compared. Every system has two workers in total.
 THREE_NODES, ONE_NODE = (1, 1, 0), (2,)
 # What the pool of a project gets, from node/local/src/project.rs.
@@ -74,6 +74,7 @@ class Cluster:
         self.pool, self.tool, self.adapter, self.source = pool or {}, tool, adapter, source
         self.folder = Path()
         self.endpoints = ",".join(f"127.0.0.1:{base_port + number}" for number in range(len(workers)))
+        self.web_url = f"http://127.0.0.1:{base_port + WEB_OFFSET}"
         self.nodes: LocalCluster | None = None
 
     def start(self, folder: Path) -> None:

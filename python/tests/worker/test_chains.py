@@ -400,3 +400,19 @@ def test_sync_links_stay_on_one_thread(node: FakeNode) -> None:
     bench = Bench(node, node.start(MODULE, SNAKEPIT_WORKER_SLOTS="8")[0])
     threads = bench.outcomes(*[do(["thread"])] * 32)
     assert threads == [threads[0]] * 32
+
+
+@pytest.mark.parametrize("other", ["step", "step_async"])
+def test_chains_let_waiting_calls_have_a_slot(node: FakeNode, tmp_path: Path, other: str) -> None:
+    bench = Bench(node, node.start(MODULE, SNAKEPIT_WORKER_SLOTS="2", SNAKEPIT_WORKER_CREDITS="64")[0])
+    first, last = tmp_path / "first", tmp_path / "last"
+    for _ in range(2):
+        bench.begin(do(["wait", str(first)]), do(["wait", str(last)]))
+    [waiting] = bench.send([(other, {})], [{"values": bench.values()}])
+    # This answer shows that the worker has accepted all the calls.
+    assert outcome(bench.run(("no_such_tool", {}), None)) == "ToolNotFound"
+    first.touch()
+    try:
+        assert bench.link.value(waiting) == 1
+    finally:
+        last.touch()

@@ -210,7 +210,7 @@ class Dispatcher:
         """Pass the slot of a link that has run to the next one, if that can use it. For the slot's thread."""
         with self._lock:
             links = self._links.get(invocation.call.chain)
-            if links is None or len(links) < 2 or links[0] is not invocation:
+            if self._waiting or links is None or len(links) < 2 or links[0] is not invocation:
                 return None
             next_link = links[1]
             if next_link.entry.is_async or next_link.thread_sensitive:

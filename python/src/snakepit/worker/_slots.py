@@ -43,7 +43,7 @@ class Slots:
     known to be quick, results are sent together. If the tool takes longer than expected, the dispatcher's
     sweep sends them. With an `inline_reader`, the only thread reads calls and writes results itself, without
     the loop. With `main`, the only thread is the process's main thread. If `take_next_link` returns a call,
-    the thread that has run its predecessor runs it next.
+    the thread that has run its predecessor runs it next. Calls that already wait come first.
     """
 
     def __init__(
@@ -155,9 +155,9 @@ class Slots:
     def _finish(self, invocation: Invocation, result: Result) -> Invocation | None:
         """Enqueue a result. Returns the next link of its chain, if this thread must run it."""
         # This comes first: once the loop has the result, it gives the next link to any thread.
-        next_link = (
-            self._take_next_link(invocation) if self._take_next_link and invocation.call.chain else None
-        )
+        next_link = None
+        if self._take_next_link and invocation.call.chain and self._queue.empty():
+            next_link = self._take_next_link(invocation)
         self._outbox.enqueue(result)
         return next_link
 

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any
 
 from bench_lib.programs import jobs, steps
-from bench_lib.programs.driver import Window, quantile_us
+from bench_lib.programs.driver import SteadyWindow, Window, quantile_us
 
 MODEL_S = 0.2
 TOKENS = 50
@@ -119,7 +119,9 @@ class Runner(steps.Runner):
     async def measure(self, clients: int, window: Window) -> dict[str, Any]:
         """Measure under load, or with a pause before each step of a single caller."""
         if window.op == "paced":
-            return await self._measure_delay(clients, window)
+            return await self._measure_delay(clients, SteadyWindow(window))
+        if window.op in ("chat", "stream", "agent"):
+            return await self.load.run(clients, SteadyWindow(window))
         if window.op not in ("first_token", "sets"):
             return await self.load.run(clients, window)
         client, sessions = self.client_for(window.op), itertools.cycle(self.load.sessions)

@@ -1,7 +1,8 @@
 """The service of `postgres_chats` on DBOS: each turn is a workflow that writes to a durable stream.
 
-BENCH_DBOS_TOKENS is the number of tokens in one write. Workflows start at once, because a queue would add its
-polling interval. So as in `postgres_chats`, a lock in the process orders the turns of a chat.
+BENCH_DBOS_TOKENS is the number of tokens in one write, except where their delay is measured. Workflows start
+at once, because a queue would add its polling interval. So as in `postgres_chats`, a lock in the process
+orders the turns of a chat.
 """
 
 from __future__ import annotations
@@ -62,13 +63,13 @@ class DbosService(ChatService):
 app = DbosService()
 
 
-async def write_tokens(tokens: AsyncIterable[str]) -> str:
+async def write_tokens(tokens: AsyncIterable[str], per_write: int) -> str:
     """Write tokens to the stream of the current workflow, and return their text."""
     text, batch = "", []
     async for token in tokens:
         text += token
         batch.append(token)
-        if len(batch) == TOKENS_PER_WRITE:
+        if len(batch) == per_write:
             await DBOS.write_stream_async(STREAM, batch)
             batch = []
     if batch:
@@ -80,7 +81,8 @@ async def write_tokens(tokens: AsyncIterable[str]) -> str:
 async def answer(op: str, session: str, text: str) -> tuple[int, str]:
     """Read the history and stream the answer. Return the length of the chat, and the answer."""
     length, history = await app.last(session, 20)
-    return length, await write_tokens(model([*history, message("user", text)], op))
+    per_write = 1 if op == "paced" else TOKENS_PER_WRITE
+    return length, await write_tokens(model([*history, message("user", text)], op), per_write)
 
 
 @DBOS.step()  # type: ignore[untyped-decorator]
@@ -107,7 +109,7 @@ async def stream_text(_context: object, events: AsyncIterable[ai.AgentStreamEven
             elif isinstance(event, ai.PartDeltaEvent) and isinstance(event.delta, ai.TextPartDelta):
                 yield event.delta.content_delta
 
-    await write_tokens(tokens())
+    await write_tokens(tokens(), TOKENS_PER_WRITE)
 
 
 AGENT = agent.create(DBOS.step()(agent.weather), DBOSDurability(event_stream_handler=stream_text))

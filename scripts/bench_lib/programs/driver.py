@@ -88,6 +88,39 @@ class Window:
         }
 
 
+class SteadyWindow(Window):
+    """A window for calls that take a large part of it, and tend to end in waves.
+
+    Counting the calls that end in it would be off by up to a wave. So each call counts with the share of its
+    time that is inside, and the load continues until all those calls have ended.
+    """
+
+    def __init__(self, window: Window) -> None:
+        super().__init__(window.op, len(window.value), window.warmup_s, window.duration_s)
+        self.shares = 0.0
+        # The callers whose current call began before the end.
+        self.unfinished: set[object] = set()
+
+    def over(self) -> bool:
+        """Return whether the calling task may stop. Each caller must be a task, and ask before each call."""
+        if super().over():
+            self.unfinished.discard(asyncio.current_task())
+        else:
+            self.unfinished.add(asyncio.current_task())
+        return not self.unfinished
+
+    def done(self, started: float) -> None:
+        """Record a finished call, unless it only kept up the load."""
+        now = time.perf_counter()
+        if (inside_s := min(now, self.end) - max(started, self.begin)) > 0:
+            self.shares += inside_s / (now - started)
+            super().done(started)
+
+    def row(self, clients: int) -> dict[str, Any]:
+        """Return count, rate and latencies."""
+        return super().row(clients) | {"operations_per_s": self.shares / self.duration_s}
+
+
 def serve(run: Callable[[int, Window], None], out: Callable[[object], None]) -> None:
     """Run measurements until standard input ends. `run(clients, window)` calls until the window is over."""
     out({"ready": True})

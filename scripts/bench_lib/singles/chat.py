@@ -283,7 +283,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     add("--long", type=float, default=60.0, help="seconds of the single turn of the row `minute` (60)")
     add("--chats", type=int, default=500, help="number of chats at once (500)")
     add("--streams", type=int, default=1000, help="number of open streams in the row `memory` (1000)")
-    add("--dbos-tokens", type=int, default=1, help="tokens in each write to a stream of DBOS (1)")
+    add("--dbos-tokens", type=int, default=25, help="tokens in each write of DBOS; `paced` uses 1 (25)")
     cores = len(os.sched_getaffinity(0))
     add(
         "--workers", type=int, default=cores, help="workers of each node (one for each core, as in a project)"

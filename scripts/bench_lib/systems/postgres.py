@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import shutil
 import subprocess
@@ -10,6 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
+from bench_lib.cells import Cell
 from bench_lib.host import processes
 from bench_lib.host.processes import Child
 from bench_lib.systems.asgi import PROCESSES, Served, post, require_free
@@ -28,6 +30,14 @@ create table messages (
 """
 # Clients use the Unix socket. fsync and synchronous_commit are on by default.
 SETTINGS = ("listen_addresses=", "shared_buffers=512MB", "fsync=on", "synchronous_commit=on")
+# Autovacuum takes up to a minute to notice a filled table. Until then, queries are planned for a tiny one.
+ANALYZE = """
+do $$ declare name regclass; begin
+    for name in select oid from pg_class
+        where relkind = 'r' and pg_relation_size(oid) / 8192 > greatest(10, 2 * relpages)
+    loop execute format('analyze %s', name); end loop;
+end $$
+"""
 # Unlike /tmp, this folder is on a disk on all systems.
 TEMPORARY = "/var/tmp"  # noqa: S108
 
@@ -74,7 +84,7 @@ class Postgres(Served):
         processes.output_of([*initdb, "-U", "postgres", "-D", data], user=user)
         server = [programs() / "postgres", "-k", home, *(f"--{text}" for text in SETTINGS)]
         self.servers.append(Child([*server, "-D", data], folder / "postgres.log", user=user))
-        psql = [str(programs() / "psql"), "-X", "-h", str(home), "-U", "postgres", "-c"]
+        psql = self._psql()
         self.wait_until(lambda: subprocess.run([*psql, ""], capture_output=True, check=False).returncode == 0)
         # The checkpoint writes the new files now, instead of during a measurement.
         processes.output_of([*psql, SCHEMA, "-c", "checkpoint"])
@@ -101,6 +111,14 @@ class Postgres(Served):
                 # One at a time, because a framework creates its tables when it starts.
                 self.wait_until(partial(post, port, "/Steps/ready/turns", ""))
         self.drive(ports, folder)
+
+    def prepare(self, cell: Cell, flags: argparse.Namespace) -> None:
+        """Also update the statistics of the tables that have doubled, as one does after loading data."""
+        super().prepare(cell, flags)
+        processes.output_of([*self._psql(), ANALYZE])
+
+    def _psql(self) -> list[str]:
+        return [str(programs() / "psql"), "-X", "-h", str(self.home), "-U", "postgres", "-c"]
 
     def stop(self) -> None:
         """Stop all processes, and delete the temporary folder."""

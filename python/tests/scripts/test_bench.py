@@ -266,8 +266,11 @@ def test_the_delay_of_a_paced_token_counts_from_the_schedule_of_the_model(bench,
         """Delivers all tokens when the model has finished."""
 
         async def tokens(self, session, text):
-            now[0] = 1.0
-            for token in text:
+            now[0] = 7.0
+            tokens = chats.model([chats.message("user", text)], "paced")
+            received = [await anext(tokens)]
+            now[0] = 8.0
+            for token in received + [token async for token in tokens]:
                 yield token
 
     client = Buffered("paced")

@@ -34,14 +34,19 @@ def message(role: str, content: str = "") -> dict[str, str]:
 async def model(messages: Sequence[Mapping[str, str]], op: str) -> AsyncIterator[str]:
     """Yield the tokens of an answer, which is the last message backwards.
 
-    In the operation `paced`, the model keeps its schedule like a remote one, even if its reader falls behind.
+    In the operation `paced`, the model keeps its schedule like a remote one, even if its reader falls behind,
+    and each token is the time at which it was due. All processes share that clock.
     """
     text, size = messages[-1]["content"][::-1], MESSAGE_CHARS // TOKENS
     started, token_s = time.perf_counter(), TOKEN_S[op]
     for number in range(TOKENS):
-        pause_s = started + (number + 1) * token_s - time.perf_counter() if op == "paced" else token_s
-        await asyncio.sleep(pause_s)
-        yield text[number * size :][:size]
+        if op == "paced":
+            due = started + (number + 1) * token_s
+            await asyncio.sleep(due - time.perf_counter())
+            yield f"{due:.4f}"
+        else:
+            await asyncio.sleep(token_s)
+            yield text[number * size :][:size]
 
 
 class Chats:
@@ -53,7 +58,7 @@ class Chats:
         self.appends = op == "chat" or op in TOKEN_S
         # An agent also stores its tool call and the result.
         self.turn_messages = 4 if op == "agent" else 2
-        # For each paced token: when it arrived, and how much later than straight from the model.
+        # For each paced token: when it arrived, and how long after the model produced it.
         self.delays_s: list[tuple[float, float]] = []
 
     async def create(self, session: str, variables: int, value_bytes: int, /) -> None:
@@ -81,14 +86,18 @@ class Chats:
         if op not in TOKEN_S:
             await self.call(session, text)
             return time.perf_counter()
-        started, first, tokens = time.perf_counter(), 0.0, []
+        first, tokens = 0.0, []
         async for token in self.tokens(session, text):
             first = first or time.perf_counter()
             tokens.append(token)
             if op == "paced":
                 now = time.perf_counter()
-                self.delays_s.append((now, now - started - len(tokens) * TOKEN_S[op]))
-        if "".join(tokens) != text[::-1]:
+                self.delays_s.append((now, now - float(token)))
+        if op == "paced":
+            is_complete = len(tokens) == TOKENS and tokens == sorted(set(tokens), key=float)
+        else:
+            is_complete = "".join(tokens) == text[::-1]
+        if not is_complete:
             raise ValueError("the stream differs from the answer of the model")
         return first
 

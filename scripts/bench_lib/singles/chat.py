@@ -57,6 +57,8 @@ OPTIONAL_ROWS = ("dbos", "langgraph", "restate", "agent", "paced")
 # The systems that stream, by their titles in the row `paced`.
 STREAMING = {"Postgres, two standbys": "postgres 3", "DBOS": "dbos 3", "LangGraph": "langgraph 3"}
 TOKEN_DELAY_MS_MAX = 50
+# A paced answer takes one second. Without this limit, a system could pass by making turns wait to start.
+PACED_TURN_MS_MAX = 1250
 
 
 class Comparison(NamedTuple):
@@ -229,7 +231,8 @@ def paced(systems: Systems) -> tuple[str, list[Run]]:
                 systems[name], number, Cell("paced", clients, sessions=flags.chats), flags.duration * 2.5
             )
             runs.append(run)
-            delays_ms.append(math.inf if faults([run]) else run["result"]["token_delay_p99_us"] / 1000)
+            has_failed = faults([run]) or run["result"]["latency_us"]["p50"] / 1000 > PACED_TURN_MS_MAX
+            delays_ms.append(math.inf if has_failed else run["result"]["token_delay_p99_us"] / 1000)
             say(f"{'':15} added delay per token: p99 {delays_ms[-1]:.1f} ms")
         return statistics.median(delays_ms) <= TOKEN_DELAY_MS_MAX
 

@@ -37,7 +37,8 @@ async fn all_are_killed_without_optimisations() {
     let spec = Spec::nodes(3)
         .quick_elections()
         .set("raft.apply_lag_max_ms", 0)
-        .set("raft.reads_with_votes", false);
+        .set("raft.reads_with_votes", false)
+        .set("listen.batch_responses", false);
     let mut cluster = Cluster::start(spec).await;
     let load = Load::begin(&cluster).await;
     let all = cluster.ids();

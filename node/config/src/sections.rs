@@ -68,7 +68,7 @@ settings_struct! {
         certificate: PathBuf = PathBuf::new();
         /// File with the private key for `listen.certificate`.
         certificate_key: PathBuf = PathBuf::new();
-        /// Has no effect. It is accepted so that existing configurations keep working.
+        /// Send small gRPC responses that are ready at the same time with one system call.
         batch_responses: bool = true;
     }
 }

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::Router;
 use axum::http::{Method, header};
@@ -19,6 +19,7 @@ use tonic::transport::server::Connected;
 use super::caller::{Caller, Remote};
 use super::limit::Slot;
 use super::tls::Socket;
+use super::write_batching::WriteBatching;
 
 /// A connection and its caller. It counts towards its listener's limit until it and its requests are dropped.
 #[derive(Debug)]
@@ -27,6 +28,7 @@ pub(crate) struct Connection {
     remote: Remote,
     /// Whether the TLS handshake negotiated HTTP/2.
     pub(super) is_http2: bool,
+    pub(super) batching: Option<WriteBatching>,
     /// Resolves when the connection is evicted in favor of a new one.
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set by a [`ToolStream`] response. The next write then lifts the socket's stall timeout.
@@ -52,6 +54,7 @@ impl Connection {
             remote: Remote { caller, slot },
             evicted,
             is_http2: false,
+            batching: None,
             has_tool_stream: Arc::default(),
         }
     }
@@ -75,14 +78,21 @@ impl Connection {
 
     /// Runs before every write. For a tool stream, this lifts the socket's stall timeout. TCP's defaults then apply: it
     /// waits for a client that has stopped reading but still answers probes, and gives up on a dead one.
-    fn before_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+    fn before_write(
+        &mut self,
+        parts: &[IoSlice<'_>],
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Some(batching) = &mut self.batching {
+            ready!(batching.poll_ready(parts, context));
+        }
         if self.has_tool_stream.swap(false, Ordering::Relaxed) {
             let _ = match &self.stream {
                 Either::Left(socket) => set_tcp_user_timeout(socket, 0),
                 Either::Right(stream) => set_tcp_user_timeout(stream.get_ref().0, 0),
             };
         }
-        self.check_evicted(context)
+        Poll::Ready(self.check_evicted(context))
     }
 
     /// Fails if the connection has been evicted. Otherwise, arranges for the task to be woken when it is.
@@ -111,7 +121,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.before_write(context)?;
+        ready!(self.before_write(&[IoSlice::new(bytes)], context))?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -120,7 +130,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.before_write(context)?;
+        ready!(self.before_write(parts, context))?;
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 

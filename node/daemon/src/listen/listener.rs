@@ -63,6 +63,7 @@ impl Listeners {
 struct Acceptor {
     port: Port,
     trust: Trust,
+    batch_responses: bool,
     certificates: Option<Arc<Certificates>>,
 }
 
@@ -107,6 +108,8 @@ impl Listener {
         let acceptor = Acceptor {
             port,
             trust: Trust::from_settings(&settings.node, port == Port::Http),
+            batch_responses: settings.listen.batch_responses
+                && matches!(port, Port::Client | Port::Peer),
             certificates,
         };
         Ok(Self {
@@ -233,6 +236,7 @@ impl Acceptor {
         let is_http2 =
             matches!(&stream, Either::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(b"h2"));
         let mut connection = Connection::new(stream, caller, slot, is_protected);
+        connection.batching = self.batch_responses.then(Default::default);
         connection.is_http2 = is_http2;
         connection
     }

@@ -19,6 +19,7 @@ mod tests;
 mod tls;
 pub(crate) mod tool_frames;
 mod unread;
+mod write_batching;
 
 use std::time::Duration;
 

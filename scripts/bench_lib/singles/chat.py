@@ -1,7 +1,7 @@
 """Measure an LLM chat, tools and jobs beside a service on Postgres, with the same number of copies.
 
-Snakepit has the defaults of a project. The two sides of each row take turns, and the result is the first
-table of docs/reference/benchmarks.md. The default rows take about seven minutes. Name some with --rows.
+Snakepit has the defaults of a project. The two sides of each row take turns, and the result is in "LLM chat"
+in docs/reference/benchmarks.md. The default rows take about ten minutes. Name some with --rows.
 
 The rows `dbos`, `langgraph`, `restate`, `agent` and `paced` run only if you name them. They install other
 systems outside the clone, and search for the right number of chats for each side, up to --chats.

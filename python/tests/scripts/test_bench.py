@@ -233,17 +233,20 @@ def test_a_chat_counts_only_complete_streams_and_finds_lost_turns(bench):
     assert asyncio.run(load.check()) == {"lost": 1, "surplus": 0}
 
 
-@pytest.mark.parametrize("turn_s", [1.3, 1.9, 2.1, 5.0])
-def test_the_rate_of_chats_does_not_depend_on_where_their_waves_end(bench, monkeypatch, turn_s):
+@pytest.mark.parametrize(("turn_s", "callers"), [(1.3, 1), (1.9, 1), (2.1, 1), (5.0, 1), (0.1, 125)])
+def test_the_rate_of_chats_does_not_depend_on_waves_or_queues(bench, monkeypatch, turn_s, callers):
     driver, now = bench("programs.driver"), [0.0]
     monkeypatch.setattr(driver, "time", SimpleNamespace(perf_counter=lambda: now[0], process_time=float))
     window = driver.SteadyWindow(driver.Window("stream", 1, 1, 3))
+    server = asyncio.Lock()
 
     async def turn():
-        now[0] += turn_s
+        async with server:
+            await asyncio.sleep(0)
+            now[0] += turn_s
 
-    asyncio.run(window.repeat_in_tasks([turn]))
-    assert window.row(1)["operations_per_s"] == pytest.approx(1 / turn_s)
+    asyncio.run(window.repeat_in_tasks([turn] * callers))
+    assert window.row(callers)["operations_per_s"] == pytest.approx(1 / turn_s)
 
 
 def test_the_search_for_the_best_concurrency_stops_at_a_collapse(bench):

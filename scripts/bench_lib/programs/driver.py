@@ -93,6 +93,9 @@ class SteadyWindow(Window):
 
     Counting the calls that end in it would be off by up to a wave. So each call counts with the share of its
     time that is inside, and the load continues until all those calls have ended.
+
+    The warm-up lasts until each caller has finished a call. First calls meet a shorter queue than later
+    ones, so their shares would overstate the rate.
     """
 
     def __init__(self, window: Window) -> None:
@@ -100,19 +103,30 @@ class SteadyWindow(Window):
         self.shares = 0.0
         # The callers whose current call began before the end.
         self.unfinished: set[object] = set()
+        self.seen: set[object] = set()
+        self.in_first_call: set[object] = set()
 
     def over(self) -> bool:
         """Return whether the calling task may stop. Each caller must be a task, and ask before each call."""
-        if super().over():
-            self.unfinished.discard(asyncio.current_task())
+        caller = asyncio.current_task()
+        if self.in_first_call:
+            self.begin = max(self.begin, time.perf_counter())
+            self.end = self.begin + self.duration_s
+        if caller in self.seen:
+            self.in_first_call.discard(caller)
         else:
-            self.unfinished.add(asyncio.current_task())
+            self.seen.add(caller)
+            self.in_first_call.add(caller)
+        if super().over():
+            self.unfinished.discard(caller)
+        else:
+            self.unfinished.add(caller)
         return not self.unfinished
 
     def done(self, started: float) -> None:
         """Record a finished call, unless it only kept up the load."""
         now = time.perf_counter()
-        if (inside_s := min(now, self.end) - max(started, self.begin)) > 0:
+        if not self.in_first_call and (inside_s := min(now, self.end) - max(started, self.begin)) > 0:
             self.shares += inside_s / (now - started)
             super().done(started)
 

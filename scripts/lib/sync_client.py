@@ -22,7 +22,7 @@ FOLDER = ROOT / "python/src/snakepit/_client"
 # They apply in this order.
 REPLACEMENTS = (
     (r"(?s)\n\n +With asyncio,.*?(?=\n\n|\n +\"\"\")", ""),
-    (r"\bawait ", ""),
+    (r"\bawait | *@cancel_safe\n", ""),
     (r"\basync (?=(def|for|with)\b)", ""),
     (r"\basync(?=contextmanager\b)", ""),
     (r"\[(\w+) for \1 in (\w+)\]", r"list(\2)"),

@@ -129,6 +129,22 @@ def test_even_the_first_async_streams_of_a_serial_tool_need_no_grpcio(
     asyncio.run(main())
 
 
+@needs_nodes
+@pytest.mark.parametrize("view", ["events", "chunks"])
+def test_a_read_that_times_out_does_not_end_the_stream(local: LocalCluster, gate: Gate, view: str) -> None:
+    async def main() -> None:
+        async with local.connect_async() as client:
+            stream = client.stream("answer", await client.create_session(uuid.uuid4().hex), text=gate.path)
+            assert await anext(stream) == "1 "
+            async with contextlib.aclosing(getattr(stream, view)()) as items:
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(anext(items), 0.05)
+                gate.open()
+                assert ([item.value async for item in items], stream.result) == (["messages"], "1 messages")
+
+    asyncio.run(main())
+
+
 def test_a_stream_ends_with_the_outcome_of_its_job(client: Any, session: Any) -> None:
     job = session.submit("spell", text="ab", failures=2)
     with pytest.raises(errors.ToolError, match="the model is down"):

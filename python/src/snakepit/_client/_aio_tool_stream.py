@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from typing import Any, Generic, Self
 
+from snakepit._client._cancel_safe import cancel_safe
 from snakepit._client._job_reader import JobReader, StreamEvent
 from snakepit._client._ops import tools
 from snakepit._client._ops.tools import CallOptions, ToolChunk, value_of
@@ -96,11 +97,13 @@ class AsyncToolStream(Generic[T_co]):
             return value
         return self._convert_result(value, of_job=bool(self.job_id))
 
+    @cancel_safe
     async def chunks(self) -> AsyncIterator[ToolChunk[T_co]]:
         """Iterate over the values with their sequence numbers and metadata."""
         while (chunk := await self._next()) is not None:
             yield chunk
 
+    @cancel_safe
     async def events(self) -> AsyncIterator[StreamEvent]:
         """Iterate over the values together with a job's id, restarts and gaps."""
         while (event := await self._next_event()) is not None:

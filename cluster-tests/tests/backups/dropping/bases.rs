@@ -162,29 +162,33 @@ async fn all_nodes_are_lost_under_load_and_restored_onto_a_small_disk() {
     let now = format!("log diff {} {}", restored["base"], restored["events"]);
     let diff = cluster.succeed(&words(&now)).0;
     cluster.node(1).stop();
-    let first = files(share.path(), "segment")
-        .into_iter()
-        .filter(|path| text(path).contains("events-1-"));
-    for path in first.chain(files(share.path(), "base")) {
-        let intact = fs::read(&path).unwrap();
-        fs::write(&path, vec![0; intact.len()]).unwrap();
-        if path
-            .extension()
-            .is_some_and(|extension| extension == "segment")
-        {
-            assert_eq!(
-                cluster.succeed(&words(&format!("{now} --dir {folder}"))).0,
-                diff
-            );
-            fail(cluster.command(&["backup", folder, "--rehearse"]), 1);
-            fs::remove_file(&path).unwrap();
-            fail(cluster.command(&["log", "verify", "--dir", folder]), 1);
-            cluster.node_ref(1).lose_disk();
-            let (_, notes) = cluster.succeed(&["restore", folder, "--config", settings]);
-            assert!(notes.contains("the events 1 to "), "{notes}");
-            fs::write(&path, intact).unwrap();
-            cluster.succeed(&["backup", folder, "--rehearse"]);
-        }
+    let damage = |path: &Path| {
+        let intact = fs::read(path).unwrap();
+        fs::write(path, vec![0; intact.len()]).unwrap();
+        intact
+    };
+    // If the manual backup overlapped with an upload, both have saved the first events.
+    let mut first = files(share.path(), "segment");
+    first.retain(|path| text(path).contains("events-1-"));
+    let intact = Vec::from_iter(first.iter().map(|path| damage(path)));
+    assert_eq!(
+        cluster.succeed(&words(&format!("{now} --dir {folder}"))).0,
+        diff
+    );
+    fail(cluster.command(&["backup", folder, "--rehearse"]), 1);
+    for path in &first {
+        fs::remove_file(path).unwrap();
+    }
+    fail(cluster.command(&["log", "verify", "--dir", folder]), 1);
+    cluster.node_ref(1).lose_disk();
+    let (_, notes) = cluster.succeed(&["restore", folder, "--config", settings]);
+    assert!(notes.contains("the events 1 to "), "{notes}");
+    for (path, bytes) in first.iter().zip(intact) {
+        fs::write(path, bytes).unwrap();
+    }
+    cluster.succeed(&["backup", folder, "--rehearse"]);
+    for path in files(share.path(), "base") {
+        damage(&path);
     }
     let (same, notes) = cluster.succeed(&words(&format!("{now} --dir {folder}")));
     assert!(

@@ -186,7 +186,8 @@ async fn all_conflicts_are_reported_at_once() {
 async fn a_workspace_member_gets_its_siblings_and_the_indexes_of_the_root() {
     let Some(mirror) = mirror() else { return };
     let (project, runtime) = (Project::new(), runtime().await);
-    wheel(&mirror, "private 1");
+    // This one would win if the member lost the root's index.
+    wheel(&mirror, "private 2");
     wheel(&project.root.path().join("index/private"), "private 1");
     project.write(
         "../index/private/index.html",
@@ -222,10 +223,10 @@ index = [{{name = 'own', url = '{index}', explicit = true}}]"
                 .iter()
                 .any(|it| it.0.contains("unused") || it.0.ends_with(".env"))
         );
-        let code = "import base, core, private; print(base.VALUE, core.VALUE)";
+        let code = "import base, core, private; print(base.VALUE, core.VALUE, private.VALUE)";
         assert_eq!(
             run(&project.install(&bundle, &runtime).await, code),
-            "base core"
+            "base core 1"
         );
         unpack(&bundle.bytes, &copy, "", false).unwrap();
         assert_eq!(pack(&copy, None).await.unwrap().bytes, bundle.bytes);

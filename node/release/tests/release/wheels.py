@@ -11,14 +11,17 @@ def write(folder: str, name: str, version: str, *requirements: str, value: str =
     """Write a wheel whose module has the variable `VALUE`."""
     file, info = f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
     needs = "".join(f"Requires-Dist: {it}\n" for it in requirements)
+    members = {
+        f"{name}.py": f"VALUE = {value or version!r}",
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{needs}",
+        f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{info}/RECORD": "",
+    }
     os.makedirs(folder, exist_ok=True)
     with zipfile.ZipFile(Path(folder, file), "w") as wheel:
-        wheel.writestr(f"{name}.py", f"VALUE = {value or version!r}")
-        wheel.writestr(
-            f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{needs}"
-        )
-        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr(f"{info}/RECORD", "")
+        for path, text in members.items():
+            # A ZipInfo has a fixed date, so the wheel's hash doesn't depend on the clock.
+            wheel.writestr(zipfile.ZipInfo(path), text)
     return file
 
 

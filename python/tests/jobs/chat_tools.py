@@ -66,6 +66,12 @@ def postponed(path: str) -> Iterator[str]:
 
 
 @tool
+async def plain_answer(text: str) -> AsyncIterator[str]:
+    async for token in model([{"content": text}]):
+        yield token
+
+
+@tool
 def keyed(idempotency_key: str) -> Iterator[str]:
     yield idempotency_key
 

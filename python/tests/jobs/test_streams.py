@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import json
 import os
 import signal
@@ -129,18 +130,48 @@ def test_even_the_first_async_streams_of_a_serial_tool_need_no_grpcio(
     asyncio.run(main())
 
 
-@needs_nodes
+@pytest.fixture(params=["memory", *(pytest.param(name, marks=needs_nodes) for name in ("http2", "grpcio"))])
+def connect_async(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    if request.param == "memory":
+        return lambda: testing.connect_async(chat_tools)
+    local = request.getfixturevalue("local")
+    monkeypatch.setenv("SNAKEPIT_TRANSPORT", request.param)
+    return local.connect_async
+
+
 @pytest.mark.parametrize("view", ["events", "chunks"])
-def test_a_read_that_times_out_does_not_end_the_stream(local: LocalCluster, gate: Gate, view: str) -> None:
+def test_a_cancelled_read_does_not_end_a_job_stream(connect_async: Any, gate: Gate, view: str) -> None:
     async def main() -> None:
-        async with local.connect_async() as client:
-            stream = client.stream("answer", await client.create_session(uuid.uuid4().hex), text=gate.path)
+        async with connect_async() as client:
+            session = await client.create_session(uuid.uuid4().hex)
+            stream = (await session.submit("answer", text=gate.path)).stream()
+            # This cancels the read before grpcio has started its call.
+            reading = asyncio.ensure_future(anext(stream))
+            await asyncio.sleep(0)
+            reading.cancel()
+            await asyncio.wait([reading])
             assert await anext(stream) == "1 "
             async with contextlib.aclosing(getattr(stream, view)()) as items:
+                assert inspect.isasyncgenfunction(getattr(stream, view))
+                assert inspect.isasyncgen(items)
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(anext(items), 0.05)
                 gate.open()
                 assert ([item.value async for item in items], stream.result) == (["messages"], "1 messages")
+
+    asyncio.run(main())
+
+
+def test_a_plain_stream_fails_after_a_cancelled_read(connect_async: Any, gate: Gate) -> None:
+    async def main() -> None:
+        async with connect_async() as client:
+            events = client.stream("plain_answer", text=gate.path).events()
+            assert (await anext(events)).value == "1 "
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(events), 0.05)
+            gate.open()
+            with pytest.raises(errors.Unknown, match="cancelled"):
+                await anext(events)
 
     asyncio.run(main())
 

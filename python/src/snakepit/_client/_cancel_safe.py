@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from types import AsyncGeneratorType
+from types import AsyncGeneratorType, MethodType
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., AsyncIterator[Any]])
@@ -16,7 +16,22 @@ def cancel_safe(method: F) -> F:
 
     A timeout around `anext` finishes a plain generator, so the next read would report a normal end.
     """
-    return cast(F, functools.wraps(method)(lambda self: _Restarting(lambda: method(self))))
+    return cast(F, _Method(method))
+
+
+class _Method:
+    """Has the attributes of the function, so that `inspect.isasyncgenfunction` accepts it."""
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+        names = ("__annotations__", "__code__", "__defaults__", "__kwdefaults__")
+        functools.update_wrapper(self, method, functools.WRAPPER_ASSIGNMENTS + names)
+
+    def __get__(self, instance: object, owner: object = None) -> Any:
+        return self._method if instance is None else MethodType(self, instance)
+
+    def __call__(self, instance: object) -> _Restarting:
+        return _Restarting(lambda: self._method(instance))
 
 
 class _Restarting(AsyncGenerator[Any, None]):

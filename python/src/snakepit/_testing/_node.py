@@ -173,6 +173,8 @@ class Node:
         if not isinstance(request, pb.ExecuteToolRequest):
             self._memory.answer(method, request, pb.ChangeCause())
             raise AssertionError(method.name)
+        if request.resume_call_id:
+            raise errors.Invalid("the in-memory node has no journal, so it cannot resume a call")
         spec = self._worker.find(request.tool_name)
         if spec is None or not (spec.durable.serial or spec.durable.rate_runs or spec.durable.running_max):
             if request.with_job and "idempotency_key" in request.metadata:
@@ -285,13 +287,22 @@ class _AsyncChunks:
 
     def __init__(self, chunks: ChunkStream | JobStream) -> None:
         self._chunks = chunks
+        self._is_broken = False
 
     async def read(self) -> Any:
-        return await asyncio.to_thread(next, self._chunks, grpc.aio.EOF)
+        """As in grpcio, a cancelled read cancels the call. Its thread may still consume a chunk."""
+        if self._is_broken:
+            raise asyncio.CancelledError
+        try:
+            return await asyncio.to_thread(next, self._chunks, grpc.aio.EOF)
+        except asyncio.CancelledError:
+            self._is_broken = True
+            self.cancel()
+            raise
 
     def cancel(self) -> None:
         self._chunks.cancel()
 
 
 def _ignore() -> None:
-    """A stream in memory does not break."""
+    """There is no other node to move to."""

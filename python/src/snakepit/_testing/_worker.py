@@ -218,3 +218,5 @@ class ChunkStream:
         )
         if self._invocation.credits is not None:
             self._invocation.credits.stop()
+        # Wake a waiting reader. The tool may never finish if the client closes its event loop.
+        self._received.put(Result())

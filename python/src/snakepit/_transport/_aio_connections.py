@@ -193,10 +193,11 @@ class AsyncStream(BaseStream, Generic[A]):
             raise self._end(error) from error
         except asyncio.CancelledError:
             # gRPC also raises CancelledError if the call or its channel was cancelled, and not the task.
-            if _task_is_cancelled() or not self._call.done():
+            if _task_is_cancelled():
                 raise
             cancelled = Failure(
-                grpc.StatusCode.CANCELLED, "the node did not respond, or the client was closed"
+                grpc.StatusCode.CANCELLED, 
+                "the node did not respond, the client was closed, or an earlier read was cancelled",
             )
             raise self._end(cancelled) from cancelled
         if not self._has_headers and self._histories is not None:

@@ -56,9 +56,5 @@ class DeferredCall:
         if self._call is not None:
             self._call.cancel()
 
-    def done(self) -> bool:
-        """Whether the call was cancelled, or has ended."""
-        return self._is_cancelled or (self._call is not None and self._call.done())
-
     def _remaining_s(self) -> float | None:
         return None if self._deadline is None else max(0.0, self._deadline - time.monotonic())

@@ -92,10 +92,6 @@ class StreamCall:
         if self._sent is not None and not self._sent[1].is_done:
             Driver.cancel(*self._sent)
 
-    def done(self) -> bool:
-        """Whether the call was cancelled, or has failed."""
-        return self._is_cancelled
-
     async def _send(self) -> None:
         if time.monotonic() >= self._deadline:
             raise failure.too_late()

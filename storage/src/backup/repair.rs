@@ -93,7 +93,7 @@ impl Run<'_> {
         if !gaps.is_empty() {
             let hash_at = |position| self.original.hash_at(position);
             let accepted = Gap::accepted(&self.folder.files, last.position + 1, hash_at)?;
-            gaps.retain(|gap| !accepted.iter().any(|it| it.covers(gap.first, gap.last)));
+            gaps.retain(|gap| !gap.is_covered_by(&accepted));
         }
         Ok(gaps)
     }

@@ -62,9 +62,20 @@ impl Gap {
         })
     }
 
-    /// Whether it includes all events from `first` to `last`.
-    pub(crate) fn covers(&self, first: u64, last: u64) -> bool {
-        self.first <= first && last <= self.last
+    pub(crate) fn contains(&self, position: u64) -> bool {
+        (self.first..=self.last).contains(&position)
+    }
+
+    /// Whether each of its events is in one of `others`. Losses that were accepted separately can merge into one gap.
+    pub(crate) fn is_covered_by(&self, others: &[Self]) -> bool {
+        let mut next = self.first;
+        while let Some(other) = others.iter().find(|other| other.contains(next)) {
+            if other.last >= self.last {
+                return true;
+            }
+            next = other.last + 1;
+        }
+        false
     }
 }
 
@@ -79,4 +90,29 @@ pub struct Loss {
     pub is_damaged: bool,
     /// Whether an operator has accepted the loss.
     pub is_accepted: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_markers_cover_a_gap_unless_they_miss_an_event() {
+        let gap = |(first, last)| Gap {
+            first,
+            last,
+            previous: Hash::default(),
+            hash: Hash::default(),
+        };
+        for (markers, expected) in [
+            ([(101, 288), (1, 100)], true),
+            ([(1, 100), (19, 300)], true),
+            ([(1, 100), (102, 288)], false),
+            ([(2, 100), (101, 288)], false),
+            ([(1, 100), (101, 287)], false),
+        ] {
+            let is_covered = gap((1, 288)).is_covered_by(&markers.map(gap));
+            assert_eq!(is_covered, expected, "{markers:?}");
+        }
+    }
 }

@@ -179,7 +179,7 @@ impl<'a> Listed<'a> {
     /// If the loss of the event after `covered` was accepted, make a span end within that gap, and return where.
     fn skip_accepted(&self, covered: u64) -> io::Result<Option<u64>> {
         let (db, first) = (self.db, covered + 1);
-        let Some(gap) = self.accepted.iter().find(|gap| gap.covers(first, first)) else {
+        let Some(gap) = self.accepted.iter().find(|gap| gap.contains(first)) else {
             return Ok(None);
         };
         let (mut directory, mut last) = (Directory::of(db)?, gap.last);

@@ -196,7 +196,7 @@ class AsyncStream(BaseStream, Generic[A]):
             if _task_is_cancelled():
                 raise
             cancelled = Failure(
-                grpc.StatusCode.CANCELLED, 
+                grpc.StatusCode.CANCELLED,
                 "the node did not respond, the client was closed, or an earlier read was cancelled",
             )
             raise self._end(cancelled) from cancelled

@@ -11,11 +11,12 @@ import signal
 import uuid
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import grpc
 import pytest
 
-from snakepit import CallOptions, LocalCluster, StreamEvent, connect, errors, testing
+from snakepit import AsyncToolStream, CallOptions, LocalCluster, StreamEvent, connect, errors, testing
 from snakepit._transport import _aio_connections
 from snakepit._transport._channels import wants_grpcio
 from snakepit._transport._connections import Stream
@@ -160,6 +161,12 @@ def test_a_cancelled_read_does_not_end_a_job_stream(connect_async: Any, gate: Ga
                 assert ([item.value async for item in items], stream.result) == (["messages"], "1 messages")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("view", ["events", "chunks"])
+def test_an_async_stream_can_be_mocked(view: str) -> None:
+    method = getattr(mock.create_autospec(AsyncToolStream, instance=True), view)
+    assert method() is method.return_value
 
 
 def test_a_plain_stream_fails_after_a_cancelled_read(connect_async: Any, gate: Gate) -> None:

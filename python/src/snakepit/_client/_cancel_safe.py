@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from types import AsyncGeneratorType, MethodType
+from types import AsyncGeneratorType, FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., AsyncIterator[Any]])
@@ -20,7 +20,9 @@ def cancel_safe(method: F) -> F:
 
 
 class _Method:
-    """Has the attributes of the function, so that `inspect.isasyncgenfunction` accepts it."""
+    """Passes for the function, so that `inspect.isasyncgenfunction` and `mock.create_autospec` accept it."""
+
+    __class__ = cast(Any, FunctionType)
 
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method

@@ -6,7 +6,10 @@ import asyncio
 import importlib
 import itertools
 import json
+import threading
+import time
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
@@ -35,6 +38,7 @@ from snakepit.integrations.ai_sdk import chat_app
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn, ui_messages
 from tests.manual.examples import ROOT, Block, examples_of
 from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.waiting import WAIT_S
 
 
 def caller(requests: list[Any], *tools: str) -> FunctionModel:
@@ -199,6 +203,85 @@ def test_a_retried_turn_saves_the_same_history(needs_approval: bool) -> None:
             return [part["part_kind"] for message in await session.get("chat") for part in message["parts"]]
 
     assert asyncio.run(main()) == ["user-prompt", "tool-call", "tool-return", "text"]
+
+
+def refunder(refund: Callable[..., Any], *, needs_approval: bool = True) -> Agent[None, Any]:
+    async def respond(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
+        is_question = isinstance(messages[-1].parts[-1], UserPromptPart)
+        yield {0: DeltaToolCall("refund", "{}", tool_call_id="c")} if is_question else "Done"
+
+    agent = Agent(FunctionModel(stream_function=respond), output_type=[str, DeferredToolRequests])
+    agent.tool_plain(name="refund", requires_approval=needs_approval)(refund)
+    return agent
+
+
+def test_a_slow_tool_is_not_idle_but_a_silent_model_is() -> None:
+    refunds: list[int] = []
+
+    def refund() -> None:
+        refunds.append(current_job().attempt)
+        time.sleep(2.5)
+
+    @durable(serial=True, idle_timeout_s=1)
+    async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
+        async for chunk in chat_turn(refunder(refund, needs_approval=False), session, request):
+            yield chunk
+        refunds.append(0)
+        await asyncio.sleep(WAIT_S)
+
+    with testing.connect([chat]) as client, pytest.raises(errors.ToolError, match="yielded nothing"):
+        client.call("chat", client.create_session("s"), request=question("q"))
+    assert refunds == [1, 0]
+
+
+@pytest.mark.parametrize("answer", ["approved", "denied", "pending", "not needed"])
+def test_only_an_approver_may_replace_an_approved_call(answer: str) -> None:
+    agent = refunder(lambda: "paid", needs_approval=answer != "not needed")
+
+    @durable(serial=True)
+    async def chat(session: AsyncTransaction, request: dict[str, Any], is_staff: bool) -> None:
+        async for _ in chat_turn(agent, session, request, may_approve=is_staff):
+            pass
+
+    async def main() -> None:
+        async with testing.connect_async([chat]) as client:
+            session = await client.create_session("s")
+            await client.call("chat", session, request=question("q"), is_staff=False)
+            if answer in ("approved", "denied"):
+                message = (await ui_messages(session))[-1]
+                message["parts"][-1]["state"] = "approval-responded"
+                message["parts"][-1]["approval"]["approved"] = answer == "approved"
+                await client.call("chat", session, request={"messages": [message]}, is_staff=True)
+            edit = question("q", "again", messageId="q")
+            if answer == "approved":
+                with pytest.raises(errors.ToolError, match="may not replace"):
+                    await client.call("chat", session, request=edit, is_staff=False)
+            await client.call("chat", session, request=edit, is_staff=answer == "approved")
+            assert texts(await ui_messages(session))[0] == "again"
+
+    asyncio.run(main())
+
+
+def test_the_model_learns_that_a_stopped_tool_may_have_taken_effect() -> None:
+    started = threading.Event()
+
+    async def refund() -> None:
+        started.set()
+        await asyncio.sleep(WAIT_S)
+
+    @durable(serial=True)
+    async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
+        async for chunk in chat_turn(refunder(refund, needs_approval=False), session, request):
+            yield chunk
+
+    with testing.connect([chat]) as client, ThreadPoolExecutor() as threads:
+        session = client.create_session("s")
+        job = session.submit("chat", request=question("q"))
+        result = threads.submit(job.result)
+        assert started.wait(WAIT_S)
+        job.stop()
+        result.result()
+        assert "may have taken effect" in session["chat"][-1]["parts"][-1]["content"]
 
 
 def test_a_turn_does_not_wait_for_a_variable() -> None:

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, Literal
 
-from pydantic_ai import ModelMessage, ModelMessagesTypeAdapter, ModelRequest, ModelResponse, ToolReturnPart
+from pydantic_ai import (
+    ModelMessage,
+    ModelMessagesTypeAdapter,
+    ModelRequest,
+    ModelResponse,
+    ToolCallPart,
+    ToolReturnPart,
+)
 
 from snakepit._client._aio_session import AsyncSession
 from snakepit._client._transaction import AsyncTransaction
@@ -13,6 +20,8 @@ from snakepit._client._transaction import AsyncTransaction
 VARIABLE: Final = "chat"
 # The key in a question's metadata that has its id in the page.
 QUESTION_ID: Final = "question_id"
+# The key in a response's metadata that has the ids of its calls that needed approval.
+_APPROVALS: Final = "approvals"
 
 Stored = list[dict[str, Any]]
 
@@ -54,6 +63,25 @@ def approval_id(messages: Sequence[ModelMessage], call_id: object) -> str:
     """Identifies a call of the last response. Some providers reuse the ids of calls in later responses."""
     last = next((it for it in reversed(messages) if isinstance(it, ModelResponse)), None)
     return f"{call_id}@{last.timestamp.timestamp() if last else ''}"
+
+
+def mark_approvals(messages: Sequence[ModelMessage], calls: Sequence[ToolCallPart]) -> None:
+    """Record which calls of the last response need approval. Once answered, they look like other calls."""
+    for last in [it for it in messages if isinstance(it, ModelResponse)][-1:]:
+        last.metadata = {**(last.metadata or {}), _APPROVALS: [call.tool_call_id for call in calls]}
+
+
+def has_approved_call(stored: Stored) -> bool:
+    """Whether a call that needed approval has any result other than a denial."""
+    asked: list[str] = []
+    for message in stored:
+        if message["kind"] == "response":
+            asked = (message.get("metadata") or {}).get(_APPROVALS, [])
+        elif any(
+            it.get("tool_call_id") in asked and it.get("outcome") != "denied" for it in message["parts"]
+        ):
+            return True
+    return False
 
 
 def close_calls(

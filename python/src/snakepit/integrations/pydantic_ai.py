@@ -18,6 +18,7 @@ from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._ui_stream import answer_id, approvals_in, replaces_answer
+from snakepit.worker._step_runs import mark_tool
 from snakepit.worker._steps import step
 
 with needs_extra("pydantic-ai"):
@@ -36,6 +37,7 @@ with needs_extra("pydantic-ai"):
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
 
 _SDK_VERSION: Final = 7
+_STOPPED: Final = "The user stopped this call, which may have taken effect."
 # With these exceptions, a tool answers the model. So they are results, which a replay must repeat.
 _TOOL_ERRORS: Final = {"retry": ai.ModelRetry, "failed": ToolFailed}
 
@@ -45,7 +47,8 @@ class SnakepitSteps(AbstractCapability[Any]):
     """A capability that makes each model request and each tool call of an agent a `step` of the current job.
 
     Tokens stream live, and a later attempt replays the stored responses and results. A tool runs at least
-    once, and its `tool_call_id` is the same in every attempt, so use that as an idempotency key.
+    once, and its `tool_call_id` is the same in every attempt, so use that as an idempotency key. The
+    `idle_timeout_s` of an async job doesn't count the time in tools.
 
     A provider's 429 becomes `RetryLater`. Other 4xx errors, except 408 and 409, and an exhausted quota fail
     the job without retries. Outside a job, this capability does nothing.
@@ -98,6 +101,7 @@ class SnakepitSteps(AbstractCapability[Any]):
         raised: list[Exception] = []
 
         async def execute(_call_id: str) -> Any:
+            mark_tool()
             try:
                 return ["returned", _storable(await handler(args))]
             except (ai.ModelRetry, ToolFailed, ToolRetryError, ToolFailedError) as error:
@@ -140,23 +144,21 @@ async def chat_turn(
     A stop saves the answer so far, and a failure keeps the tool calls that have started. The agent gets
     `SnakepitSteps` if it lacks them.
 
-    - `may_approve`: whether the caller may answer approvals. If not, trying to raises PermissionError.
+    - `may_approve`: whether the caller may answer approvals, and replace turns in which an approved tool has
+      run. If not, trying to raises PermissionError.
     - `last`: the agent sees the whole turns among this many stored messages, and at least one turn.
     - `options`: passed on to the agent's run, such as `deps` or `usage_limits`.
     """
     message = request["messages"][-1]
     is_question = message["role"] == "user"
     if not is_question:
-        # Anything else in the message, such as a tool's arguments or result, comes from the stored history.
-        message = {"id": message["id"], "role": "assistant", "parts": approvals_in(message)}
-        if not message["parts"]:
-            raise mark_final(Invalid("the last message is neither a question nor the answer to an approval"))
+        message = _only_approvals(message)
         if not may_approve:
             raise mark_final(PermissionError(f"{session.caller} may not answer approvals"))
     adapter = _adapter(agent, session.id, message)
     checkpoints = await _checkpoints.recover(session)
     if is_question and replaces_answer(request):
-        stored = await _rewind(session, message["id"], last)
+        stored = await _rewind(session, message["id"], last, may_approve=may_approve)
     else:
         stored = await _history.read_recent(session, last)
     history, added = _history.load(stored), []
@@ -179,9 +181,9 @@ async def chat_turn(
                 # An earlier attempt got further than this one.
                 session[_checkpoints.VARIABLE] = checkpoints
                 return
-            added.extend(
-                _history.close_calls([*history, *added], "interrupted", "The user stopped this call.")
-            )
+            added.extend(_history.close_calls([*history, *added], "interrupted", _STOPPED))
+        elif isinstance(result.output, ai.DeferredToolRequests):
+            _history.mark_approvals(added, result.output.approvals)
         session.extend(_history.VARIABLE, _history.dump(added))
 
     # Cancelling the adapter's stream instead would lose the partial answer.
@@ -277,6 +279,13 @@ def _adapter(agent: AbstractAgent[Any, Any], chat: str, message: dict[str, Any])
     return VercelAIAdapter(agent, run_input, sdk_version=_SDK_VERSION, **options)
 
 
+def _only_approvals(message: dict[str, Any]) -> dict[str, Any]:
+    """Anything else in the message, such as a tool's arguments or result, comes from the stored history."""
+    if not (parts := approvals_in(message)):
+        raise mark_final(Invalid("the last message is neither a question nor the answer to an approval"))
+    return {"id": message["id"], "role": "assistant", "parts": parts}
+
+
 def _check_approvals(parts: list[dict[str, Any]], history: list[ai.ModelMessage]) -> None:
     for part in parts:
         if (part.get("approval") or {}).get("id") != _history.approval_id(history, part["toolCallId"]):
@@ -292,12 +301,17 @@ def _question(adapter: VercelAIAdapter[Any, Any], question_id: str) -> list[ai.M
     return messages
 
 
-async def _rewind(session: AsyncTransaction, question_id: str, last: int) -> _history.Stored:
+async def _rewind(
+    session: AsyncTransaction, question_id: str, last: int, *, may_approve: bool
+) -> _history.Stored:
     """Remove a question and all that follows it, if it was saved. Returns the recent history before it."""
     stored: _history.Stored = await session.get(_history.VARIABLE, [])
     with contextlib.suppress(ValueError):
-        stored = stored[: list(map(_history.question_id, stored)).index(question_id)]
-        session[_history.VARIABLE] = stored
+        start = list(map(_history.question_id, stored)).index(question_id)
+        if not may_approve and _history.has_approved_call(stored[start:]):
+            # The approver would be asked again, and would see no sign of the first call.
+            raise mark_final(PermissionError(f"{session.caller} may not replace an approved tool call"))
+        session[_history.VARIABLE] = stored = stored[:start]
     return _history.recent(stored, last)
 
 

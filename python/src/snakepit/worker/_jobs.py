@@ -149,8 +149,12 @@ class Items:
     async def run_async(self, items: AsyncIterator[Any]) -> Any:
         """The same for an async generator."""
         idle_s = self._invocation.entry.idle_timeout_s
+        watchdog = None
         try:
-            async with asyncio.timeout(idle_s) as silence:
+            async with asyncio.timeout(None) as silence:
+                if idle_s is not None:
+                    self._invocation.steps.active_at = time.monotonic()
+                    watchdog = asyncio.create_task(self._expire_when_idle(silence, idle_s))
                 async for item in items:
                     if self._must_stop(items):
                         if not self._invocation.entry.is_async:
@@ -160,15 +164,22 @@ class Items:
                         await asyncio.sleep(0)
                         raise asyncio.CancelledError
                     self._show(item)
-                    if idle_s is not None and not silence.expired():
-                        silence.reschedule(asyncio.get_running_loop().time() + idle_s)
+                    if watchdog is not None:
+                        self._invocation.steps.active_at = time.monotonic()
         except TimeoutError as error:
             if silence.expired():
                 raise _idle_error(self._invocation) from error.__cause__
             raise
         finally:
+            if watchdog is not None:
+                watchdog.cancel()
             self._outbox.end_progress(self._invocation.sequence)
         return self._result()
+
+    async def _expire_when_idle(self, silence: asyncio.Timeout, timeout_s: float) -> None:
+        while (remaining_s := timeout_s - self._invocation.steps.idle_s()) > 0:  # noqa: ASYNC110
+            await asyncio.sleep(remaining_s)
+        silence.reschedule(0)
 
     def _result(self) -> Encoded | None:
         if self._invocation.stated_result:

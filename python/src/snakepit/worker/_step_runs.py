@@ -34,9 +34,17 @@ class StepRun:
     saw_failure: bool = False
     # Whether `wait_for` has suspended it. Anything that it returns after that lacks the answer.
     is_suspended: bool = False
+    # Whether it runs an agent's tool, which has nothing to stream however healthy it is.
+    is_tool: bool = False
 
 
 _innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
+
+
+def mark_tool() -> None:
+    """Exempt the calling step from the job's idle timeout. A retry would repeat its side effects."""
+    if (run := _innermost.get()) is not None:
+        run.is_tool = True
 
 
 class StepRuns:
@@ -51,6 +59,8 @@ class StepRuns:
         self.wait: ToolError | None = None
         # Set by `chat_turn`. A wait would block the chat, and take the answer so far off the page.
         self.is_chat_turn = False
+        # When the job last yielded an item or finished a tool.
+        self.active_at = 0.0
 
     def begin(self, digest: bytes, *, each_call: bool) -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
@@ -81,8 +91,14 @@ class StepRuns:
                 other.saw_failure |= isinstance(error, Exception)
             raise
         finally:
+            if run.is_tool:
+                self.active_at = time.monotonic()
             self.running.discard(run)
             _innermost.reset(token)
+
+    def idle_s(self) -> float:
+        """For how long the job has neither yielded an item nor run an agent's tool."""
+        return 0.0 if any(run.is_tool for run in self.running.copy()) else time.monotonic() - self.active_at
 
     def note_write(self) -> None:
         """Note a change that ends with the attempt. A replay of the step that makes it would lose it."""

@@ -205,9 +205,12 @@ def test_a_retried_turn_saves_the_same_history(needs_approval: bool) -> None:
     assert asyncio.run(main()) == ["user-prompt", "tool-call", "tool-return", "text"]
 
 
-def refunder(refund: Callable[..., Any], *, needs_approval: bool = True) -> Agent[None, Any]:
+def refunder(
+    refund: Callable[..., Any], *, needs_approval: bool = True, silence_s: float = 0
+) -> Agent[None, Any]:
     async def respond(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
         is_question = isinstance(messages[-1].parts[-1], UserPromptPart)
+        await asyncio.sleep(0 if is_question else silence_s)
         yield {0: DeltaToolCall("refund", "{}", tool_call_id="c")} if is_question else "Done"
 
     agent = Agent(FunctionModel(stream_function=respond), output_type=[str, DeferredToolRequests])
@@ -219,19 +222,19 @@ def test_a_slow_tool_is_not_idle_but_a_silent_model_is() -> None:
     refunds: list[int] = []
 
     def refund() -> None:
-        refunds.append(current_job().attempt)
         time.sleep(2.5)
+        refunds.append(current_job().attempt)
 
     @durable(serial=True, idle_timeout_s=1)
     async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
-        async for chunk in chat_turn(refunder(refund, needs_approval=False), session, request):
+        async for chunk in chat_turn(
+            refunder(refund, needs_approval=False, silence_s=WAIT_S), session, request
+        ):
             yield chunk
-        refunds.append(0)
-        await asyncio.sleep(WAIT_S)
 
     with testing.connect([chat]) as client, pytest.raises(errors.ToolError, match="yielded nothing"):
         client.call("chat", client.create_session("s"), request=question("q"))
-    assert refunds == [1, 0]
+    assert refunds == [1]
 
 
 @pytest.mark.parametrize("answer", ["approved", "denied", "pending", "not needed"])
@@ -258,6 +261,29 @@ def test_only_an_approver_may_replace_an_approved_call(answer: str) -> None:
                     await client.call("chat", session, request=edit, is_staff=False)
             await client.call("chat", session, request=edit, is_staff=answer == "approved")
             assert texts(await ui_messages(session))[0] == "again"
+
+    asyncio.run(main())
+
+
+def test_a_failed_regeneration_denies_the_pending_call() -> None:
+    def fail() -> None:
+        raise ConnectionError
+
+    @durable(serial=True, retries=0)
+    async def chat(session: AsyncTransaction, request: dict[str, Any], fails: bool) -> None:
+        async for _ in chat_turn(
+            refunder(fail, needs_approval=not fails), session, request, may_approve=False
+        ):
+            pass
+
+    async def main() -> None:
+        async with testing.connect_async([chat]) as client:
+            session, again = await client.create_session("s"), question("q", messageId="q")
+            await client.call("chat", session, request=question("q"), fails=False)
+            with pytest.raises(errors.ToolError, match="ConnectionError"):
+                await client.call("chat", session, request=again, fails=True)
+            assert (await ui_messages(session))[1]["parts"][-1]["state"] == "output-denied"
+            await client.call("chat", session, request=again, fails=False)
 
     asyncio.run(main())
 

@@ -25,6 +25,9 @@ _UNKNOWN: Final = "The turn failed during this call, which may have taken effect
 def failed_turns(history: Stored, checkpoints: Stored) -> Stored:
     """The messages that one or more checkpoints add to a history, with a result for every tool call."""
     messages = _history.load(history)
+    if any(map(_history.question_id, checkpoints[0]["new"][:1])):
+        # No pending call has started, because its approval would have left an earlier checkpoint.
+        messages += _history.close_calls(messages, "denied", _history.SUPERSEDED)
     for checkpoint in checkpoints:
         for message in _history.load(checkpoint["new"]):
             if is_question := _history.QUESTION_ID in (metadata := message.metadata or {}):

@@ -22,6 +22,7 @@ VARIABLE: Final = "chat"
 QUESTION_ID: Final = "question_id"
 # The key in a response's metadata that has the ids of its calls that needed approval.
 _APPROVALS: Final = "approvals"
+SUPERSEDED: Final = "The user sent a new message instead of approving."
 
 Stored = list[dict[str, Any]]
 

@@ -163,7 +163,7 @@ async def chat_turn(
         stored = await _history.read_recent(session, last)
     history, added = _history.load(stored), []
     if is_question:
-        added = _history.close_calls(history, "denied", "The user sent a new message instead of approving.")
+        added = _history.close_calls(history, "denied", _history.SUPERSEDED)
         history += added
         added += _question(adapter, message["id"])
     else:

@@ -137,6 +137,8 @@ def test_a_caller_who_leaves_at_the_deadline_has_timed_out(worker: Worker) -> No
     link = worker.link
     for limit_s in growing_limits(0.1):
         call = link.call("hang", session="sealed:s", deadline_ms=round(1000 * limit_s))
+        # The worker's deadline counts from when it reads the call.
+        link.synchronize()
         # Only the time tells the worker why the caller has left.
         if not link.wait(lambda: call in link.results, limit_s) and link.runs():  # noqa: B023
             break

@@ -249,9 +249,9 @@ def test_the_rate_of_chats_does_not_depend_on_waves_or_queues(bench, monkeypatch
     assert window.row(callers)["operations_per_s"] == pytest.approx(1 / turn_s)
 
 
-def test_the_search_for_the_best_concurrency_stops_at_a_collapse(bench):
+@pytest.mark.parametrize("rates", [{15: 30, 31: 38, 62: 35, 125: 6}, {15: 30, 31: 38, 62: 35, 125: 37}])
+def test_the_search_for_the_best_concurrency_stops_at_a_collapse_or_a_plateau(bench, rates):
     # Anything above 125 chats would be a KeyError.
-    rates = {15: 30, 31: 38, 62: 35, 125: 6}
     assert bench("tables.concurrency").fastest(rates.__getitem__, 500) == 31
 
 

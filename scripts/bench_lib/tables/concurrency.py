@@ -6,6 +6,8 @@ from collections.abc import Callable
 
 # The search for the highest rate ends when the rate has fallen below this share of it.
 COLLAPSE = 0.7
+# It also ends when four times the callers gain less than this factor. More could stall the system.
+GAIN_MIN = 1.1
 # The search for the limit ends when it is known to within this share.
 PRECISION = 0.1
 
@@ -20,7 +22,8 @@ def fastest(rate_of: Callable[[int], float], callers_max: int) -> int:
     rates: dict[int, float] = {}
     for callers in ladder(callers_max):
         rates[callers] = rate_of(callers)
-        if rates[callers] < COLLAPSE * max(rates.values()):
+        is_saturated = rates[callers] < GAIN_MIN * rates.get(callers // 4, 0)
+        if is_saturated or rates[callers] < COLLAPSE * max(rates.values()):
             break
     return max(rates, key=rates.__getitem__)
 

@@ -69,6 +69,17 @@ def hold(gate: str, mark: str = "") -> str:
 
 
 @tool
+def hold_on_signal(gate: str, entered: str) -> None:
+    """Make SIGUSR1 hold the main thread until the test opens the gate."""
+
+    def handle(*_: object) -> None:
+        pathlib.Path(entered).touch()
+        hold(gate)
+
+    signal.signal(signal.SIGUSR1, handle)
+
+
+@tool
 async def hold_async(gate: str) -> bool:
     while not os.path.exists(gate):  # noqa: ASYNC110, ASYNC240
         await asyncio.sleep(_POLL_S)

@@ -8,13 +8,14 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
 from tests.support.fake_node import FakeNode, Link
-from tests.support.waiting import FOREVER_MS, WAIT_S, Gate
+from tests.support.waiting import FOREVER_MS, WAIT_S, Gate, wait_until
 
 
 @pytest.fixture(params=["inline calls", "no inline calls"])
@@ -157,10 +158,25 @@ def test_heartbeats_and_drain(node: FakeNode) -> None:
     assert link.wait(lambda: link.goodbye)
 
 
-def test_worker_reconnects(node: FakeNode) -> None:
-    link = quick(node)
+@pytest.mark.parametrize("thread_is_late", [False, True])
+def test_worker_reconnects(node: FakeNode, gate: Gate, tmp_path: Path, thread_is_late: bool) -> None:
+    link, (worker,) = quick(node), node.workers
+    if thread_is_late:
+        # As on a busy machine, the thread's wait for the old stream outlasts that stream.
+        entered = tmp_path / "entered"
+        link.ask("hold_on_signal", gate=gate.path, entered=str(entered))
+        for _ in range(20):
+            link.ask("echo")
+        assert link.beats(2)
+        worker.send_signal(signal.SIGUSR1)
+        wait_until(entered.exists)
     link.hang_up()
     new_link = node.links.get(timeout=WAIT_S)
     new_link.continue_from(link)
+    new_link.synchronize()
+    waiting = new_link.call("echo", value="waiting")
+    new_link.synchronize()
+    gate.open()
+    assert new_link.value(waiting) == "waiting"
     for number in range(50):
         assert new_link.ask("echo", value=number) == number

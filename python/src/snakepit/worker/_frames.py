@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import select
 import socket
 import threading
 from collections import deque
@@ -39,7 +37,7 @@ class FrameStream:
     """A connection to the socket at `path`, with the methods of `snakepit.worker._connection.Stream`.
 
     Only one reader is active: the loop, or, between `pause_reading` and `resume_reading`, the thread that
-    calls `wait` and `receive`. `send` can be called from any thread; all other methods belong to the loop.
+    calls `receive`. `send` can be called from any thread; all other methods belong to the loop.
     """
 
     def __init__(self, path: str, bytes_max: int) -> None:
@@ -53,8 +51,6 @@ class FrameStream:
         self.messages: deque[ToWorker] = deque()
         self._reads_on_loop = False
         self._reader: asyncio.Future[None] | None = None
-        self._wake_fd = -1
-        self._poll = select.poll()
         self._send_lock = threading.Lock()
         self._unsent = bytearray()
         self._writer: asyncio.Future[None] | None = None
@@ -78,9 +74,6 @@ class FrameStream:
         self._loop = asyncio.get_running_loop()
         self._socket = connection
         _OPEN.add(self)
-        self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._poll.register(connection.fileno(), select.POLLIN)
-        self._poll.register(self._wake_fd, select.POLLIN)
         self.resume_reading()
 
     async def read(self) -> ToWorker | None:
@@ -134,7 +127,6 @@ class FrameStream:
             if self._socket is not None:
                 self._loop.remove_writer(self._socket.fileno())
                 self._socket.close()
-                os.close(self._wake_fd)
                 self._socket = None
         self._wake_waiters()
 
@@ -167,17 +159,10 @@ class FrameStream:
             self._loop.add_reader(self._socket.fileno(), self._readable)
         self._wake_reader()
 
-    def wait(self) -> None:
-        """Wait on a thread until data arrives, the stream ends or `interrupt` is called."""
-        for descriptor, _ in self._poll.poll():
-            if descriptor == self._wake_fd:
-                with contextlib.suppress(OSError):
-                    os.eventfd_read(self._wake_fd)
-
-    def interrupt(self) -> None:
-        """End the `wait` of a thread."""
-        if self._socket is not None:
-            os.eventfd_write(self._wake_fd, 1)
+    def fileno(self) -> int:
+        """The socket's descriptor, for a thread that waits for data."""
+        assert self._socket is not None  # noqa: S101
+        return self._socket.fileno()
 
     def receive(self) -> None:
         """Read available data into `messages`, without waiting. Only the active reader may call it."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import select
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
@@ -52,6 +54,10 @@ class InlineReader:
         self._start_checks = start_checks
         self._waiting = waiting
         self._stream: FrameStream | None = None
+        # Ends the thread's wait. It outlives every stream: a thread that is scheduled only after a reconnect
+        # would otherwise miss the wake-up, and wait forever on reused descriptors.
+        self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._poll = select.poll()
         self._active = False
         # Set by the thread: the number of calls that it has run, and whether the last ones were quick.
         self.calls_run = 0
@@ -71,8 +77,13 @@ class InlineReader:
     def attach(self, stream: FrameStream | None) -> None:
         """Set the stream from which calls arrive; None after it has ended."""
         self.stop()
+        # A new object, because the thread may still be waiting on the old one.
+        poll = select.poll()
+        poll.register(self._wake_fd, select.POLLIN)
+        if stream is not None:
+            poll.register(stream, select.POLLIN)
         with self._lock:
-            self._stream = stream
+            self._stream, self._poll = stream, poll
 
     def start(self) -> bool:
         """Let the thread read the stream, if there is one. The caller must then wake the thread."""
@@ -90,7 +101,7 @@ class InlineReader:
         with self._lock:
             was_active, self._active = self._active, False
         if was_active and self._stream is not None:
-            self._stream.interrupt()
+            os.eventfd_write(self._wake_fd, 1)
             self._stream.resume_reading()
 
     def check(self, *, busy: bool) -> bool:
@@ -114,14 +125,16 @@ class InlineReader:
 
         If it returns a call, the thread must run it immediately.
         """
-        stream = self._stream if self._active else None
-        if stream is None:
+        if not self._active:
             return False
         with self._waiting():
-            stream.wait()
+            for descriptor, _ in self._poll.poll():
+                if descriptor == self._wake_fd:
+                    os.eventfd_read(descriptor)
         invocation: Invocation | None = None
         with self._lock:
-            if not self._active:
+            stream = self._stream
+            if stream is None or not self._active:
                 return False
             stream.receive()
             messages = stream.messages

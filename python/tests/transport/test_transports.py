@@ -224,7 +224,9 @@ def test_connection_to_a_killed_node_gets_no_request(mortal: LocalCluster, real:
     try:
         asyncio.run(main())
     finally:
-        mortal.start(1)
+        # A cluster ends with its last node, so that node can't be restarted alone.
+        mortal.stop()
+        mortal.start()
 
 
 @http2

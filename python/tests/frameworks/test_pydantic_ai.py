@@ -288,6 +288,42 @@ def test_a_failed_regeneration_denies_the_pending_call() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("first", ["hi", "pay"])
+def test_a_turn_that_is_retried_after_a_later_one_keeps_its_calls_together(first: str) -> None:
+    ids, responses = itertools.count(), ["look", "", "look", "", "look", ""]
+
+    async def respond(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
+        if (last := messages[-1].parts[-1].content) == "hi":
+            yield "Hi"
+        elif name := "pay" if last == "pay" else responses.pop(0):
+            yield {0: DeltaToolCall(name, "{}", tool_call_id=str(next(ids)))}
+        else:
+            raise ModelHTTPError(401, "model")
+
+    agent = Agent(FunctionModel(stream_function=respond), output_type=[str, DeferredToolRequests])
+    agent.tool_plain(name="look")(lambda: "ok")
+    agent.tool_plain(name="pay", requires_approval=True)(lambda: "ok")
+
+    @durable(serial=True, retries=0)
+    async def chat(session: AsyncTransaction, request: dict[str, Any]) -> AsyncIterator[Any]:
+        async for chunk in chat_turn(agent, session, request):
+            yield chunk
+
+    async def main() -> list[Any]:
+        async with testing.connect_async([chat]) as client:
+            session = await client.create_session("s")
+            app = chat_app("chat", lambda *_: client.create_session("s"), ui_messages)
+            async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as http:
+                for request in (question("first", first), *map(question, ("a", "b", "a", "hi"))):
+                    await http.post("/", json=request)
+            return await session.get("chat")
+
+    parts = [part for message in asyncio.run(main()) for part in message["parts"]]
+    calls = [(part["part_kind"], int(part["tool_call_id"])) for part in parts if "tool_call_id" in part]
+    order = [0, 1, 3, 2] if first == "pay" else [0, 2, 1]
+    assert calls == [(kind, number) for number in order for kind in ("tool-call", "tool-return")]
+
+
 def test_the_model_learns_that_a_stopped_tool_may_have_taken_effect() -> None:
     started = threading.Event()
 

@@ -28,7 +28,9 @@ def failed_turns(history: Stored, checkpoints: Stored) -> Stored:
     if any(map(_history.question_id, checkpoints[0]["new"][:1])):
         # No pending call has started, because its approval would have left an earlier checkpoint.
         messages += _history.close_calls(messages, "denied", _history.SUPERSEDED)
-    for checkpoint in checkpoints:
+    # A turn may have been retried after a later one failed.
+    keys = [it["key"] for it in checkpoints]
+    for checkpoint in sorted(checkpoints, key=lambda it: keys.index(it["key"])):
         for message in _history.load(checkpoint["new"]):
             if is_question := _history.QUESTION_ID in (metadata := message.metadata or {}):
                 # The original id is still in use if the question was regenerated, or is sent again.
@@ -55,7 +57,7 @@ async def recover(session: AsyncTransaction) -> Stored:
 class Checkpoints(AbstractCapability[Any]):
     """Writes a turn's new messages before its tools run, and again once they have returned.
 
-    `opening` is what the turn has before its run. `own` comes from `recover`, and gets the new checkpoints.
+    `opening` is the turn's question, if it has one. `own` comes from `recover`, and gets the new checkpoints.
     """
 
     def __init__(self, session: AsyncTransaction, opening: list[ModelMessage], own: Stored) -> None:

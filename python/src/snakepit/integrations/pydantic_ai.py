@@ -161,11 +161,11 @@ async def chat_turn(
         stored = await _rewind(session, message["id"], last, may_approve=may_approve)
     else:
         stored = await _history.read_recent(session, last)
-    history, added = _history.load(stored), []
+    history, denials, added = _history.load(stored), [], []
     if is_question:
-        added = _history.close_calls(history, "denied", _history.SUPERSEDED)
-        history += added
-        added += _question(adapter, message["id"])
+        denials = _history.close_calls(history, "denied", _history.SUPERSEDED)
+        history += denials
+        added = _question(adapter, message["id"])
     else:
         _check_approvals(message["parts"], history)
 
@@ -184,7 +184,7 @@ async def chat_turn(
             added.extend(_history.close_calls([*history, *added], "interrupted", _STOPPED))
         elif isinstance(result.output, ai.DeferredToolRequests):
             _history.mark_approvals(added, result.output.approvals)
-        session.extend(_history.VARIABLE, _history.dump(added))
+        session.extend(_history.VARIABLE, _history.dump([*denials, *added]))
 
     # Cancelling the adapter's stream instead would lose the partial answer.
     stop = options.pop("cancellation_token", None) or ai.CancellationToken()

@@ -66,6 +66,26 @@ def test_messages_are_complete_however_they_are_split(tmp_path: Path) -> None:
     run(tmp_path, serve, act)
 
 
+def test_a_stream_is_idle_only_while_its_reader_sleeps(tmp_path: Path) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read()
+        writer.close()
+
+    async def act(stream: FrameStream) -> None:
+        reading = asyncio.create_task(stream.read())
+        for _ in range(2):
+            # The task is about to look at the messages, so no thread may take them.
+            assert not stream.is_idle
+            await asyncio.sleep(0)
+            assert stream.is_idle
+            stream.resume_reading()
+        await stream.end_writing()
+        assert await reading is None
+        assert not stream.is_idle
+
+    run(tmp_path, serve, act)
+
+
 def test_written_messages_are_framed(tmp_path: Path) -> None:
     received: list[bytes] = []
 

@@ -65,6 +65,18 @@ def test_single_calls_are_answered_in_order(node: FakeNode) -> None:
     assert answered == sorted(answered)
 
 
+def test_a_single_call_does_not_overtake_a_batch(node: FakeNode) -> None:
+    link, (worker,) = quick(node), node.workers
+    # The pauses let the worker become idle, and then read both messages at once.
+    time.sleep(0.2)
+    worker.send_signal(signal.SIGSTOP)
+    sequences = [*link.call_many([("echo", {})] * 2), link.call("echo")]
+    time.sleep(0.2)
+    worker.send_signal(signal.SIGCONT)
+    assert all(link.result(sequence).success for sequence in sequences)
+    assert list(link.results)[-3:] == sequences
+
+
 def test_slow_calls_are_answered_in_order_and_free_their_credits(node: FakeNode) -> None:
     link, _ = node.start(SNAKEPIT_WORKER_SLOTS="1", SNAKEPIT_WORKER_CREDITS="4")
     calls: list[tuple[str, dict[str, Any]]] = [("echo", {"value": 1}), ("nap", {"ms": 2})]

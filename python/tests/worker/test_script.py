@@ -5,6 +5,7 @@ See docs/guides/tools.md.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -18,6 +19,7 @@ from typing import Any
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
+from snakepit.worker._main_thread import MainThread
 from tests.support.fake_node import FakeNode, Link
 from tests.support.waiting import FOREVER_MS, WAIT_S, growing_limits, wait_until
 
@@ -150,8 +152,18 @@ def test_atexit_functions_are_called(node: FakeNode, tmp_path: Path) -> None:
     assert (tmp_path / "exit").read_text() == "done"
 
 
-def test_async_tasks_continue_between_calls(node: FakeNode) -> None:
+def test_waking_a_busy_main_thread_leaves_no_callback() -> None:
+    main = MainThread(runs_loop=True)
+    with contextlib.closing(main.loop) as loop:
+        main.wake()
+        assert not loop._ready
+
+
+@pytest.mark.parametrize("quick_calls", [0, 50])
+def test_async_tasks_continue_between_calls(node: FakeNode, quick_calls: int) -> None:
     link, _ = node.start("tests.worker.as_script.AsyncTools")
+    for _ in range(quick_calls):
+        link.ask("count")
     assert link.ask("begin") is True
     assert link.ask("affine_async") == 2
     tick_count = link.ask("count")

@@ -453,7 +453,9 @@ class Dispatcher:
 
     def _start_inline_reader(self, inline_reader: InlineReader) -> None:
         """Let the thread read the stream, if nothing needs the loop."""
-        if not (self._waiting or self._on_loop or self._draining) and inline_reader.start():
+        # An async tool may have left a task since the thread asked to read.
+        has_tasks = self._main is not None and self._main.has_async_work
+        if not (has_tasks or self._waiting or self._on_loop or self._draining) and inline_reader.start():
             self._sync.put(inline_reader)
             self._check_inline_reader()
 
@@ -498,7 +500,7 @@ class Dispatcher:
     def _accept_on_thread(self, message: ToWorker, idle: bool) -> Invocation | None:
         """Accept calls on the thread that reads the stream. An idle thread gets a single call at once."""
         calls = message.calls.calls
-        if not idle or len(calls) != 1:
+        if not idle or self._unstarted or len(calls) != 1:
             self._accept(calls)
             return None
         invocation = self._admit(calls[0], time.monotonic())

@@ -143,6 +143,11 @@ class FrameStream:
 
     # --- reading ---
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the loop sleeps in `read`. Only then may a thread take over `messages`."""
+        return not (self.ended or self.messages or self._reader is None or self._reader.done())
+
     def pause_reading(self) -> None:
         """Stop reading on the loop, so that a thread can read."""
         if self._reads_on_loop and self._socket is not None:

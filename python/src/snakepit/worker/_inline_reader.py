@@ -87,7 +87,7 @@ class InlineReader:
 
     def start(self) -> bool:
         """Let the thread read the stream, if there is one. The caller must then wake the thread."""
-        if self._active or self._stream is None or self._stream.ended or self._stream.messages:
+        if self._active or self._stream is None or not self._stream.is_idle:
             return False
         self._stream.pause_reading()
         with self._lock:
@@ -121,12 +121,10 @@ class InlineReader:
     # --- on the thread ---
 
     def read(self, typical_ns: Mapping[str, int]) -> Invocation | bool:
-        """Wait for calls and accept them. Returns False if the loop reads the stream.
+        """Wait for calls and accept them, if `active`. Returns False if the loop has taken the stream back.
 
         If it returns a call, the thread must run it immediately.
         """
-        if not self._active:
-            return False
         with self._waiting():
             for descriptor, _ in self._poll.poll():
                 if descriptor == self._wake_fd:

@@ -114,7 +114,8 @@ class MainThread:
 
     def wake(self) -> None:
         """Let `get` check its queue again."""
-        if self._runs_loop:
+        # Otherwise `get` checks the queue before it runs the loop, and callbacks would pile up until then.
+        if self._idle:
             self.loop.call_soon_threadsafe(self._stop_waiting)
 
     def _stop_waiting(self) -> None:

@@ -173,7 +173,8 @@ class Slots:
 
     def _wait(self, typical_ns_by_tool: Mapping[str, int]) -> tuple[Invocation | InlineReader | None, bool]:
         """Wait for an item of the queue or of the stream. Also returns whether it is already claimed."""
-        if self._inline_reader is not None:
+        # In this order, because the loop may queue a call just before it hands the stream over.
+        if self._inline_reader is not None and self._inline_reader.active and self._queue.empty():
             result = self._inline_reader.read(typical_ns_by_tool)
             if result is True:
                 return self._inline_reader, False

@@ -290,7 +290,7 @@ def test_a_failed_regeneration_denies_the_pending_call() -> None:
 
 @pytest.mark.parametrize("first", ["hi", "pay"])
 def test_a_turn_that_is_retried_after_a_later_one_keeps_its_calls_together(first: str) -> None:
-    ids, responses = itertools.count(), ["look", "", "look", "", "look", ""]
+    ids, responses = itertools.count(), ["look", "", "look", "", "look", "", "look", ""]
 
     async def respond(messages: list[ModelMessage], _: Any) -> AsyncIterator[Any]:
         if (last := messages[-1].parts[-1].content) == "hi":
@@ -314,8 +314,10 @@ def test_a_turn_that_is_retried_after_a_later_one_keeps_its_calls_together(first
             session = await client.create_session("s")
             app = chat_app("chat", lambda *_: client.create_session("s"), ui_messages)
             async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as http:
-                for request in (question("first", first), *map(question, ("a", "b", "a", "hi"))):
+                # The last retry comes after a turn has committed, which is too late.
+                for request in (question("first", first), *map(question, ("a", "b", "a", "hi", "b"))):
                     await http.post("/", json=request)
+            assert len(responses) == 2
             return await session.get("chat")
 
     parts = [part for message in asyncio.run(main()) for part in message["parts"]]

@@ -14,7 +14,8 @@ from pydantic_ai.capabilities import AbstractCapability
 
 from snakepit._client._transaction import AsyncTransaction
 from snakepit._running import current
-from snakepit._tools._durable import current_job
+from snakepit._tools._durable import current_job, mark_final
+from snakepit.errors import Invalid
 from snakepit.integrations import _pydantic_ai_history as _history
 from snakepit.integrations._pydantic_ai_history import Stored
 
@@ -40,6 +41,13 @@ def failed_turns(history: Stored, checkpoints: Stored) -> Stored:
             messages.append(message)
     messages += _history.close_calls(messages, "interrupted", _UNKNOWN)
     return _history.dump(messages[len(history) :])
+
+
+def check_retry(history: Stored, question_id: str) -> None:
+    """Reject the retry of a failed turn that is already in the history. It would save its calls twice."""
+    job = current_job(None)
+    if job is not None and f"{question_id}-{job.idempotency_key}" in map(_history.question_id, history):
+        raise mark_final(Invalid("the chat has continued since this question failed, so ask it again"))
 
 
 async def recover(session: AsyncTransaction) -> Stored:

@@ -163,8 +163,8 @@ async def chat_turn(
         stored = await _history.read_recent(session, last)
     history, denials, added = _history.load(stored), [], []
     if is_question:
-        denials = _history.close_calls(history, "denied", _history.SUPERSEDED)
-        history += denials
+        _checkpoints.check_retry(stored, message["id"])
+        history += (denials := _history.close_calls(history, "denied", _history.SUPERSEDED))
         added = _question(adapter, message["id"])
     else:
         _check_approvals(message["parts"], history)

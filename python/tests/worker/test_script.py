@@ -5,6 +5,7 @@ See docs/guides/tools.md.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
@@ -157,6 +158,20 @@ def test_waking_a_busy_main_thread_leaves_no_callback() -> None:
     with contextlib.closing(main.loop) as loop:
         main.wake()
         assert not loop._ready
+
+
+def test_a_task_that_a_hook_leaves_behind_counts_as_async_work() -> None:
+    async def initialize() -> asyncio.Task[None]:
+        return asyncio.create_task(asyncio.sleep(FOREVER_MS))
+
+    main = MainThread(runs_loop=True)
+    with contextlib.closing(main.loop) as loop:
+        main.run_until_complete(asyncio.sleep(0))
+        assert not main.has_async_work
+        task = main.run_until_complete(initialize())
+        assert main.has_async_work
+        task.cancel()
+        loop.run_until_complete(asyncio.wait([task]))
 
 
 @pytest.mark.parametrize("quick_calls", [0, 50])

@@ -87,7 +87,11 @@ class MainThread:
 
     def run_until_complete(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine for sync code on this thread."""
-        return self.loop.run_until_complete(work)
+        try:
+            return self.loop.run_until_complete(work)
+        finally:
+            if self._runs_loop and asyncio.all_tasks(self.loop):
+                self.has_async_work = True
 
     # --- on any thread ---
 

@@ -295,7 +295,8 @@ async fn wait_for_addresses(cluster: &Cluster, ids: &[u64]) {
     eventually("the nodes have announced their addresses", || {
         cluster.running().into_iter().all(|node| {
             let known = cluster.store(node).member_addresses().unwrap();
-            ids.iter().all(|id| known[id] == members[id])
+            // A lagging follower may not have applied any membership yet.
+            ids.iter().all(|id| known.get(id) == Some(&members[id]))
         })
     })
     .await;

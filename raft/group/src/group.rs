@@ -163,7 +163,8 @@ impl Group {
         let raft = Raft::new(node_id, config, network, log, state.clone())
             .await
             .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        let metrics = raft.metrics();
+        // The proposer's source. The full metrics come later, so it could stamp a write before the clock is corrected.
+        let metrics = raft.server_metrics();
         clock.set_voters_source(Box::new(move || {
             let metrics = metrics.borrow_watched();
             let is_leader = metrics.current_leader == Some(metrics.id);

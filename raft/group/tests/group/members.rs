@@ -307,6 +307,8 @@ async fn wait_for_addresses(cluster: &Cluster, ids: &[u64]) {
 async fn a_moved_node_can_lead() {
     let mut cluster = Cluster::form(options()).await;
     let moved = cluster.follower().await;
+    // A node that hasn't received the membership yet knows nobody to tell.
+    cluster.wait_until_equal().await;
     cluster.kill(moved);
     cluster.start_elsewhere(moved).await;
     wait_for_addresses(&cluster, &[moved]).await;
@@ -327,6 +329,7 @@ async fn a_moved_node_can_lead() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_can_move_at_once() {
     let mut cluster = Cluster::form(options()).await;
+    cluster.wait_until_equal().await;
     for id in IDS {
         cluster.kill(id);
     }

@@ -34,7 +34,14 @@ async fn the_first_write_after_an_outage_has_the_true_time() {
         cluster.start(id).await;
     }
     cluster.initialize().await;
-    cluster.write(1, create("before")).await;
+    // The version rises once all members have reported. Until then, writes don't wait for the end of an outage.
+    for number in 0.. {
+        cluster.write(1, create(&format!("before-{number}"))).await;
+        if cluster.store(1).head().machine_version == options().machine_version_max {
+            break;
+        }
+    }
+    cluster.wait_until_equal().await;
     for (session, restarts_leader) in [("lost-majority", false), ("all-down", true)] {
         let leader = cluster.leader().await;
         let mut down = others(leader).to_vec();

@@ -325,6 +325,8 @@ impl ClusterClock {
         if agreed_ms > time_ms.saturating_add(CLOCKS_AGREE_MS) && voters.len() > 1 {
             // The clocks did not agree when the cluster started, or the leader changed at that moment.
             state.outage_ms = Some(agreed_ms - time_ms);
+            // The correction stays due, because a late message of the previous leader clears the outage.
+            state.corrected = Some(Duration::ZERO);
             return;
         }
         let speed = match agreed_ms.abs_diff(time_ms) {
@@ -510,6 +512,20 @@ mod tests {
         clock.set_voters_source(Box::new(|| Some(vec![1, 2, 3])));
         clock.record_wall_clock(2, START_MS + HOUR_MS);
         assert_eq!(clock.outage_end_ms(), Some(START_MS + HOUR_MS));
+    }
+
+    #[test]
+    fn a_late_message_does_not_hide_an_outage_from_the_new_leader() {
+        let machine = Arc::new(Machine::default());
+        machine.wall_ms.store(START_MS + HOUR_MS, Ordering::Relaxed);
+        machine.elapsed_ms.store(HOUR_MS, Ordering::Relaxed);
+        let clock = ClusterClock::new(1, machine, Box::new(|| START_MS));
+        clock.set_voters_source(Box::new(|| Some(vec![1, 2, 3])));
+        clock.record_wall_clock(2, START_MS + HOUR_MS);
+        for _ in 0..2 {
+            clock.adopt(1, START_MS);
+            assert_eq!(clock.stamp_ms(), None);
+        }
     }
 
     #[test]

@@ -51,7 +51,7 @@ class MainThread:
         self._loop = new_event_loop() if runs_loop else None
         self._idle = False
         self._exit_code = 0
-        # Whether a coroutine has ever run here. It may have left tasks that continue between calls.
+        # Whether a coroutine may have left tasks here that continue between calls.
         self.has_async_work = False
 
     @property

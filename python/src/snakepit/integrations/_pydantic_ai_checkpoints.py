@@ -47,7 +47,7 @@ def check_retry(history: Stored, question_id: str) -> None:
     """Reject the retry of a failed turn that is already in the history. It would save its calls twice."""
     job = current_job(None)
     if job is not None and f"{question_id}-{job.idempotency_key}" in map(_history.question_id, history):
-        raise mark_final(Invalid("a later turn has been saved; reload the chat and regenerate this one"))
+        raise mark_final(Invalid("a later turn has been saved, so send this question as a new message"))
 
 
 async def recover(session: AsyncTransaction) -> Stored:

@@ -88,7 +88,8 @@ def main(format_name: str, name: str, folder: Path, is_restored: bool) -> int:
 def open_with_own_scripts(recording: Path, name: str) -> int:
     """Open a recording that has its own scripts for collecting answers and repeating requests."""
     expected = recording / "expected" / name
-    shutil.copy(recording / "recorded_tools.py", ".")
+    for module in recording.glob("recorded_*.py"):
+        shutil.copy(module, ".")
     record = json.loads(Path(name, "cluster.json").read_text("utf-8"))
     endpoints = ",".join(node["client"] for node in record["nodes"])
     try:

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The previous release, for the test of mixed clusters. It is built once per machine, by its own scripts.
-previous_commit=891b3840e0e6f394c33732fdbc5f7fd898e43ae6
+previous_commit=d647112f82090b8b334930a2d64ea49ef910d85d
 previous_dir=$cache/release-${previous_commit:0:8}
 
 need_previous() {

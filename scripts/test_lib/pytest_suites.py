@@ -16,19 +16,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suites", type=lambda text: set(text.split(",")), help="names, separated by commas")
 
 
+def _selected(config: pytest.Config) -> set[str] | None:
+    """Without the option, pytest runs the core suite, or all tests in the paths that it is given."""
+    has_paths = config.args_source is pytest.Config.ArgsSource.ARGS
+    return config.getoption("suites") or (None if has_paths else {suites.CORE})
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Skip files and folders without a test of the selected suites."""
-    if _TESTS not in collection_path.parents:
+    selected = _selected(config)
+    if selected is None or _TESTS not in collection_path.parents:
         return None
     start = f"{suites.PYTHON}{collection_path.relative_to(_TESTS)}{'/' if collection_path.is_dir() else '::'}"
-    return None if suites.suites_below(start) & config.getoption("suites") else True
+    return None if suites.suites_below(start) & selected else True
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Drop the tests of other suites."""
-    selected = config.getoption("suites")
-    items[:] = [
-        item
-        for item in items
-        if suites.suite_of(suites.PYTHON + item.nodeid.removeprefix("tests/")) in selected
-    ]
+    if selected := _selected(config):
+        items[:] = [item for item in items if suites.is_selected(_id(item), selected)]
+
+
+def _id(item: pytest.Item) -> str:
+    return suites.PYTHON + item.nodeid.removeprefix("python/").removeprefix("tests/")

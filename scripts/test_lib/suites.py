@@ -2,6 +2,7 @@
 
 A test's id is `CRATE NAME` in Rust, and `python FILE::NAME` in Python, with the file below python/tests. The
 longest prefix in suites.toml that matches the id decides. A test without one is in the core suite.
+The gate is a selection from the extended suites, which gate.toml lists.
 """
 
 from __future__ import annotations
@@ -11,14 +12,23 @@ from collections.abc import Collection
 from pathlib import Path
 
 CORE, SOAK, KUBERNETES = "core", "soak", "kubernetes"
+CHECKS, GATE = "checks", "gate"
 EXTENDED = ("lint", "faults", "compat", "interop", "release")
 PYTHON = "python "
-PREFIXES: dict[str, str] = {
-    f"{group} {prefix}": suite
-    for suite, groups in tomllib.loads(Path(__file__).with_suffix(".toml").read_text()).items()
-    for group, prefixes in groups.items()
-    for prefix in prefixes
-}
+
+
+def _prefixes(file: str) -> dict[str, str]:
+    """The prefixes in a file, each with the name of its table."""
+    return {
+        f"{group} {prefix}": table
+        for table, groups in tomllib.loads(Path(__file__).with_name(file).read_text()).items()
+        for group, prefixes in groups.items()
+        for prefix in prefixes
+    }
+
+
+PREFIXES = _prefixes("suites.toml")
+GATE_PREFIXES = tuple(_prefixes("gate.toml"))
 
 
 def prefix_of(test: str) -> str:
@@ -31,24 +41,37 @@ def suite_of(test: str) -> str:
     return PREFIXES.get(prefix_of(test), CORE)
 
 
+def is_selected(test: str, selected: Collection[str]) -> bool:
+    """Whether one of these suites, or the gate, runs the test with this id."""
+    suite = suite_of(test)
+    return suite in selected or (GATE in selected and suite in EXTENDED and test.startswith(GATE_PREFIXES))
+
+
 def suites_below(start: str) -> set[str]:
     """The suites that can have tests whose ids start with this text."""
-    return {suite_of(start), *(suite for prefix, suite in PREFIXES.items() if prefix.startswith(start))}
+    found = {suite_of(start), *(suite for prefix, suite in PREFIXES.items() if prefix.startswith(start))}
+    if any(prefix.startswith(start) or start.startswith(prefix) for prefix in GATE_PREFIXES):
+        found.add(GATE)
+    return found
 
 
 def with_tests(language: str) -> set[str]:
     """The suites that have tests in `rust` or in `python`."""
     is_python = language == "python"
-    return {CORE, *(suite for prefix, suite in PREFIXES.items() if prefix.startswith(PYTHON) == is_python)}
+    return {
+        CORE,
+        GATE,
+        *(suite for prefix, suite in PREFIXES.items() if prefix.startswith(PYTHON) == is_python),
+    }
 
 
 def filterset(suites: Collection[str]) -> str:
     """The expression with which nextest selects the Rust tests of these suites."""
     # A prefix sorts after those that it overrides.
     expression = "all()" if CORE in suites else "none()"
-    for prefix, suite in sorted(PREFIXES.items()):
+    for prefix in sorted({*PREFIXES, *GATE_PREFIXES}):
         crate, start = prefix.split(" ", 1)
         if not prefix.startswith(PYTHON):
-            operator = "|" if suite in suites else "-"
+            operator = "|" if is_selected(prefix, suites) else "-"
             expression = f"({expression}) {operator} (package(={crate}) & test(/^{start}/))"
     return expression

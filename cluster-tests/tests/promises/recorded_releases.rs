@@ -105,6 +105,17 @@ fn killed_nodes_of_format_4_open() {
     opens("format-4", "cluster", &[]);
 }
 
+/// This also wakes the waiting jobs, continues the agent's chats, and verifies the signed exports.
+#[test]
+fn a_stopped_node_of_format_5_opens() {
+    opens("format-5", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_5_open() {
+    opens("format-5", "cluster", &[]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));
@@ -251,4 +262,9 @@ fn documented_examples_of_format_3_work() {
 #[test]
 fn documented_examples_of_format_4_work() {
     examples_work("format-4");
+}
+
+#[test]
+fn documented_examples_of_format_5_work() {
+    examples_work("format-5");
 }

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._tools._annotations import signature_of
 from snakepit._tools._tool import tool as snakepit_tool
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
@@ -173,7 +174,7 @@ class BaseAdapter:
     ) -> pb.ToolRegistration:
         parameters = [
             self._create_parameter_spec(parameter_name, parameter)
-            for parameter_name, parameter in inspect.signature(function).parameters.items()
+            for parameter_name, parameter in signature_of(function).parameters.items()
             if parameter_name not in ("self", "cls") and parameter.kind not in _NO_PARAMETERS
         ]
         flags: Mapping[str, bool] = {

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
 from pathlib import Path
@@ -308,11 +309,15 @@ class FakeNode:
         self, adapter: str = "tests.support.tools", **settings: str
     ) -> tuple[Link, subprocess.Popen[bytes]]:
         worker = self.spawn(adapter, **settings)
-        try:
-            return self.links.get(timeout=WAIT_S), worker
-        except queue.Empty:
-            worker.kill()
-            raise AssertionError(f"the worker did not connect: {worker.communicate()[1].decode()}") from None
+        deadline = time.monotonic() + WAIT_S
+        while time.monotonic() < deadline:
+            has_exited = worker.poll() is not None
+            with contextlib.suppress(queue.Empty):
+                return self.links.get(timeout=1), worker
+            if has_exited:
+                break
+        worker.kill()
+        raise AssertionError(f"the worker did not connect: {(worker.communicate()[1] or b'').decode()}")
 
     def close(self) -> None:
         for worker in self.workers:

@@ -44,7 +44,7 @@ def facts() -> dict[str, Any]:
         "standard input": os.fstat(0).st_rdev == os.stat(os.devnull).st_rdev,
         "root logger": [len(logging.getLogger().handlers), logging.getLogger().level],
         "running loop": asyncio._get_running_loop() is not None,
-        "current loop": isinstance(asyncio.get_event_loop(), asyncio.SelectorEventLoop),
+        "current loop": _has_current_loop(),
         "asyncio.run": asyncio.run(_answer()),
         "child's descriptors": subprocess.run(
             ["ls", "/proc/self/fd"], capture_output=True, text=True, check=True
@@ -57,6 +57,14 @@ def facts() -> dict[str, Any]:
         "umask": _umask(),
         "warnings": len(warnings.filters),
     }
+
+
+def _has_current_loop() -> bool:
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        try:
+            return isinstance(asyncio.get_event_loop(), asyncio.SelectorEventLoop)
+        except RuntimeError:
+            return False
 
 
 def _stream(stream: Any) -> list[Any]:

@@ -11,6 +11,7 @@ from types import FunctionType, MethodType
 from typing import Any, Final
 
 from snakepit._tools import _loop_runners
+from snakepit._tools._annotations import annotations_of, has_lost_annotations, signature_of
 from snakepit.errors import Invalid
 
 _STREAMS: Final = (Iterator, Generator, AsyncIterator, AsyncGenerator)
@@ -55,7 +56,7 @@ def _inner(function: Any) -> Any:
     if callable(wrapped := getattr(function, "__wrapped__", None)):
         return wrapped
     call = None if type(function) is FunctionType else _call_of(function)
-    if call is None or not _hides_names(inspect.signature(call).parameters):
+    if call is None or not _hides_names(signature_of(call).parameters):
         return call
     # Decorators that are classes, such as asgiref's `async_to_sync`, may have only an attribute.
     attributes = (getattr(function, name, None) for name in ("func", "awaitable"))
@@ -110,7 +111,7 @@ def is_stream(function: Any) -> bool:
     codes = filter(None, map(_own_code, layers(function)))
     if any(inspect.isgeneratorfunction(code) or inspect.isasyncgenfunction(code) for code in codes):
         return True
-    hint = getattr(annotated(function), "__annotations__", {}).get("return")
+    hint = annotations_of(annotated(function)).get("return")
     if isinstance(hint, str):
         return _STREAM_TEXT.match(hint) is not None
     return (typing.get_origin(hint) or hint) in _STREAMS
@@ -119,7 +120,10 @@ def is_stream(function: Any) -> bool:
 def annotated(function: Any) -> Any:
     """The class or function whose annotations describe the parameters."""
     for layer in layers(function):
-        if isinstance(layer, (type, FunctionType)) or "__annotations__" in getattr(layer, "__dict__", {}):
+        has_own = isinstance(layer, (type, FunctionType)) or "__annotations__" in getattr(
+            layer, "__dict__", {}
+        )
+        if has_own and not has_lost_annotations(layer):
             return layer
     return function
 
@@ -129,7 +133,7 @@ def parameters_of(function: Any) -> Mapping[str, inspect.Parameter]:
     hidden: Mapping[str, inspect.Parameter] | None = None
     for layer in layers(function):
         try:
-            parameters = inspect.signature(layer).parameters
+            parameters = signature_of(layer).parameters
         except (ValueError, TypeError):
             continue
         if isinstance(layer, functools.partial) or not _hides_names(parameters):
@@ -153,7 +157,7 @@ def places_of(function: Callable[..., Any]) -> dict[str, Any]:
         # `functools.singledispatch` chooses the function by the type of the first argument.
         return {parameter.name: parameter.default for parameter in named[:1]}
     try:
-        own = inspect.signature(function, follow_wrapped=False).parameters.values()
+        own = signature_of(function, follow_wrapped=False).parameters.values()
     except (ValueError, TypeError):
         return {}
     kinds = {parameter.kind for parameter in own}

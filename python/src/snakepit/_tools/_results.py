@@ -7,13 +7,13 @@ Without it, a value is sent as it is, and the worker only warns if that exposes 
 from __future__ import annotations
 
 import contextlib
-import inspect
 import itertools
 import logging
 from collections import abc
 from typing import Any, Final
 
 from snakepit._tools import _readers, _scalars, _validators
+from snakepit._tools._annotations import annotations_of
 from snakepit._tools._callables import is_stream
 from snakepit._tools._conversion import Reader, checked, reason, unchanged
 from snakepit._tools._sameness import struct_form
@@ -168,7 +168,7 @@ def _exposed_by(parsed: Type, value: Any) -> str | None:
 
 
 def _attribute_names(kind: type) -> set[str]:
-    return {name for base in kind.__mro__ for name in inspect.get_annotations(base)}
+    return {name for base in kind.__mro__ for name in annotations_of(base)}
 
 
 class _Writer:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn, TypeVar, overload
 
 from snakepit._stored_paths import keep_stored_path
+from snakepit._tools._annotations import annotations_of
 from snakepit._tools._callables import BOUND, annotated, doc_of, is_stream, name_of, parameters_of
 from snakepit.errors import Invalid
 
@@ -273,7 +274,7 @@ def hints_of(function: Callable[..., Any], *, extras: bool = False) -> dict[str,
         return typing.get_type_hints(described, include_extras=extras)
     except (NameError, TypeError, AttributeError, SyntaxError):
         # Some names are imported for type checkers only. Those of sessions are known; other names stay text.
-        hints = getattr(described, "__annotations__", {})
+        hints = annotations_of(described)
         names = {**_session_names(hints), **getattr(sys.modules.get(described.__module__), "__dict__", {})}
         resolved: dict[str, Any] = {}
         for name, hint in hints.items():

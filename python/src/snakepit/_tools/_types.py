@@ -15,6 +15,7 @@ from functools import cached_property
 from typing import Any, Final, Literal
 
 from snakepit._tools import _mcp_context, _pydantic_fields
+from snakepit._tools._annotations import annotations_of
 from snakepit._tools._callables import parameters_of
 from snakepit._tools._tool import hints_of
 
@@ -418,7 +419,7 @@ def _is_required_key(kind: Any, name: str, hint: Any) -> bool:
 
 def _field_hints(kind: type, inner: tuple[Any, ...]) -> dict[str, Any]:
     """The annotations of a class and its bases, without type variables. Each base has its own variables."""
-    variables, own = _variables(kind, inner), inspect.get_annotations(kind)
+    variables, own = _variables(kind, inner), annotations_of(kind)
     found: dict[str, Any] = {}
     for base in reversed(vars(kind).get("__orig_bases__", kind.__bases__)):
         parent = typing.get_origin(base) or base

@@ -6,6 +6,7 @@ import inspect
 import time
 from typing import Any, Final
 
+from snakepit._tools._annotations import signature_of
 from snakepit.errors import Invalid
 from snakepit.worker._entries import name_of_source
 from snakepit.worker._output import logger
@@ -27,7 +28,7 @@ def refuse_arguments(source: type) -> None:
     is_plain = creators == (type.__call__, object.__new__) and inspect.isfunction(constructor)
     if not is_plain or hasattr(constructor, "__wrapped__"):
         return
-    parameters = list(inspect.signature(constructor).parameters.values())[1:]
+    parameters = list(signature_of(constructor).parameters.values())[1:]
     variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     required = [p.name for p in parameters if p.default is p.empty and p.kind not in variable]
     if required:

@@ -134,7 +134,8 @@ def restore_current_loop() -> None:
         return
     try:
         current = asyncio.get_event_loop()
-    except RuntimeError:
+    except (RuntimeError, DeprecationWarning):
+        # Python 3.12 and 3.13 warn if there is no loop yet, and warnings may be errors.
         current = None
     if current is None or current.is_closed():
         asyncio.set_event_loop(asyncio.new_event_loop())

@@ -15,6 +15,7 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._tools import _ambiguity, _results
+from snakepit._tools._annotations import signature_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._durable import mark_final
 from snakepit._tools._readers import strict_reader
@@ -42,7 +43,7 @@ class StepValues:
 
     def __init__(self, function: Callable[..., Any], name: str, *, converts: bool) -> None:
         self._function, self._name, self._converts = function, name, converts
-        self._parameters = inspect.signature(function)
+        self._parameters = signature_of(function)
 
     @functools.cached_property
     def _reader(self) -> Reader:

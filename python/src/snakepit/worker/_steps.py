@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
 from snakepit._client._scope import CLUSTER_SCOPE, Call
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current, runs_jobs, warn_once
+from snakepit._tools._annotations import signature_of
 from snakepit._tools._callables import BOUND
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import close, close_async
@@ -94,7 +95,7 @@ class _Step:
             raise Invalid(
                 f"the name of a step has at most {NAME_BYTES_MAX} bytes", hint="pass a shorter name"
             )
-        first = next(iter(inspect.signature(function).parameters), "")
+        first = next(iter(signature_of(function).parameters), "")
         if first in BOUND or (inspect.ismethod(function) and not name):
             raise Invalid(
                 f"the step {self.name} is a method, so different objects would share its results",

@@ -125,7 +125,14 @@ fn a_cluster_is_started_used_and_stopped() {
         sandbox.succeed(&["var", "get", "x", "-s", "s"])["value"],
         json!(44)
     );
+    let log_of = |id| std::fs::read_to_string(sandbox.dir.path().join(format!("node-{id}/log")));
+    let earlier = [1, 2, 3].map(|id| (id, log_of(id).unwrap().len()));
     sandbox.succeed(&["cluster", "down"]);
+    for (id, offset) in earlier {
+        let shutdown = &log_of(id).unwrap()[offset..];
+        assert!(shutdown.contains("the node has stopped"), "{shutdown}");
+        assert!(!shutdown.contains("ERROR"), "{shutdown}");
+    }
     let remaining = processes::wait_until_ended(&sandbox.mark, &[], CLEANUP_TIMEOUT);
     assert!(remaining.is_empty(), "{remaining:?}");
 }

@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::raft::TransferLeaderRequest;
@@ -40,6 +41,8 @@ use crate::store::convert::wire;
 const QUICK_ELECTIONS: &str = "snakepit_raft_quick_elections_total";
 /// The first call may fail on a connection that broke earlier. The second one opens a new connection.
 const FAILED_CALLS: usize = 2;
+/// How often a stopping leader checks whether the other voters are still running.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The latest leader that has sent messages to this node and knows the rules for leases.
 #[derive(Clone, Copy, Debug, Default)]
@@ -257,6 +260,27 @@ impl Failover {
             }
         }
         true
+    }
+
+    /// Wait until too few voters are running to elect a leader.
+    pub(crate) async fn until_quorum_has_stopped(&self) {
+        let voters = self.leadership.voters();
+        let majority = voters.len() / 2 + 1;
+        let others = voters.iter().filter(|id| **id != self.leadership.local);
+        let stopped: FuturesUnordered<_> = others.map(|id| self.until_stopped(*id)).collect();
+        stopped.take(voters.len() + 1 - majority).count().await;
+    }
+
+    async fn until_stopped(&self, node: u64) {
+        let mut failures = 0;
+        while failures < FAILED_CALLS {
+            runtime::sleep(STOP_POLL_INTERVAL).await;
+            // Term 0 has no leader, so a running node responds at once.
+            failures = match self.ask(node, 0).await {
+                Err(status) if is_unanswered(&status) => failures + 1,
+                _ => 0,
+            };
+        }
     }
 
     /// The voters that have lost this leader, including this node. `None` if one has seen a later term.

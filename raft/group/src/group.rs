@@ -502,8 +502,13 @@ impl Group {
 
     /// Transfer leadership if this node has it, answer all pending requests, and stop.
     pub async fn stop(&self) {
-        if let Ok(to) = self.transfer_leader(None).await {
-            tracing::info!(to, "leadership was handed over");
+        tokio::select! {
+            biased;
+            transfer = self.transfer_leader(None) => if let Ok(to) = transfer {
+                tracing::info!(to, "leadership was handed over");
+            },
+            // When a whole cluster shuts down, nobody is left to take over.
+            () = self.inner.failover.until_quorum_has_stopped() => {}
         }
         self.inner.stop.cancel();
         if let Err(error) = self.inner.raft.try_shutdown().await {

@@ -18,6 +18,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 /// Libraries that log network frames and headers, including tokens, at levels below `info`. They stay at `info` unless
 /// the filter names them.
 const NETWORK_LIBRARIES: &str = "h2=info,hyper=info,hyper_util=info,tower=info,tonic=info";
+/// openraft logs an error for each request that arrives after it has stopped, which is normal during a shutdown. If it
+/// stops because of a failure, the node reports that itself.
+const LATE_RAFT_REQUESTS: &str = "openraft::raft::raft_inner=off";
 
 /// Sets up logging for this process, with colours only on a terminal. Fails if the filter is invalid, or if called
 /// twice.
@@ -75,7 +78,9 @@ fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     };
     let filter = parse(level)?;
     match filter.max_level_hint() {
-        Some(max_level) if max_level <= LevelFilter::INFO => Ok(filter),
+        Some(max_level) if max_level <= LevelFilter::INFO => {
+            Ok(filter.add_directive(LATE_RAFT_REQUESTS.parse()?))
+        }
         _ => parse(&format!("{NETWORK_LIBRARIES},{level}")),
     }
 }

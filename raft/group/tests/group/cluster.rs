@@ -92,7 +92,17 @@ impl Drop for Cluster {
     }
 }
 
+/// Options with which a stalled machine causes no election. A killed or stopped leader is replaced at once.
 pub fn options() -> RaftOptions {
+    RaftOptions {
+        election_timeout_min_ms: 2_500,
+        election_timeout_max_ms: 3_500,
+        ..quick_elections()
+    }
+}
+
+/// For tests that lose the quorum, or that need a timeout to replace the leader.
+pub fn quick_elections() -> RaftOptions {
     RaftOptions::default()
 }
 
@@ -151,7 +161,22 @@ impl Cluster {
         this.initialize().await;
         this.write(1, create("s")).await;
         this.write(2, register("v")).await;
+        this.settle().await;
         this
+    }
+
+    /// Wait until all nodes have the membership, the highest version of the state machine, and equal logs.
+    pub async fn settle(&self) {
+        let deadline = deadline();
+        loop {
+            self.wait_until_equal().await;
+            if self.store(1).head().machine_version == self.options.machine_version_max {
+                return;
+            }
+            assert!(Instant::now() < deadline, "the version does not rise");
+            // It rises with the first entry after all members have reported. This one is rejected, so it changes no rows.
+            self.propose(1, command("", set("missing"))).await.unwrap();
+        }
     }
 
     /// Initialize the group on node 1.

@@ -12,18 +12,9 @@ use tokio::time::Instant;
 
 use crate::cluster::*;
 
-/// Options with which an isolated leader remains the leader for seconds, so that a test can run with it.
-fn slow_elections() -> RaftOptions {
-    RaftOptions {
-        election_timeout_min_ms: 2_500,
-        election_timeout_max_ms: 3_500,
-        ..options()
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_waits_for_a_leader_and_then_succeeds() {
-    let mut cluster = Cluster::form(options()).await;
+    let mut cluster = Cluster::form(quick_elections()).await;
     let leader = cluster.leader().await;
     let [running, stopped] = others(leader);
     cluster.kill(stopped);
@@ -77,7 +68,7 @@ async fn a_write_waits_for_a_leader_and_then_succeeds() {
 /// Two writes reach a leader that cannot commit them. Then the leader fails with both writes on its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_is_unknown_after_a_leader_failure_unless_it_has_a_request_id() {
-    let mut cluster = Cluster::form(slow_elections()).await;
+    let mut cluster = Cluster::form(options()).await;
     cluster.write(1, register("without_id")).await;
     cluster.write(1, register("with_id")).await;
     let leader = cluster.leader().await;
@@ -152,7 +143,7 @@ async fn a_write_is_unknown_after_a_leader_failure_unless_it_has_a_request_id() 
 /// The same scenario, but the sending node stays up and retries the write itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_with_a_request_id_is_retried_and_takes_effect_once() {
-    let mut cluster = Cluster::form(slow_elections()).await;
+    let mut cluster = Cluster::form(options()).await;
     let leader = cluster.leader().await;
     let [sender, stopped] = others(leader);
     let before = cluster.group(leader).status().last_log.unwrap();
@@ -217,7 +208,7 @@ async fn a_write_that_reaches_the_leader_too_late_has_no_effect() {
 /// All nodes receive writes with and without request ids, while leaders stop and transfer leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_write_is_lost_or_takes_effect_twice() {
-    let mut cluster = Cluster::form(options()).await;
+    let mut cluster = Cluster::form(quick_elections()).await;
     cluster.write(1, register("with_id")).await;
     let (done, unknown, with_id_done) = (
         Arc::new(AtomicU64::new(0)),

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, JOB_LOSSES_MAX, JOBS_SINCE, JobRow, JobRows as _, JobState, PauseJobs, Replace, StopJobs,
-    StoppedJob, SubmitJob,
+    Body, JOB_LOSSES_MAX, JobRow, JobRows as _, JobState, PauseJobs, Replace, StopJobs, StoppedJob,
+    SubmitJob,
 };
 use snakepit_raft::RaftOptions;
 
@@ -15,19 +15,6 @@ use crate::job_workers::{NEVER, Tools, commit_jobs};
 use crate::snapshots::{short_log, write_until_purged};
 
 const SHORT: Duration = Duration::from_secs(2);
-
-/// A cluster that takes jobs. Its version rises with the first write after all nodes have answered the leader.
-async fn form(options: RaftOptions) -> Cluster {
-    let (cluster, deadline) = (Cluster::form(options).await, deadline());
-    loop {
-        cluster.wait_until_equal().await;
-        if cluster.store(1).head().machine_version >= JOBS_SINCE {
-            return cluster;
-        }
-        assert!(tokio::time::Instant::now() < deadline);
-        cluster.write(1, set("v")).await;
-    }
-}
 
 /// A job that begins at most once.
 fn once(name: &str) -> SubmitJob {
@@ -102,7 +89,7 @@ async fn hold_two(cluster: &Cluster, tools: &Tools) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_job_begins_once_and_idle_nodes_do_not_look_for_any() {
-    let (cluster, tools) = (form(no_timeouts()).await, Arc::<Tools>::default());
+    let (cluster, tools) = (Cluster::form(no_timeouts()).await, Arc::<Tools>::default());
     for id in IDS {
         tools.start(&cluster, id, 2, NEVER);
     }
@@ -141,7 +128,7 @@ async fn each_job_begins_once_and_idle_nodes_do_not_look_for_any() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tools_take_turns_and_then_principals() {
-    let (cluster, tools) = (form(no_timeouts()).await, Arc::<Tools>::default());
+    let (cluster, tools) = (Cluster::form(no_timeouts()).await, Arc::<Tools>::default());
     submit_as(&cluster, "ann", ["a1", "a2", "a3", "a4"].map(once)).await;
     submit_as(&cluster, "bob", ["b1", "b2"].map(once)).await;
     let other = |name| SubmitJob {
@@ -175,7 +162,7 @@ async fn tools_take_turns_and_then_principals() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_take_turns_however_many_principals_they_declare() {
-    let (cluster, tools) = (form(no_timeouts()).await, Arc::<Tools>::default());
+    let (cluster, tools) = (Cluster::form(no_timeouts()).await, Arc::<Tools>::default());
     // The queue of `ann-2` lies between those of `ann`.
     for (principal, names) in [
         ("ann", &["a"][..]),
@@ -202,7 +189,7 @@ async fn each_outcome_of_a_worker_reaches_the_log() {
         machine_version_max: JOBS_SINCE,
         ..no_timeouts()
     };
-    let (cluster, tools) = (form(options).await, Arc::<Tools>::default());
+    let (cluster, tools) = (Cluster::form(options).await, Arc::<Tools>::default());
     let node = cluster.follower().await;
     tools.start(&cluster, node, 2, NEVER);
     cluster.write(node, pause(node, true)).await;
@@ -257,7 +244,7 @@ async fn each_outcome_of_a_worker_reaches_the_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_jobs_begin_once_although_the_leader_changes() {
-    let (cluster, tools) = (form(options()).await, Arc::<Tools>::default());
+    let (cluster, tools) = (Cluster::form(options()).await, Arc::<Tools>::default());
     let leader = cluster.leader().await;
     tools.start(&cluster, leader, 3, 2 * SHORT);
     hold_two(&cluster, &tools).await;
@@ -273,7 +260,7 @@ async fn long_jobs_begin_once_although_the_leader_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_gives_up_the_attempts_of_a_dead_node() {
-    let (mut cluster, tools) = (form(options()).await, Arc::<Tools>::default());
+    let (mut cluster, tools) = (Cluster::form(options()).await, Arc::<Tools>::default());
     let dead = cluster.leader().await;
     tools.start(&cluster, dead, 2, SHORT);
     hold_two(&cluster, &tools).await;
@@ -290,7 +277,10 @@ async fn the_leader_gives_up_the_attempts_of_a_dead_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_only_repeatable_jobs_are_stopped() {
-    let (mut cluster, tools) = (form(options()).await, Arc::<Tools>::default());
+    let (mut cluster, tools) = (
+        Cluster::form(quick_elections()).await,
+        Arc::<Tools>::default(),
+    );
     let alone = cluster.leader().await;
     tools.start(&cluster, alone, 2, 2 * SHORT);
     hold_two(&cluster, &tools).await;
@@ -309,7 +299,7 @@ async fn without_a_majority_only_repeatable_jobs_are_stopped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_counts_as_a_loss_and_an_orderly_stop_does_not() {
-    let (mut cluster, tools) = (form(options()).await, Arc::<Tools>::default());
+    let (mut cluster, tools) = (Cluster::form(options()).await, Arc::<Tools>::default());
     let node = cluster.follower().await;
     tools.start(&cluster, node, 2, NEVER);
     hold_two(&cluster, &tools).await;
@@ -336,7 +326,7 @@ async fn a_restart_counts_as_a_loss_and_an_orderly_stop_does_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_finds_the_jobs_and_attempts_of_a_snapshot() {
-    let (mut cluster, tools) = (form(short_log()).await, Arc::<Tools>::default());
+    let (mut cluster, tools) = (Cluster::form(short_log()).await, Arc::<Tools>::default());
     let node = cluster.follower().await;
     tools.start(&cluster, node, 1, NEVER);
     submit(&cluster, [once("hold")]).await;

@@ -143,7 +143,7 @@ async fn a_write_that_is_too_large_does_not_affect_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_leader_transfers_leadership() {
-    let mut cluster = Cluster::form(options()).await;
+    let mut cluster = Cluster::form(quick_elections()).await;
     for round in 0..2 {
         let leader = cluster.leader().await;
         let stopped = cluster.group(leader);
@@ -163,6 +163,17 @@ async fn a_stopping_leader_transfers_leadership() {
         assert_eq!(cluster.version(leader, "v").await, 3 + 2 * round);
     }
     cluster.wait_until_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_stops_without_a_transfer_once_its_quorum_is_gone() {
+    let mut cluster = Cluster::form(no_timeouts()).await;
+    let leader = cluster.leader().await;
+    let [stopped, killed] = others(leader);
+    cluster.group(stopped).stop().await;
+    cluster.kill(killed);
+    let stop = tokio::time::timeout_at(deadline(), cluster.group(leader).stop()).await;
+    stop.expect("the leader waits for no successor");
 }
 
 /// A node that has stopped closes its data, although other tasks of the process go on.
@@ -205,7 +216,7 @@ async fn leadership_is_transferred_to_the_requested_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_restart_with_identical_data() {
-    let mut cluster = Cluster::form(options()).await;
+    let mut cluster = Cluster::form(quick_elections()).await;
     for id in IDS {
         cluster.write(id, set("v")).await;
     }

@@ -66,7 +66,7 @@ fn voters(status: &GroupStatus) -> Vec<u64> {
 /// A write could be lost if two nodes have it, one of them loses its disk, and the third one never had the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_empty_disk_has_no_vote() {
-    let mut cluster = Cluster::form(options()).await;
+    let mut cluster = Cluster::form(quick_elections()).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = IDS.into_iter().filter(|id| *id != leader).collect();
     let (absent, loser) = (others[0], others[1]);
@@ -307,8 +307,6 @@ async fn wait_for_addresses(cluster: &Cluster, ids: &[u64]) {
 async fn a_moved_node_can_lead() {
     let mut cluster = Cluster::form(options()).await;
     let moved = cluster.follower().await;
-    // A node that hasn't received the membership yet knows nobody to tell.
-    cluster.wait_until_equal().await;
     cluster.kill(moved);
     cluster.start_elsewhere(moved).await;
     wait_for_addresses(&cluster, &[moved]).await;
@@ -328,8 +326,7 @@ async fn a_moved_node_can_lead() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_can_move_at_once() {
-    let mut cluster = Cluster::form(options()).await;
-    cluster.wait_until_equal().await;
+    let mut cluster = Cluster::form(quick_elections()).await;
     for id in IDS {
         cluster.kill(id);
     }

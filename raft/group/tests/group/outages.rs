@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use snakepit_raft::{Clocks, SystemClocks};
 
-use crate::cluster::{Cluster, IDS, create, eventually, options, others};
+use crate::cluster::{Cluster, IDS, create, eventually, others, quick_elections};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -27,21 +27,15 @@ impl Clocks for SkippingClocks {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_write_after_an_outage_has_the_true_time() {
     let clocks = Arc::new(SkippingClocks::default());
-    let mut cluster = Cluster::start_nodes(options()).await;
+    let mut cluster = Cluster::start_nodes(quick_elections()).await;
     cluster.clocks = clocks.clone();
     for id in IDS {
         cluster.kill(id);
         cluster.start(id).await;
     }
     cluster.initialize().await;
-    // The version rises once all members have reported. Until then, writes don't wait for the end of an outage.
-    for number in 0.. {
-        cluster.write(1, create(&format!("before-{number}"))).await;
-        if cluster.store(1).head().machine_version == options().machine_version_max {
-            break;
-        }
-    }
-    cluster.wait_until_equal().await;
+    cluster.write(1, create("before")).await;
+    cluster.settle().await;
     for (session, restarts_leader) in [("lost-majority", false), ("all-down", true)] {
         let leader = cluster.leader().await;
         let mut down = others(leader).to_vec();

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
 use snakepit_machine::{Answer, Body, COMMITS_SINCE, Rows, SessionRow};
 use snakepit_proto::headers;
@@ -24,26 +25,39 @@ use crate::telemetry::trace::keys;
 ///
 /// `always` marks methods that are served even while the node is overloaded, out of service, or not in a cluster. They
 /// don't count towards the limit on requests in flight.
+///
+/// The methods have the signatures that `async_trait` would generate. Their lifetime bounds keep rustc from caching its
+/// proofs that types are `Send`, which costs a third of this crate's compile time. So each future is boxed in an inner
+/// function without such bounds.
 macro_rules! service {
     (
         impl $module:ident::$service:ident { $($streams:tt)* }
         $($($mark:ident)? $name:literal $method:ident($request:ty) -> $response:ty = $handle:path;)+
     ) => {
-        #[tonic::async_trait]
         impl $module::$service for $crate::services::Grpc {
             $($streams)*
 
             $(
-                async fn $method(
-                    &self,
+                fn $method<'node, 'future>(
+                    &'node self,
                     request: tonic::Request<$request>,
-                ) -> Result<tonic::Response<$response>, tonic::Status> {
-                    let method = $crate::services::Method {
-                        service: $module::SERVICE_NAME,
-                        name: $name,
-                        always: service!(@mark $($mark)?),
-                    };
-                    self.0.serve(method, request, $handle).await
+                ) -> $crate::services::serve::ResponseFuture<'future, $response>
+                where
+                    'node: 'future,
+                    Self: 'future,
+                {
+                    fn start(
+                        grpc: &$crate::services::Grpc,
+                        request: tonic::Request<$request>,
+                    ) -> $crate::services::serve::ResponseFuture<'_, $response> {
+                        let method = $crate::services::Method {
+                            service: $module::SERVICE_NAME,
+                            name: $name,
+                            always: service!(@mark $($mark)?),
+                        };
+                        Box::pin(grpc.0.serve(method, request, $handle))
+                    }
+                    start(self, request)
                 }
             )+
         }
@@ -53,6 +67,8 @@ macro_rules! service {
 }
 
 pub(super) use service;
+
+pub(super) type ResponseFuture<'a, T> = BoxFuture<'a, Result<Response<T>, Status>>;
 
 /// Describes an RPC.
 #[derive(Clone, Copy, Debug)]

@@ -71,10 +71,10 @@ impl Node {
         let node = Self(Sandbox::for_nodes(1));
         std::fs::write(node.0.dir.path().join("mine.py"), TOOLS).unwrap();
         let (port, python) = (node.0.base_port, programs::python());
-        node.json(&format!(
-            "cluster up --detach --nodes 1 --base-port {port} --workers 2 --adapter mine --python {}",
-            text(&python)
-        ));
+        let up =
+            format!("cluster up --detach --nodes 1 --base-port {port} --workers 2 --adapter mine");
+        node.0
+            .succeed(&[words(&up), vec!["--python", text(&python)]].concat());
         node.json("session create demo");
         node
     }

@@ -1,12 +1,13 @@
 //! Nodes are killed with SIGKILL under load: no acknowledged write is lost, no write takes effect twice, and reads,
 //! writes and transactions stay strictly serializable.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use snakepit_cluster_tests::history::{Action, Operation, Outcome};
-use snakepit_cluster_tests::{Cluster, Load, Spec, seed};
+use snakepit_cluster_tests::{Cluster, Load, Spec, eventually, seed};
 
 /// Number of acknowledged writes to wait for before and after each fault.
 const WRITES: u64 = 100;
@@ -131,9 +132,16 @@ async fn a_follower_is_paused_until_its_connections_time_out() {
     let mut cluster = Cluster::start(Spec::nodes(3)).await;
     let load = Load::begin(&cluster).await;
     let (leader, paused) = (cluster.leader().await, cluster.follower().await);
+    let peer_address = &cluster.node(paused).addresses.peer.clone();
+    let connections = connections_to(peer_address);
+    assert!(!connections.is_empty());
     cluster.node(paused).pause();
-    // The leader closes a connection after two seconds without a response.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Nodes close a connection after two seconds without a response.
+    eventually("its connections have timed out", || async {
+        let open = connections_to(peer_address);
+        open.is_disjoint(&connections).then_some(()).ok_or(open)
+    })
+    .await;
     cluster.node(paused).resume();
     // From now on, every write and read needs that follower.
     let mut others = cluster.others(leader);
@@ -141,4 +149,15 @@ async fn a_follower_is_paused_until_its_connections_time_out() {
     cluster.kill(&others);
     load.progress(WRITES).await;
     load.end_and_check(&cluster).await;
+}
+
+/// The source addresses of the established TCP connections to `address`.
+fn connections_to(address: &str) -> BTreeSet<String> {
+    let mut ss = std::process::Command::new("ss");
+    ss.args(["-Htn", "state", "established", "dst", address]);
+    let table = String::from_utf8(ss.output().unwrap().stdout).unwrap();
+    let sources = table
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(2));
+    sources.map(str::to_owned).collect()
 }

@@ -96,7 +96,7 @@ fn no_part_of_the_interface_disappears() {
          program get|p -s s
          program ls|-s s
          program rm|p -s s
-         pool add|full --adapter snakepit.demo.showcase --size 1 --set journal=full --python {python} --wait 60s
+         pool add|full --adapter snakepit.demo.showcase --size 1 --set journal=full --python PYTHON --wait 60s
          pool set|full queue_max=7
          pool resize|full 1
          pool ls|
@@ -149,7 +149,11 @@ fn no_part_of_the_interface_disappears() {
     );
     for line in script.lines() {
         let (command, rest) = line.trim().split_once('|').unwrap();
-        let words: Vec<_> = command.split(' ').chain(rest.split_whitespace()).collect();
+        let words = command.split(' ').chain(rest.split_whitespace());
+        // The path may have spaces.
+        let words: Vec<_> = words
+            .map(|word| if word == "PYTHON" { python } else { word })
+            .collect();
         let output = sandbox.run(&words);
         // `doctor` fails if something is missing on this machine.
         let error = String::from_utf8_lossy(&output.stderr);

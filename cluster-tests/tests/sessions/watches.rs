@@ -500,17 +500,10 @@ async fn kinds_of_changes_and_access_rules() {
     let cluster = Cluster::start(Spec::nodes(3)).await;
     let nodes = cluster.all_calls();
     for session in ["s", "short"] {
-        let config = (session == "short").then(|| SessionConfig {
-            ttl_seconds: 2,
-            ..Default::default()
-        });
         nodes[0]
             .bridge
             .clone()
-            .initialize_session(InitializeSessionRequest {
-                config,
-                ..create(session)
-            })
+            .initialize_session(create(session))
             .await
             .unwrap();
         nodes[0]
@@ -643,6 +636,12 @@ async fn kinds_of_changes_and_access_rules() {
     );
 
     // All watches end when their session is deleted or expires, on all nodes.
+    let shorten = HeartbeatRequest {
+        session_id: "short".into(),
+        ttl_seconds: 1,
+        ..Default::default()
+    };
+    nodes[0].bridge.clone().heartbeat(shorten).await.unwrap();
     let principal = [(PRINCIPAL, "alice")];
     nodes[0]
         .bridge

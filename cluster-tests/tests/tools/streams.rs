@@ -66,21 +66,24 @@ async fn read_to_end(mut stream: ChunkStream, from: u64) -> (Vec<Chunk>, Option<
     (chunks, None)
 }
 
-/// Check that the first chunk of a slow stream arrives before the tool yields the last one.
+/// Check that ten chunks arrive while the tool still holds back the last one.
 async fn check_that_chunks_are_early(cluster: &Cluster, journal: &str) {
-    let lines = Lines::default();
-    let slow = count(
-        "count",
+    let (lines, folder) = (Lines::default(), tempfile::tempdir().unwrap());
+    let gate = folder.path().join("gate");
+    let held = count(
+        "count_until",
         journal,
         lines.path(),
-        json!({"count": 3, "ms": 1_500}),
+        json!({"count": 11, "end": gate}),
     );
-    let mut stream = cluster.client_of(3).call_stream(slow);
-    let first = stream.next().await.unwrap().unwrap();
-    assert_eq!((first.number, lines.count("given 2")), (0, 0), "{journal}");
-    let second = stream.next().await.unwrap().unwrap();
-    assert_eq!((second.number, lines.count("given 2")), (1, 0), "{journal}");
-    let (rest, error) = read_to_end(stream, 2).await;
+    let mut stream = cluster.client_of(3).call_stream(held);
+    for number in 0..10 {
+        let chunk = stream.next().await.unwrap().unwrap();
+        assert_eq!(chunk.number, number, "{journal}");
+    }
+    assert_eq!(lines.count("given 10"), 0, "{journal}");
+    std::fs::write(gate, "").unwrap();
+    let (rest, error) = read_to_end(stream, 10).await;
     assert_eq!((rest.len(), error), (1, None));
     lines.wait_for("closed").await;
 }
@@ -113,7 +116,6 @@ async fn chunks_arrive_in_order_and_without_delay() {
             assert_eq!((chunks.len(), error), (0, None), "{journal} from node {id}");
         }
     }
-    // At the same time, because each stream takes some seconds.
     join_all(JOURNALS.map(|journal| check_that_chunks_are_early(&cluster, journal))).await;
     cluster.verify().await;
 }

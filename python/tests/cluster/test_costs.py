@@ -5,6 +5,7 @@ These counts decide the speed of a cluster, and unlike times, they are the same 
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ from tests.support.real_nodes import local_cluster, metric, needs_nodes
 from tests.support.waiting import FOREVER_MS, WAIT_S, wait_until
 
 pytestmark = needs_nodes
-RUNS_MAX = 20
+WARMUP_RUNS, RUNS = 5, 100
 
 
 class Cost(NamedTuple):
@@ -61,24 +62,21 @@ def spent(node: LocalCluster) -> Cost:
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_an_operation_stays_within_its_budget(node: LocalCluster, name: str) -> None:
     operation, budget = OPERATIONS[name]
-    costs = []
     with node.connect(timeout_s=WAIT_S) as client:
         session = client.create_session(name.replace(" ", "-"))
         session["count"] = 0
-        # The metrics also count the node's background work. That can only add to a count, so one run within
-        # the budget proves the bound.
-        for _ in range(RUNS_MAX):
-            started, before = time.monotonic(), spent(node)
+        # The node first learns which variables a tool reads.
+        for _ in range(WARMUP_RUNS):
             operation(client, session)
-            cost = Cost(*(now - then for now, then in zip(spent(node), before, strict=True)))
-            costs.append(cost)
-            # The job runner's heartbeat is a barrier every second, which a stalled run can't avoid.
-            limits = budget._replace(barriers=budget.barriers + int(time.monotonic() - started))
-            if all(count <= limit for count, limit in zip(cost, limits, strict=True)):
-                break
-        else:
-            pytest.fail(f"no run stayed within {budget}: {costs}")
+        started, before = time.monotonic(), spent(node)
+        for _ in range(RUNS):
+            operation(client, session)
+        cost = Cost(*(now - then for now, then in zip(spent(node), before, strict=True)))
+    # The metrics also count background work, such as the job runner's heartbeat, a barrier every second.
+    allowance = 2 * math.ceil(time.monotonic() - started)
+    for counter, count, limit in zip(Cost._fields, cost, budget, strict=True):
+        assert count <= RUNS * limit + allowance, f"{RUNS} runs took too many {counter}: {cost}"
     # A metric that was renamed would count nothing.
-    assert cost.entries == budget.entries
+    assert cost.entries >= RUNS * budget.entries
     assert (cost.frames_to_worker > 0) == (budget.frames_to_worker > 0)
     assert spent(node).barriers >= budget.barriers

@@ -155,7 +155,7 @@ def test_start_failures_are_explained(tmp_path: Path) -> None:
 def test_script_without_main_guard_gets_one_error(tmp_path: Path) -> None:
     script = tmp_path / "unguarded.py"
     script.write_text(UNGUARDED)
-    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    environment = {**os.environ, "TMPDIR": str(tmp_path), "PYTHONDONTWRITEBYTECODE": "1"}
     command = [sys.executable, str(script)]
     completed = subprocess.run(
         command, capture_output=True, text=True, timeout=60, env=environment, check=False

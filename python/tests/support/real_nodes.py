@@ -45,6 +45,8 @@ def local_cluster(
 
     Later changes to `environment` apply to the nodes that start afterwards.
     """
+    if not os.environ.get("SNAKEPIT_BIN"):
+        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     timeouts = QUICK_ELECTIONS if quick_elections else SLOW_ELECTIONS
     settings = ChainMap({} if environment is None else environment, timeouts)
     return LocalCluster(nodes, environment=settings, **options)

@@ -89,7 +89,7 @@ def store(size: int) -> list[bool]:
 def errors(*, framed: bool) -> list[Any]:
     session, endpoints = _fresh()
     session.register("level", 1, constraints={"max": 3})
-    session.register("hidden", 1, access={"read": {"principals": ["nobody"]}})
+    session.register("hidden", 1, access={"read": {"principals": ["another-principal"]}})
     session.register("long", "x" * 2000)
     small: Endpoints = Callbacks(_invocation().callbacks._target, 1000)._endpoints
     if not framed:

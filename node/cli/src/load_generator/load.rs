@@ -202,50 +202,76 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::Notify;
+
     use super::*;
 
-    struct Nap(Duration, u32);
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const NAP: Duration = Duration::from_millis(2);
 
-    impl Operation for Nap {
+    /// Runs ten operations, of which every fifth fails. It then reports that, and hangs.
+    struct TenNaps {
+        count: u32,
+        done: Arc<Notify>,
+    }
+
+    impl Operation for TenNaps {
         async fn run(&mut self) -> Result<(), String> {
-            sleep(self.0).await;
-            self.1 += 1;
-            if self.1.is_multiple_of(5) {
-                Err("fifth".to_owned())
-            } else {
-                Ok(())
+            if self.count == 10 {
+                self.done.notify_one();
+                std::future::pending::<()>().await;
+            }
+            sleep(NAP).await;
+            self.count += 1;
+            match self.count.is_multiple_of(5) {
+                true => Err("fifth".to_owned()),
+                false => Ok(()),
             }
         }
     }
 
+    /// The load stops after a count, so the machine's speed makes no difference.
+    async fn measure(warmup: Duration) -> Tally {
+        let timing = Timing {
+            warmup,
+            duration: HOUR,
+            timeout: HOUR,
+        };
+        let done = Arc::new(Notify::new());
+        let client = TenNaps {
+            count: 0,
+            done: done.clone(),
+        };
+        run_load(vec![client], timing, done.notified()).await
+    }
+
     #[tokio::test]
     async fn operations_in_the_warmup_are_not_measured() {
-        let timing = Timing {
-            warmup: Duration::from_millis(200),
-            duration: Duration::from_millis(800),
-            timeout: Duration::from_secs(10),
-        };
-        let nap = Duration::from_millis(20);
-        let clients = (0..4).map(|_| Nap(nap, 0)).collect();
-        let tally = run_load(clients, timing, std::future::pending()).await;
-        assert!(tally.elapsed >= timing.duration);
-        // Without the warm-up, no more than four clients can do in the time; a slow machine does fewer.
-        let most = 4 * (tally.elapsed.as_millis() / nap.as_millis() + 1);
-        assert!((1..=most).contains(&u128::from(tally.operations)));
-        assert!(tally.errors["fifth"] > 0);
-        assert!(tally.latency_ns.min() > 19_000_000);
+        let tally = measure(HOUR).await;
+        assert_eq!((tally.operations, tally.elapsed), (0, Duration::ZERO));
+        assert!(tally.errors.is_empty() && tally.latency_ns.is_empty());
     }
 
     #[tokio::test]
     async fn stop_ends_the_load() {
-        let hour = Duration::from_secs(3_600);
+        let tally = measure(Duration::ZERO).await;
+        assert_eq!((tally.operations, tally.errors["fifth"]), (8, 2));
+        assert!((10 * NAP..HOUR).contains(&tally.elapsed));
+        assert!(tally.latency_ns.min() > 1_900_000);
+    }
+
+    #[tokio::test]
+    async fn the_load_ends_after_its_duration() {
         let timing = Timing {
-            warmup: Duration::ZERO,
-            duration: hour,
-            timeout: hour,
+            warmup: NAP,
+            duration: 10 * NAP,
+            timeout: NAP,
         };
-        let clients = vec![Nap(Duration::from_millis(20), 0), Nap(hour, 0)];
-        let tally = run_load(clients, timing, sleep(Duration::from_millis(300))).await;
-        assert!(tally.elapsed < hour && tally.operations > 0);
+        let client = TenNaps {
+            count: 0,
+            done: Arc::default(),
+        };
+        let tally = run_load(vec![client], timing, std::future::pending()).await;
+        assert!(tally.elapsed >= timing.duration);
     }
 }

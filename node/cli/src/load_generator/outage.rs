@@ -84,28 +84,30 @@ pub fn median<T: Copy + Ord>(values: &[T]) -> Option<T> {
 mod tests {
     use super::*;
 
-    /// Writes take 10 ms. For 900 ms after the kill, they fail, and endpoint 0 takes 1 s.
+    /// The first four attempts after the kill fail: endpoint 0 hangs, and endpoint 1 returns an error.
     #[tokio::test]
     async fn the_outage_is_measured() {
-        let killed_at = Cell::new(None);
-        let write = async |_, endpoint| {
-            let killed_at: Option<Instant> = killed_at.get();
-            let is_down = killed_at.is_some_and(|at| at.elapsed() < Duration::from_millis(900));
-            let ms = if is_down && endpoint == 0 { 1_000 } else { 10 };
-            sleep(Duration::from_millis(ms)).await;
-            if is_down {
-                Err("down".to_owned())
-            } else {
-                Ok(())
+        let (is_killed, mut failures_left) = (Cell::new(false), 4);
+        let write = async |number, endpoint| {
+            if number < WRITES_BEFORE_KILL_MIN || failures_left == 0 {
+                return Ok(());
+            }
+            if !is_killed.get() {
+                return Err("not counted".to_owned());
+            }
+            failures_left -= 1;
+            match endpoint {
+                0 => std::future::pending().await,
+                _ => Err("down".to_owned()),
             }
         };
         let kill = async {
-            killed_at.set(Some(Instant::now()));
+            is_killed.set(true);
             Ok(())
         };
         let outage = measure_outage(2, write, kill).await.unwrap();
-        assert!(outage.duration >= Duration::from_millis(900), "{outage:?}");
-        assert!(outage.failed_attempts >= 2);
+        assert!(outage.duration >= 2 * ATTEMPT_TIMEOUT, "{outage:?}");
+        assert_eq!(outage.failed_attempts, 4);
     }
 
     #[test]

@@ -1,6 +1,11 @@
 # shellcheck shell=bash
 # Shared by all scripts. Changes to the root directory of the clone.
 set -euo pipefail
+# Before anything that the old Bash of macOS lacks.
+if [ "$(uname -s)" != Linux ]; then
+    echo "error: Snakepit's nodes need Linux, so run this script in a Debian or Ubuntu virtual machine or container." >&2
+    exit 1
+fi
 shopt -s inherit_errexit
 unset CDPATH PYTHONSAFEPATH
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -8,6 +13,8 @@ root=$PWD
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # The scripts must find what Cargo has built, also if the user's settings name another folder.
 export CARGO_TARGET_DIR=$target
+# The virtual environment. Give each further Python version its own, to avoid reinstalling the packages.
+venv=$(realpath -ms "${SNAKEPIT_SETUP_VENV:-.venv}")
 # Programs and libraries that take long to build, shared by all clones on this machine.
 # You can delete this folder at any time: the scripts rebuild what is missing.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/snakepit
@@ -29,7 +36,7 @@ together() { { "$1" >&2; } | "$2"; }
 # use_build dev|quick|release: set the binary and the Python that tests, demo and benchmarks run.
 use_build() {
     export SNAKEPIT_BIN=$target/${1/dev/debug}/snakepit
-    export SNAKEPIT_PYTHON=$root/.venv/bin/python
+    export SNAKEPIT_PYTHON=$venv/bin/python
 }
 # references: compare docs/reference/cli.md and docs/reference/settings.md with the code. With SNAKEPIT_RECORD=1, write them.
 # The crate of features lets Cargo reuse what scripts/test has built. The count shows that both tests still exist.
@@ -41,6 +48,7 @@ references() {
     return 1
 }
 
+. scripts/lib/resources.sh
 . scripts/lib/system.sh
 . scripts/lib/rocksdb.sh
 . scripts/lib/tools.sh

@@ -5,21 +5,38 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 2 * * 1"
+    - cron: "17 2 * * *"
   workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
+  # The README's commands as most users run them: without root, caches or micromamba.
+  readme:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          path: with space
+      - run: rustup default 1.95
+      - run: scripts/demo && scripts/test
+        working-directory: with space
+
   test:
     strategy:
       fail-fast: false
       matrix:
-        # The weekly run has fresh seeds, and its lints also check the security advisories.
-        suite: ${{ fromJSON(github.event_name == 'schedule' && '["soak", "lint"]' || '["core", "lint", "faults", "compat", "interop", "release"]') }}
+        # The nightly lints also check the security advisories.
+        command: ${{ fromJSON(github.event_name == 'schedule' && '["scripts/test extended", "scripts/test mixed_releases", "scripts/test soak"]' || '[".ci/run"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ matrix.suite == 'soak' && 300 || 90 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 45 }}
     env:
       SNAKEPIT_DENY_ADVISORIES: ${{ github.event_name == 'schedule' && '1' || '' }}
     steps:
@@ -39,9 +56,9 @@ jobs:
             ~/.cache/snakepit
             ~/.cargo/registry
             target/debug
-          key: ${{ matrix.suite }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/lib/*.sh') }}
-          restore-keys: ${{ matrix.suite }}-
+          key: ${{ matrix.command }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/lib/*.sh') }}
+          restore-keys: ${{ matrix.command }}-
       # Most suites need root, for namespaces and for other users.
-      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/test ${{ matrix.suite }}
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
       - if: always()
         run: sudo chown -R "$USER" . ~/.cache ~/.cargo

@@ -40,6 +40,13 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.hypothesis_seed = os.environ.get("SNAKEPIT_SEED") or None
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _working_directory() -> Iterator[None]:
+    """Tests start programs that import modules of `tests`."""
+    with contextlib.chdir(Path(__file__).parents[1]):
+        yield
+
+
 @pytest.fixture
 def reserve_port() -> Iterator[Callable[[], int]]:
     """Gives ports for other processes, which no other test gets meanwhile. Each can be the base of a node."""
@@ -56,8 +63,6 @@ def gate(tmp_path: Path) -> Gate:
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     """One real node without workers."""
-    if not os.environ.get("SNAKEPIT_BIN"):
-        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     with local_cluster() as cluster:
         yield cluster
 
@@ -68,8 +73,6 @@ def three_nodes() -> Iterator[LocalCluster]:
 
     A test that kills a node must start it again.
     """
-    if not os.environ.get("SNAKEPIT_BIN"):
-        pytest.skip("SNAKEPIT_BIN does not name the snakepit program; scripts/test sets it")
     with local_cluster(3, quick_elections=True) as cluster:
         yield cluster
 

@@ -18,14 +18,15 @@ need_python() {
         'install Python 3.11 or newer, on Debian 12 or later: sudo apt-get install python3 python3-venv'
 }
 
-# The same, unless it was built without profile-guided optimisation, as pyenv does. Then conda-forge's build, if possible.
-need_fast_python() {
-    local python fast=$cache/tools/python-$python_version/bin/python
-    python=$(need_python)
-    if [[ $("$python" -m sysconfig) != *--enable-optimizations* ]]; then
-        if [ -x "$fast" ] || locked python download_tool python "$python_version"; then python=$fast; fi
+# need_python_version X.Y.Z: conda-forge's build of that version, or else any Python X.Y on PATH. The former has
+# profile-guided optimisation, which pyenv's builds lack.
+need_python_version() {
+    local python=$cache/tools/python-$1/bin/python name=python${1%.*}
+    if [ -x "$python" ] || locked python download_tool python "$1"; then
+        echo "$python"
+    else
+        "$name" -c 'import sys; print(sys.executable)' 2>/dev/null || fail "$name not found" 'install it, or micromamba'
     fi
-    echo "$python"
 }
 
 # venv_packages PYTHON: the system package for virtual environments, if it is missing.
@@ -61,22 +62,22 @@ use_pip_settings() {
             *.find-links) if [ -e "$value" ] || [[ $value == *://* ]]; then export UV_FIND_LINKS=${UV_FIND_LINKS:-$value}; fi ;;
             *.no-index) export UV_OFFLINE=true ;;
         esac
-    done < <(.venv/bin/python -m pip config list)
+    done < <("$venv/bin/python" -m pip config list)
 }
 
 # need_venv PYTHON [demo|test|dev]: create or update the environment if necessary. Each level includes the previous one:
 # `test` adds the packages of the core suite, and `dev` those of all other suites, which are much larger.
 need_venv() {
-    local stamp=.venv/snakepit.stamp level=${2:-demo} key
+    local stamp="$venv/snakepit.stamp" level=${2:-demo} key
     key=$(venv_key "$1")
     case "$(cat "$stamp" 2>/dev/null) $level" in
         "$key dev "* | "$key test test" | "$key "*" demo") return ;;
     esac
-    say 'installing the Python package into .venv'
-    if [ "$(.venv/bin/python --version 2>/dev/null)" != "$("$1" --version)" ] || [ ! -x .venv/bin/pip ]; then
-        "$1" -m venv --clear .venv
+    say "installing the Python package into ${venv#"$root"/}"
+    if [ "$("$venv/bin/python" --version 2>/dev/null)" != "$("$1" --version)" ] || [ ! -x "$venv/bin/pip" ]; then
+        "$1" -m venv --clear "$venv"
     fi
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check --constraint "$python_lock" uv
+    "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --constraint "$python_lock" uv
     use_pip_settings
     local packages=(--group python/pyproject.toml:test)
     case $level in
@@ -85,15 +86,15 @@ need_venv() {
         dev) packages+=(-e './python[demo,dev]') ;;
     esac
     # uv splits the values of these options at spaces, so the path is relative.
-    .venv/bin/uv pip install --quiet --python .venv/bin/python --reinstall-package snakepit-cluster \
+    "$venv/bin/uv" pip install --quiet --python "$venv/bin/python" --reinstall-package snakepit-cluster \
         --constraints python/locks/dev.txt --build-constraints python/locks/dev.txt "${packages[@]}"
     # The demo imports few modules, and compiles them itself. Many tests forbid Python to write bytecode. Some packages have
     # files that are no valid Python.
     if [ "$level" != demo ]; then
-        .venv/bin/python -W ignore -m compileall -j0 -qq -x '/tests/' .venv/lib python/src || true
-        .venv/bin/python -W ignore -m compileall -qq python/tests cluster-tests/adapters || true
+        "$venv/bin/python" -W ignore -m compileall -j0 -qq -x '/tests/' "$venv/lib" python/src || true
+        "$venv/bin/python" -W ignore -m compileall -qq python/tests cluster-tests/adapters || true
         # pytest has its own bytecode for plugins, including all of Hypothesis. Without it, each start takes seconds longer.
-        env -u PYTHONDONTWRITEBYTECODE .venv/bin/python -m pytest --version --version >/dev/null
+        env -u PYTHONDONTWRITEBYTECODE "$venv/bin/python" -m pytest --version --version >/dev/null
     fi
     echo "$key $level" >"$stamp"
 }
@@ -101,7 +102,7 @@ need_venv() {
 # lock_packages FOLDER: bring the lock files in FOLDER in line with python/pyproject.toml. Pinned versions stay if they fit.
 lock_packages() {
     local name project=python/pyproject.toml
-    local compile=(.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command scripts/fix)
+    local compile=("$venv/bin/uv" pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command scripts/fix)
     use_pip_settings
     "${compile[@]}" "$project" --all-extras --group "$project:test" --group "$project:tools" -o "$1/dev.txt"
     for name in lowest mcp-1 fastmcp-tasks schemathesis openapi-python-client models; do

@@ -15,7 +15,7 @@ rocksdb_unoptimised+='cache/(charged|clock|compressed|secondary|tiered)|env/(env
 rocksdb_unoptimised+='fs_on_demand|fs_remap|mock_env)|db/(blob/|experimental|external_sst|forward_iterator|import_column|'
 rocksdb_unoptimised+='compaction/compaction_(picker_fifo|picker_universal|service)|db_impl/(compacted|db_impl_follower)))'
 # One compiler process needs up to this much memory.
-rocksdb_compiler_kib=2500000
+rocksdb_compiler_mib=2450
 
 # crate_version NAME: the version in the lock file.
 crate_version() { sed -n "/^name = \"$1\"\$/{n;s/^version = \"\\(.*\\)\"\$/\\1/p}" Cargo.lock; }
@@ -73,7 +73,7 @@ download_rocksdb() {
     # Nodes use neither Snappy nor zlib, so those symbols stay unresolved.
     rm -rf "$work" "$1" && mkdir -p "$work/out" &&
         micromamba create --yes --quiet --channel conda-forge --no-deps --prefix "$work/conda" \
-            "rocksdb=${version#*+}=*_default" libstdcxx-devel_linux-64 >&2 &&
+            "rocksdb=${version#*+}=*_default" libstdcxx-devel_linux-64=16.2.0 >&2 &&
         mapfile -t api < <(nm --defined-only "$work/conda/lib/librocksdb.a" 2>/dev/null | sed -n 's/.* T rocksdb_/--undefined=rocksdb_/p') &&
         ld -r -S -o "$work/rocksdb.o" "${api[@]}" "$work/conda/lib/librocksdb.a" "$work"/conda/lib/gcc/*/*/libstdc++.a &&
         objcopy --wildcard --weaken-symbol='*6snappy*' --weaken-symbol='deflate*' --weaken-symbol='inflate*' "$work/rocksdb.o" &&
@@ -127,9 +127,4 @@ build_rocksdb() {
 # include_in_files PREFIX COUNT: write source files that each include COUNT of those named on standard input.
 include_in_files() { sed 's|.*|#include "&"|' | split -l "$2" -d -a 2 --additional-suffix=.cc - "$1"; }
 
-# As many compilers as there are processors and memory for.
-rocksdb_jobs() {
-    local fit
-    fit=$(awk -v each="$rocksdb_compiler_kib" '/^MemAvailable:/ { print int($2 / each) }' /proc/meminfo)
-    printf '%s\n' "$(nproc)" "$((fit > 0 ? fit : 1))" | sort -n | head -n 1
-}
+rocksdb_jobs() { parallel_jobs "$rocksdb_compiler_mib"; }

@@ -14,11 +14,17 @@ apt_install() {
     fi
     say "installing system packages: $*"
     if ! have apt-get || ! "${as_root[@]}" true; then fail_without "$@"; fi
-    "${as_root[@]}" apt-get update -qq
-    "${as_root[@]}" DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
+    # One broken repository fails the update, even if the packages come from another.
+    "${as_root[@]}" apt-get update -qq || say 'some package lists could not be updated; continuing with the others'
+    # On a new machine, automatic updates often hold the lock.
+    "${as_root[@]}" DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=900 install -y -qq --no-install-recommends "$@" ||
+        fail_without "$@"
 }
 
-fail_without() { fail "missing system packages: $*" "sudo apt-get install $*"; }
+fail_without() {
+    have apt-get || fail 'automatic setup needs Debian or Ubuntu' "install your system's equivalents of: $*"
+    fail "missing system packages: $*" "sudo apt-get install $*"
+}
 
 # The missing packages for building the node, one per line.
 # bindgen, which reads RocksDB's C header, needs libclang and the headers that come with clang.
@@ -38,7 +44,9 @@ have_libclang() {
 # missing PACKAGE…: print the packages that are neither a command on PATH nor installed, one per line.
 missing() {
     local package
+    local -A commands=([iproute2]=ip [procps]=ps [xz-utils]=xz)
     for package in "$@"; do
-        have "$package" || dpkg-query -W -f='${Status}' "$package" 2>/dev/null | grep -qF 'install ok installed' || echo "$package"
+        have "${commands[$package]:-$package}" ||
+            dpkg-query -W -f='${Status}' "$package" 2>/dev/null | grep -qF 'install ok installed' || echo "$package"
     done
 }

@@ -5,7 +5,6 @@ deny_version=0.19.0
 actionlint_version=1.7.12
 compose_version=5.5.1
 seaweedfs_version=4.18
-python_version=3.11.17
 tools=$cache/tools/cargo-nextest-$nextest_version/bin:$cache/tools/cargo-deny-$deny_version/bin
 tools+=:$cache/tools/actionlint-$actionlint_version/bin
 tools+=:$cache/tools/docker-compose-$compose_version/bin
@@ -17,7 +16,8 @@ need_rust() {
     have cargo || fail 'cargo not found' 'install a Rust toolchain: https://rustup.rs'
     wanted=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
     found=$(rustc --version | cut -d' ' -f2)
-    printf '%s\n%s\n' "$wanted" "$found" | sort -V -C || fail "rustc $found is older than $wanted" 'rustup update stable'
+    printf '%s\n%s\n' "$wanted" "$found" | sort -V -C || fail "rustc $found is older than $wanted" \
+        'run "rustup update stable"; distributions ship older versions, so get rustup from https://rustup.rs'
 }
 
 # need_component NAME [COMPONENT]: make sure that `cargo NAME` works; COMPONENT is its name in rustup.

@@ -1,4 +1,4 @@
-"""Checks that `scripts/test` and `scripts/test extended` together select each test of CI once."""
+"""Checks that core and extended together select each test once, and that the gate selects what it lists."""
 
 from __future__ import annotations
 
@@ -23,6 +23,13 @@ def main() -> int:
     ]
     unused = suites.PREFIXES.keys() - map(suites.prefix_of, everything)
     problems += [f"suites.toml has the prefix {prefix!r}, which decides for no test" for prefix in unused]
+    gated = [test for test in everything if suites.is_selected(test, [suites.GATE])]
+    problems += [
+        f"gate.toml has the prefix {prefix!r}, which selects no test of `extended`"
+        for prefix in suites.GATE_PREFIXES
+        if not any(test.startswith(prefix) for test in gated)
+    ]
+    problems += [f"the gate selects {test} wrongly" for test in set(gated) ^ set(_listed([suites.GATE]))]
     for problem in sorted(problems):
         print(f"error: {problem}")
     print("tests in each suite:", dict(Counter(map(suites.suite_of, everything))))
@@ -35,7 +42,7 @@ def _listed(names: Collection[str] | None) -> list[str]:
     rust = _output("cargo", "nextest", "list", "--locked", "--workspace", "--tests", "-Tjson", *selection)
     # Without rewritten assertions, pytest uses the bytecode that scripts/setup has compiled.
     collect = [*PYTEST, "--collect-only", "--assert=plain"]
-    python = _output(*collect, *(pytest_suites(names) if names else ()), "--verbosity=-1")
+    python = _output(*collect, *(pytest_suites(names) if names else ["tests"]), "--verbosity=-1")
     return [
         *(
             f"{program['package-name']} {name}"

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import os
+import random
+import sys
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from . import selection, suites
-from .stages import Stage
-from .suites import CORE, KUBERNETES, SOAK
+from .stages import Stage, last_passed
+from .suites import CHECKS, CORE, GATE, KUBERNETES, SOAK
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 LOGS = TARGET / "test-logs"
-# Tests start programs that import modules of `tests`.
-PYTEST = ["env", "--chdir=python", "../.venv/bin/python", "-m", "pytest"]
+_PYTHON = os.environ.get("SNAKEPIT_PYTHON", sys.executable)
+PYTEST = ["env", "--chdir=python", _PYTHON, "-m", "pytest"]
 # What each suite needs from scripts/setup.
 _SETUP = {
     CORE: ["--test"],
+    CHECKS: ["--dev"],
+    GATE: ["--dev", "chromium", "debhelper"],
     "lint": ["--dev"],
     "faults": ["--test"],
     "compat": ["--extended"],
@@ -60,53 +64,74 @@ _SIMULATION = str(TARGET / "debug/snakepit-simulation")
 # `soak` runs many more.
 _SIMULATION_SEEDS = "20"
 _WITHOUT_SIMULATION = ["--exclude=snakepit-simulation", "--exclude=snakepit-simulated-pool"]
-_CORES = len(os.sched_getaffinity(0))
+_STRESS_ROUNDS = 10
+# Each pytest process collects all tests, so more cores would gain little.
+_CORES_MAX = 5
+_ALL_CORES = sorted(os.sched_getaffinity(0))
+_CORES = min(int(os.environ.get("SNAKEPIT_TEST_CORES", _CORES_MAX)), len(_ALL_CORES), _CORES_MAX)
+# Nodes and pools size themselves by the cores that they see. A random choice spreads containers over a host.
+_ON_TEST_CORES = ["taskset", "--cpu-list", ",".join(map(str, random.sample(_ALL_CORES, _CORES)))]
+# The stages that every other one may depend on.
+PREPARATION = ("setup", "build", "packages")
 
 
 def plan(
-    selected: Collection[str], languages: Collection[str], names: Sequence[str], seed: int
+    selected: Collection[str],
+    languages: Collection[str],
+    names: Sequence[str],
+    seed: int,
+    *,
+    stress: bool = False,
 ) -> list[Stage]:
     """The stages for the tests of these suites in these languages, and for the tests with these names."""
     named = {suites.suite_of(test.id) for name in names for test in _find(name)}
     needed = {*selected, *named}
     options = sorted({option for suite in needed for option in _SETUP[suite]})
-    stages = [Stage("setup", ["scripts/setup", *options], is_alone=True), _build(selected, languages)]
-    if {"release", KUBERNETES} & needed and "python" in languages:
+    stages = [Stage("setup", ["scripts/setup", *options], is_alone=True)]
+    if {CHECKS, "lint"} & set(selected) and len(languages) > 1:
+        stages.append(Stage(CHECKS, ["scripts/verify", "source"], ["setup"], is_alone=True))
+    if needed == {CHECKS}:
+        return stages
+    stages.append(replace(_build(selected, languages), needs=[stages[-1].name]))
+    if {"release", GATE, KUBERNETES} & needed and "python" in languages:
         stages.append(Stage("demo", ["scripts/test_lib/same_build"], ["build"], is_alone=True))
         stages.append(Stage("packages", ["scripts/package", "--fast"], ["build"], ["demo"], is_alone=True))
     ready = stages[-1].name
     tests = _suites(set(selected) - {SOAK}, languages, seed)
-    if names:
+    if stress:
+        tests += _stressed(names, seed, has_soak=SOAK in named)
+    elif names:
         tests += _named("named", names, seed, has_soak=SOAK in named)
     if SOAK in selected:
         tests += _soak(seed)
     # Each of these stages uses all cores, so they run one at a time.
     for stage in tests:
-        stages.append(replace(stage, needs=["build"], after=[stages[-1].name], is_alone=True))
-    if "lint" in selected and len(languages) > 1:
+        previous = stages[-1].name
+        needs = [previous if stress else "build"]
+        stages.append(replace(stage, needs=needs, after=[previous], is_alone=True))
+    if {"lint", GATE} & set(selected) and len(languages) > 1:
         # The lints hold Cargo's lock for long, so they must not start before the packages are built.
-        coverage = [".venv/bin/python", "-m", "scripts.test_lib.coverage"]
-        stages.append(Stage("lints", [*_IN_SPARE_TIME, "scripts/verify"], ["setup"], [ready]))
+        coverage = [_PYTHON, "-m", "scripts.test_lib.coverage"]
+        stages.append(Stage("lints", [*_IN_SPARE_TIME, "scripts/verify", "build"], ["build"], [ready]))
         stages.append(Stage("coverage", [*_IN_SPARE_TIME, *coverage], ["build"], ["lints"]))
-    if "faults" in selected and "rust" in languages:
+    if {"faults", GATE} & set(selected) and "rust" in languages:
         stages += _simulations()
     return stages
 
 
 def pytest_suites(names: Collection[str]) -> list[str]:
     """The options with which pytest runs these suites."""
-    plugin = ["-o", "pythonpath=. ..", "-p", "scripts.test_lib.pytest_suites"]
-    return [*plugin, f"--suites={','.join(sorted(names))}"]
+    return [f"--suites={','.join(sorted(names))}"]
 
 
 def _build(selected: Collection[str], languages: Collection[str]) -> Stage:
     has_rust = "rust" in languages and {"lint", *suites.with_tests("rust")} & set(selected)
     targets = [*_PROGRAMS, *(["--tests"] if has_rust else [])]
-    if {"faults", SOAK} & set(selected) and "rust" in languages:
+    if {"faults", GATE, SOAK} & set(selected) and "rust" in languages:
         targets.append("--bins")
     else:
         targets += _WITHOUT_SIMULATION
-    return Stage("build", ["cargo", "build", "--locked", "--workspace", *targets], ["setup"], is_alone=True)
+    return Stage("build", ["cargo", "build", "--locked", "--workspace", *targets], is_alone=True)
 
 
 def _simulations() -> list[Stage]:
@@ -151,26 +176,43 @@ def _named(
     places = {test.place for name in names for test in _find(name)}
     stages = []
     if programs := sorted(place for place in places if isinstance(place, selection.Program)):
-        options = [*selection.cargo_options(programs), "--no-tests=warn", *names]
+        filterset = " | ".join(f"test({name})" for name in names)
+        options = [*selection.cargo_options(programs), "--no-tests=warn", "-E", filterset]
         stages.append(_nextest(f"{label} rust", [*options, *(["--run-ignored=all"] * has_soak)], seed, sizes))
     if files := sorted(str(place) for place in places if isinstance(place, Path)):
         stages.append(_pytest(f"{label} python", [*files, "-k", " or ".join(names)], seed, sizes))
     return stages
 
 
+def _stressed(names: Sequence[str], seed: int, *, has_soak: bool) -> list[Stage]:
+    """Rounds of the named tests, each with its own seed."""
+    suspending = [sys.executable, "-m", "scripts.test_lib.stress"]
+    return [
+        replace(stage, command=[*suspending, *stage.command], is_optional=round_seed > seed)
+        for round_seed in range(seed, seed + _STRESS_ROUNDS)
+        for stage in _named(f"seed {round_seed}", names, round_seed, has_soak=has_soak)
+    ]
+
+
 def _soak(seed: int) -> list[Stage]:
-    """The suite's own tests, and those of CI with a fresh seed or more rounds."""
-    selected = ["--workspace", "--tests", "--run-ignored=all", "-E", suites.filterset([SOAK])]
-    stages = [_nextest("soak rust", selected, seed), _pytest("soak python", pytest_suites([SOAK]), seed)]
-    reseeded = _suites([CORE, "faults"], ["rust", "python"], seed)
-    stages += [replace(stage, name=f"reseeded {stage.name}") for stage in reseeded]
+    """The long variants, the suite's own tests, and others with a fresh seed.
+
+    Stages that have never passed come first, and then the least recent ones, so that short runs add up.
+    """
+    stages = []
     for name, (variable, size) in _LONGER.items():
         label = name.strip(":").replace("::", " ").removesuffix(".py")
         stages += _named(label, [name], seed, sizes={variable: str(size)})
-    stages.append(
-        Stage("long scheduling", [_SIMULATION, "--scheduling", "--seeds", "300", "--from", str(seed)])
-    )
-    return [*stages, Stage("long simulation", [_SIMULATION, "--seeds", "1000", "--from", str(seed)])]
+    for part in range(10):
+        simulate = [_SIMULATION, "--from", str(seed + 100 * part)]
+        stages.append(Stage(f"long simulation {part + 1}", [*simulate, "--seeds", "100"]))
+        stages.append(Stage(f"long scheduling {part + 1}", [*simulate, "--scheduling", "--seeds", "30"]))
+    selected = ["--workspace", "--tests", "--run-ignored=all", "-E", suites.filterset([SOAK])]
+    stages += [_nextest("soak rust", selected, seed), _pytest("soak python", pytest_suites([SOAK]), seed)]
+    reseeded = _suites([CORE, "faults"], ["rust", "python"], seed)
+    stages += [replace(stage, name=f"reseeded {stage.name}") for stage in reseeded]
+    stages.sort(key=lambda stage: last_passed(stage, LOGS))
+    return [replace(stage, is_optional=True) for stage in stages]
 
 
 def _is_long(sizes: Mapping[str, str]) -> bool:
@@ -189,11 +231,18 @@ def _nextest(
     # With the last variable, a test that cannot run prints the reason for `report` instead of failing.
     variables = {"SNAKEPIT_SEED": str(seed), "PROPTEST_RNG_SEED": str(seed), "SNAKEPIT_REPORT_SKIPS": "1"}
     report = ROOT / f"target/nextest/{profile}/junit.xml"
-    return Stage(name, command, variables={**variables, **sizes}, report=report)
+    return Stage(name, [*_ON_TEST_CORES, *command], variables={**variables, **sizes}, report=report)
 
 
 def _pytest(name: str, options: Sequence[str], seed: int, sizes: Mapping[str, str] = {}) -> Stage:
     report = LOGS / "junit.xml"
     timeout = [f"--timeout={_LONG_TIMEOUT_S}"] if _is_long(sizes) else []
-    command = [*PYTEST, f"--junitxml={report}", f"--hypothesis-seed={seed}", *timeout, *options]
+    command = [
+        *_ON_TEST_CORES,
+        *PYTEST,
+        f"--junitxml={report}",
+        f"--hypothesis-seed={seed}",
+        *timeout,
+        *options,
+    ]
     return Stage(name, command, variables={"SNAKEPIT_SEED": str(seed), **sizes}, report=report)

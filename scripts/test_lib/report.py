@@ -35,12 +35,7 @@ def summarise(results: Sequence[Result], names: Sequence[str], *, is_ci: bool = 
 
     In CI, a skipped test also fails the run, unless its reason is expected.
     """
-    cases = [
-        _case(element)
-        for result in results
-        if result.report
-        for element in ElementTree.parse(result.report).iter("testcase")  # noqa: S314
-    ]
+    cases = [case for result in results for case in cases_of(result)]
     if len(cases) > _SLOWEST:
         print("\nThe slowest tests, in seconds:")
         for case in sorted(cases, key=lambda case: -case.seconds)[:_SLOWEST]:
@@ -71,7 +66,14 @@ def summarise(results: Sequence[Result], names: Sequence[str], *, is_ci: bool = 
         print(f"error: {error}")
     if cases:
         print(f"{len(passed)} passed, {len(failed)} failed, {len(skipped)} skipped")
-    return not (failed or errors) and all(result.outcome == "passed" for result in results)
+    return not (failed or errors) and all(result.outcome in ("passed", "postponed") for result in results)
+
+
+def cases_of(result: Result) -> list[Case]:
+    """The tests that a stage has reported."""
+    if not result.report:
+        return []
+    return [_case(element) for element in ElementTree.parse(result.report).iter("testcase")]  # noqa: S314
 
 
 def _case(element: ElementTree.Element) -> Case:

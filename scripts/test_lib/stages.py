@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import subprocess
@@ -28,11 +29,13 @@ class Stage:
     variables: Mapping[str, str] = field(default_factory=dict)
     # The JUnit file that the command must write.
     report: Path | None = None
+    # Whether a run that is out of time passes without it.
+    is_optional: bool = False
 
 
 @dataclass(frozen=True)
 class Result:
-    """How a stage ended: "passed", "FAILED" or "not run".
+    """How a stage ended: "passed", "FAILED", "not run", or "postponed" for lack of time.
 
     `processor_s` lacks detached processes, such as many nodes. `idle_s` is the CPU time that the whole
     machine left unused meanwhile.
@@ -45,18 +48,31 @@ class Result:
     processor_s: float = 0
     report: Path | None = None
     idle_s: float = 0
+    exit_code: int = 0
 
 
-def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
-    """Run the stages. After Ctrl-C, which their commands get too, no further one begins."""
+def run(stages: Sequence[Stage], logs: Path, budget_s: float = math.inf) -> list[Result]:
+    """Run the stages. After Ctrl-C, which their commands get too, no further one begins.
+
+    No optional stage begins once those have used up `budget_s`.
+    """
     began, interrupted = time.monotonic(), threading.Event()
     results: dict[str, Future[Result]] = {}
 
     def run_in_turn(stage: Stage) -> Result:
+        nonlocal budget_s
         outcomes = {name: results[name].result().outcome for name in (*stage.needs, *stage.after)}
+        if stage.is_optional and budget_s <= 0:
+            return Result(stage.name, "postponed")
         if interrupted.is_set() or any(outcomes[name] != "passed" for name in stage.needs):
             return Result(stage.name, "not run")
-        return _run(stage, logs / f"{stage.name.replace(' ', '-')}.log", began)
+        _file(stage, logs, "passed").unlink(missing_ok=True)
+        result = _run(stage, _file(stage, logs, "log"), began)
+        if result.outcome == "passed":
+            _file(stage, logs, "passed").touch()
+        if stage.is_optional:
+            budget_s -= result.duration_s
+        return result
 
     with ThreadPoolExecutor(len(stages)) as threads:
         try:
@@ -65,6 +81,16 @@ def run(stages: Sequence[Stage], logs: Path) -> list[Result]:
             return [result.result() for result in results.values()]
         finally:
             interrupted.set()
+
+
+def last_passed(stage: Stage, logs: Path) -> float:
+    """When the stage last ran, or 0 if it didn't pass then."""
+    stamp = _file(stage, logs, "passed")
+    return stamp.stat().st_mtime if stamp.exists() else 0
+
+
+def _file(stage: Stage, logs: Path, extension: str) -> Path:
+    return logs / f"{stage.name.replace(' ', '-')}.{extension}"
 
 
 def _run(stage: Stage, log: Path, origin: float) -> Result:
@@ -91,7 +117,9 @@ def _run(stage: Stage, log: Path, origin: float) -> Result:
     output = "" if stage.is_alone else f"==== output of {stage.name}\n{log.read_text(errors='replace')}"
     _print(f"{output}==== {stage.name} {outcome} after {duration_s:.0f} s")
     processor_s, idle_s = usage.ru_utime + usage.ru_stime, _idle_s() - idle_before_s
-    return Result(stage.name, outcome, began - origin, duration_s, processor_s, report, idle_s)
+    return Result(
+        stage.name, outcome, began - origin, duration_s, processor_s, report, idle_s, process.returncode
+    )
 
 
 def _idle_s() -> float:

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import importlib
+import subprocess
+import sys
+import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -79,7 +83,7 @@ def test_a_name_gets_the_setup_of_its_suite(runner):
 
 def test_a_suite_gets_no_stage_for_a_language_without_tests(runner):
     stages = runner("plans").plan(["lint"], ["rust", "python"], [], 1)
-    assert [stage.name for stage in stages] == ["setup", "build", "python", "lints", "coverage"]
+    assert [stage.name for stage in stages] == ["setup", "checks", "build", "python", "lints", "coverage"]
 
 
 def test_background_stages_wait_only_for_what_they_need(runner):
@@ -88,6 +92,102 @@ def test_background_stages_wait_only_for_what_they_need(runner):
     assert waits["simulation"] == {"build"}
     # Clippy would block the other builds.
     assert "packages" in waits["lints"]
+
+
+def test_nothing_is_built_until_the_checks_pass(runner):
+    def needs(suite):
+        return {stage.name: stage.needs for stage in runner("plans").plan([suite], ["rust", "python"], [], 1)}
+
+    assert needs("lint")["build"] == ["checks"]
+    assert list(needs("checks")) == ["setup", "checks"]
+
+
+def test_the_gate_takes_only_listed_tests_of_extended(runner, monkeypatch):
+    suites = runner("suites")
+    monkeypatch.setattr(suites, "PREFIXES", {"c a::": "faults", "c a::b::long": "soak"})
+    monkeypatch.setattr(suites, "GATE_PREFIXES", ("c a::b::",))
+    tests = ("c a::b::short", "c a::b::long", "c a::other", "c unit")
+    assert [suites.is_selected(test, ["gate"]) for test in tests] == [True, False, False, False]
+    assert suites.is_selected("c a::b::short", ["faults"])
+
+
+def test_short_soaks_continue_each_other(runner, tmp_path, monkeypatch):
+    plans, stages = runner("plans"), runner("stages")
+    monkeypatch.setattr(plans, "LOGS", tmp_path)
+
+    def soak_briefly():
+        plan = plans.plan(["soak"], ["rust", "python"], [], 1)
+        plan = [replace(stage, command=["true"], report=None) for stage in plan]
+        results = stages.run(plan, tmp_path, budget_s=1e-9)
+        assert runner("report").summarise(results, [])
+        return [result.name for result in results if result.outcome == "passed"]
+
+    assert soak_briefly() == ["setup", "build", "faults crashes rust"]
+    assert soak_briefly() == ["setup", "build", "directions_are_blocked rust"]
+
+
+@pytest.mark.parametrize(
+    ("source", "repeated"), [("def test_bad(): assert False", 1), ("import missing_module", 2)]
+)
+def test_only_failures_are_repeated(runner, tmp_path, source, repeated):
+    stages, failures = runner("stages"), runner("failures")
+    (tmp_path / "test_a.py").write_text("def test_good(): pass")
+    (tmp_path / "test_b.py").write_text(source)
+    report = tmp_path / "junit.xml"
+    command = ["env", f"--chdir={tmp_path}", sys.executable, "-B", "-m", "pytest", f"--junitxml={report}"]
+    plan = [
+        stages.Stage("build", ["true"]),
+        stages.Stage("rust", ["true"], ["build"]),
+        stages.Stage("python", [*command, "--disable-plugin-autoload"], ["build"], ["rust"], report=report),
+    ]
+    failures.save(tmp_path / "failed", plan, stages.run(plan, tmp_path))
+    (tmp_path / "test_b.py").write_text("def test_bad(): pass")
+    results = stages.run(failures.load(tmp_path / "failed"), tmp_path)
+    assert [(result.name, result.outcome) for result in results] == [
+        ("build", "passed"),
+        ("python", "passed"),
+    ]
+    assert len(runner("report").cases_of(results[1])) == repeated
+
+
+def test_stress_suspends_a_process_and_keeps_its_exit_code():
+    program = "import signal, time; signal.signal(signal.SIGCONT, lambda *_: exit(7)); time.sleep(60)"
+    command = [sys.executable, "-m", "scripts.test_lib.stress", sys.executable, "-c", program]
+    assert subprocess.run(command, cwd=ROOT, check=False).returncode == 7
+
+
+@pytest.mark.parametrize(
+    ("limits", "jobs"),
+    [
+        ("cpu.max) echo max 100000;; memory.max) echo max;;", 64),
+        ("cpu.max) echo max 100000; echo 200000 100000;;", 2),
+        ("cpu.cfs_quota_us) echo 300000;; cpu.cfs_period_us) echo 100000;;", 3),
+        ("cpu.cfs_quota_us) echo -1;; cpu.cfs_period_us) echo 100000;;", 64),
+        ("memory.limit_in_bytes) echo 9223372036854771712; echo 4194304;;", 4),
+        ("memory.max) echo 1000;;", 1),
+    ],
+)
+def test_parallelism_respects_the_limits_of_a_container(limits, jobs):
+    machine = f"env() {{ echo 64; }}; cgroup_values() {{ case $2 in {limits} esac; }}"
+    script = f". scripts/lib.sh; {machine}; parallel_jobs 1"
+    assert int(subprocess.check_output(["bash", "-c", script], cwd=ROOT)) == jobs
+
+
+def test_another_system_gets_one_sentence():
+    script = "uname() { echo Darwin; }; . scripts/lib.sh"
+    done = subprocess.run(["bash", "-c", script], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert "need Linux" in done.stderr
+
+
+def test_pytest_has_the_same_settings_in_both_folders():
+    def settings(folder):
+        options = tomllib.loads((folder / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+        for key in ("testpaths", "pythonpath"):
+            options[key] = [(folder / path).resolve() for path in options[key]]
+        return options
+
+    assert settings(ROOT) == settings(ROOT / "python")
 
 
 def test_soak_names_tests_that_exist(runner):

@@ -18,7 +18,7 @@ SOURCE = Path(__file__).parent
 _ROOT = Path(__file__).parents[4]
 LOCKS = _ROOT / "python/locks"
 # Runs in the root of the clone, with the mirrors that pip is configured for.
-UV = ("bash", "-c", '. "$0"; use_pip_settings; exec .venv/bin/uv "$@"', str(_ROOT / "scripts/lib.sh"))
+UV = ("bash", "-c", '. "$0"; use_pip_settings; exec "$venv/bin/uv" "$@"', str(_ROOT / "scripts/lib.sh"))
 _CACHE = _ROOT / "target" / "mcp-clients"
 _JAVASCRIPT = ("@modelcontextprotocol/conformance@0.2.0-alpha.12", "@modelcontextprotocol/sdk@1.32.3")
 # The conformance suite does not start with an older release.

@@ -38,6 +38,13 @@ use_build() {
     export SNAKEPIT_BIN=$target/${1/dev/debug}/snakepit
     export SNAKEPIT_PYTHON=$venv/bin/python
 }
+use_test_environment() {
+    # Tests talk to servers on this machine, so a proxy must not get their requests.
+    export no_proxy="localhost,127.0.0.1,::1,${no_proxy:-${NO_PROXY:-}}"
+    # Results must not depend on the caller's Python settings, and tests must leave no bytecode in example projects.
+    unset "${!PYTHON@}"
+    export PYTHONDONTWRITEBYTECODE=1
+}
 # references: compare docs/reference/cli.md and docs/reference/settings.md with the code. With SNAKEPIT_RECORD=1, write them.
 # The crate of features lets Cargo reuse what scripts/test has built. The count shows that both tests still exist.
 references() {

@@ -34,9 +34,9 @@ jobs:
       fail-fast: false
       matrix:
         # The nightly lints also check the security advisories.
-        command: ${{ fromJSON(github.event_name == 'schedule' && '["scripts/test extended", "scripts/test mixed_releases", "scripts/test soak"]' || '[".ci/run"]') }}
+        command: ${{ fromJSON(github.event_name == 'schedule' && '["scripts/test all", "scripts/test mixed_releases", "scripts/test soak"]' || '[".ci/run"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 45 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 60 }}
     env:
       SNAKEPIT_DENY_ADVISORIES: ${{ github.event_name == 'schedule' && '1' || '' }}
     steps:

@@ -8,8 +8,9 @@ export MYPY_CACHE_DIR=${MYPY_CACHE_DIR:-$cache/mypy}
 
 # The first Python on PATH that is new enough, or the one in SNAKEPIT_SETUP_PYTHON.
 need_python() {
-    local name
-    for name in ${SNAKEPIT_SETUP_PYTHON:-python3 python3.14 python3.13 python3.12 python3.11}; do
+    local name names=(python3 python3.14 python3.13 python3.12 python3.11)
+    [ -z "${SNAKEPIT_SETUP_PYTHON:-}" ] || names=("$SNAKEPIT_SETUP_PYTHON")
+    for name in "${names[@]}"; do
         if "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             command -v "$name" && return
         fi
@@ -73,9 +74,14 @@ need_venv() {
     case "$(cat "$stamp" 2>/dev/null) $level" in
         "$key dev "* | "$key test test" | "$key "*" demo") return ;;
     esac
+    # The folder may be cleared below.
+    if [ "$venv" != "$root/.venv" ] && [ ! -e "$stamp" ] && [ -n "$(ls -A "$venv" 2>/dev/null)" ]; then
+        fail "$venv is not empty, and scripts/setup did not create it" 'set SNAKEPIT_SETUP_VENV to a new folder'
+    fi
     say "installing the Python package into ${venv#"$root"/}"
     if [ "$("$venv/bin/python" --version 2>/dev/null)" != "$("$1" --version)" ] || [ ! -x "$venv/bin/pip" ]; then
         "$1" -m venv --clear "$venv"
+        touch "$stamp"
     fi
     "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --constraint "$python_lock" uv
     use_pip_settings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Sequence
 from dataclasses import asdict, replace
@@ -18,13 +19,17 @@ _PYTEST_FAILURES, _NEXTEST_FAILURES = 1, 100
 
 def save(file: Path, stages: Sequence[Stage], results: Sequence[Result]) -> None:
     """Save the stages that have failed or could not run, and their preparation."""
+    # These select the interpreter, and the sizes of tests.
+    settings = {name: value for name, value in os.environ.items() if name.startswith("SNAKEPIT_")}
     kept: list[Stage] = []
     for stage, result in zip(stages, results, strict=True):
-        if stage.name in PREPARATION or result.outcome in ("FAILED", "not run"):
+        is_missing = result.outcome == "not run" and not stage.is_optional
+        if stage.name in PREPARATION or result.outcome == "FAILED" or is_missing:
             earlier = [other.name for other in kept]
             needs = [name for name in earlier if name in stage.needs or name in PREPARATION]
             command = [*stage.command, *_filter(result)]
-            kept.append(replace(stage, command=command, needs=needs, after=earlier))
+            variables = {**settings, **stage.variables}
+            kept.append(replace(stage, command=command, variables=variables, needs=needs, after=earlier))
     file.write_text(json.dumps([asdict(stage) for stage in kept], default=str))
 
 

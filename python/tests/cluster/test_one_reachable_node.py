@@ -218,7 +218,7 @@ def laptop(request: pytest.FixtureRequest, haproxy: str, servers: list[Machine])
 
 
 def use_pools_and_workers(laptop: Laptop) -> None:
-    pool = f"demo --adapter snakepit.demo.showcase --size 1 --python {sys.executable} --env COLOUR=teal"
+    pool = f"demo --adapter snakepit.demo.showcase --size 1 --python '{sys.executable}' --env COLOUR=teal"
     laptop.run(f"pool add {pool} --wait 1m")
     laptop.run("pool set demo journal=full --wait 1m")
     laptop.run("pool resize demo 1")

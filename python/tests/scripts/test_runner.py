@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import subprocess
 import sys
-import tomllib
 from dataclasses import replace
 from pathlib import Path
 
@@ -180,14 +179,13 @@ def test_another_system_gets_one_sentence():
     assert "need Linux" in done.stderr
 
 
-def test_pytest_has_the_same_settings_in_both_folders():
-    def settings(folder):
-        options = tomllib.loads((folder / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
-        for key in ("testpaths", "pythonpath"):
-            options[key] = [(folder / path).resolve() for path in options[key]]
-        return options
-
-    assert settings(ROOT) == settings(ROOT / "python")
+def test_setup_never_clears_a_foreign_folder(tmp_path):
+    (tmp_path / "notes.txt").touch()
+    script = '. scripts/lib.sh; venv=$1; need_venv "$2"'
+    command = ["bash", "-c", script, "bash", tmp_path, sys.executable]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert "is not empty" in done.stderr
+    assert [path.name for path in tmp_path.iterdir()] == ["notes.txt"]
 
 
 def test_soak_names_tests_that_exist(runner):

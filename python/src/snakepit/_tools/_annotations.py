@@ -39,6 +39,7 @@ def annotations_of(owner: Any) -> dict[str, Any]:
 def has_lost_annotations(wrapper: Any) -> bool:
     """Whether `functools.wraps` has skipped annotations. Since 3.14, it doesn't copy assigned ones."""
     if sys.version_info >= (3, 14):
-        wraps_function = isinstance(getattr(wrapper, "__wrapped__", None), (FunctionType, MethodType))
+        inner = getattr(wrapper, "__wrapped__", None)
+        wraps_function = isinstance(inner, (FunctionType, MethodType)) or hasattr(inner, "__wrapped__")
         return wraps_function and not annotations_of(wrapper)
     return False

@@ -56,7 +56,7 @@ def wait_for(
     if scope.id != call.call.session_id:
         raise mark_final(Invalid("a job can wait only for the variables of its own session"))
     if call.steps.is_chat_turn:
-        hint = "use requires_approval=True, or submit a job that waits"
+        hint = "use requires_approval=True for an approval; to wait for other data, submit a separate job"
         raise mark_final(Refused("a chat turn can't wait for a variable", hint=hint))
     identity = json.dumps(["snakepit.wait_for", name, by]).encode()
     key = call.steps.begin(hashlib.sha256(identity).digest(), each_call=True).key

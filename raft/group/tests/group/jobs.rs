@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use snakepit_machine::{
-    Body, JOB_LOSSES_MAX, JobRow, JobRows as _, JobState, PauseJobs, Replace, StopJobs, StoppedJob,
-    SubmitJob,
+    Body, JOB_LOSSES_MAX, JOBS_SINCE, JobRow, JobRows as _, JobState, PauseJobs, Replace, StopJobs,
+    StoppedJob, SubmitJob,
 };
 use snakepit_raft::RaftOptions;
 

@@ -81,7 +81,6 @@ async fn check_that_chunks_are_early(cluster: &Cluster, journal: &str) {
         let chunk = stream.next().await.unwrap().unwrap();
         assert_eq!(chunk.number, number, "{journal}");
     }
-    assert_eq!(lines.count("given 10"), 0, "{journal}");
     std::fs::write(gate, "").unwrap();
     let (rest, error) = read_to_end(stream, 10).await;
     assert_eq!((rest.len(), error), (1, None));

@@ -20,7 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 const NETWORK_LIBRARIES: &str = "h2=info,hyper=info,hyper_util=info,tower=info,tonic=info";
 /// openraft logs an error for each request that arrives after it has stopped, which is normal during a shutdown. If it
 /// stops because of a failure, the node reports that itself.
-const LATE_RAFT_REQUESTS: &str = "openraft::raft::raft_inner=off";
+const LATE_RAFT_REQUESTS: &str = "openraft::raft::raft_inner=off,openraft::raft::stream_append=off,openraft::core::heartbeat::worker=off";
 
 /// Sets up logging for this process, with colours only on a terminal. Fails if the filter is invalid, or if called
 /// twice.
@@ -79,7 +79,7 @@ fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     let filter = parse(level)?;
     match filter.max_level_hint() {
         Some(max_level) if max_level <= LevelFilter::INFO => {
-            Ok(filter.add_directive(LATE_RAFT_REQUESTS.parse()?))
+            parse(&format!("{LATE_RAFT_REQUESTS},{level}"))
         }
         _ => parse(&format!("{NETWORK_LIBRARIES},{level}")),
     }

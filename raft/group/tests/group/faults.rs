@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use snakepit_proto::peer::forward_client::ForwardClient;
 use snakepit_proto::peer::{ProposeRequest, propose_response};
-use snakepit_raft::{Consistency, ProposeError, RaftOptions, ReadError};
+use snakepit_raft::{Consistency, ProposeError, ReadError};
 use snakepit_storage::codec;
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ pub fn short_log() -> RaftOptions {
     RaftOptions {
         snapshot_entries: 40,
         log_entries_kept: 5,
-        ..options()
+        ..quick_elections()
     }
 }
 

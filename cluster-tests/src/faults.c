@@ -24,6 +24,8 @@ struct faults {
     _Atomic uint64_t write_fails;   // not 0: each write fails, as on a full disk
     _Atomic uint64_t free_bytes;    // not 0: the free space that the disk reports
     _Atomic uint64_t peer_ports;    // added to the port of each connection to another node
+    _Atomic uint64_t sync_hangs;    // not 0: each sync waits until it is 0
+    _Atomic uint64_t write_hangs;   // the same for each write to a file, except the standard streams
 };
 static struct faults none, *faults = &none;
 static int synced = -1;
@@ -51,6 +53,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 static int synchronise(int file, int (*real)(int)) {
     struct stat status;
     if (faults->sync_ms) usleep(faults->sync_ms * 1000);
+    while (faults->sync_hangs) usleep(10000);
     if (faults->sync_fails) return errno = EIO, -1;
     int stat_result = fstat(file, &status);
     int result = real(file);
@@ -65,9 +68,13 @@ static int synchronise(int file, int (*real)(int)) {
 int fsync(int file) { return synchronise(file, REAL(fsync)); }
 int fdatasync(int file) { return synchronise(file, REAL(fdatasync)); }
 
+// Waits while writes hang.
 static int is_full(int file) {
     struct stat status;
-    return faults->write_fails && fstat(file, &status) == 0 && S_ISREG(status.st_mode);
+    if (!faults->write_fails && !faults->write_hangs) return 0;
+    if (fstat(file, &status) != 0 || !S_ISREG(status.st_mode)) return 0;
+    while (faults->write_hangs && file > STDERR_FILENO) usleep(10000);
+    return faults->write_fails;
 }
 ssize_t write(int file, const void *bytes, size_t length) {
     static typeof(&write) real;

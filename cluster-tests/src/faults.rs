@@ -11,7 +11,7 @@ use crate::network::PORTS_PER_NODE;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/faults.c");
 /// Number of fields in the file that the library reads, `struct faults`.
-const FIELDS: u64 = 6;
+const FIELDS: u64 = 8;
 
 /// The faults of one node.
 #[derive(Debug)]
@@ -80,6 +80,16 @@ impl Faults {
     /// Make each sync of a file take longer.
     pub fn sync_takes_ms(&self, ms: u64) {
         self.set(1, ms.to_ne_bytes());
+    }
+
+    /// Block each sync of a file, or let them continue.
+    pub fn syncs_hang(&self, hang: bool) {
+        self.set(6, u64::from(hang).to_ne_bytes());
+    }
+
+    /// Block each write to a file, as a frozen volume does, or let them continue.
+    pub fn writes_hang(&self, hang: bool) {
+        self.set(7, u64::from(hang).to_ne_bytes());
     }
 
     /// Make each sync of a file fail.

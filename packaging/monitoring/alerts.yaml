@@ -26,6 +26,14 @@ groups:
           summary: "{{ $labels.job }} will lose quorum if one more node fails"
           runbook: docs/operations/operating.md#a-machine-died
 
+      - alert: SnakepitNodeNotReady
+        expr: snakepit_ready == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running but not ready; `snakepit doctor` names the cause"
+          runbook: docs/operations/operating.md#a-node-is-not-ready
+
       # Does a node lag, or a change hang?
       - alert: SnakepitNodeLags
         expr: >-

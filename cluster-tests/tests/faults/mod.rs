@@ -6,5 +6,6 @@ mod cron;
 mod disks;
 mod failover;
 mod floods;
+mod health;
 mod partitions;
 mod quorum;

@@ -1,4 +1,5 @@
-//! What is wrong with a cluster although its nodes answer: two histories, missing data, full disks, or paused jobs.
+//! What is wrong with a cluster although its nodes answer: unready nodes, broken links, two histories, missing data, full
+//! disks, or paused jobs.
 
 use snakepit_client::{Pauses, StatusResponse};
 
@@ -6,6 +7,8 @@ use crate::status::NodeStatus;
 
 /// What to do about keys and segments that no responding member has.
 pub const LOST_HINT: &str = "start all members, and keep the directories of removed nodes; see docs/operations/operating.md#keys-or-segments-are-missing";
+/// What to do about unready nodes and broken links.
+pub const UNREADY_HINT: &str = "see docs/operations/operating.md#a-node-is-not-ready";
 /// What to do about two histories.
 pub const HISTORIES_HINT: &str =
     "stop the nodes of the abandoned cluster, and move their data directories away";
@@ -15,6 +18,39 @@ fn members(nodes: &[NodeStatus]) -> impl Iterator<Item = (&NodeStatus, &StatusRe
         .iter()
         .filter_map(|node| Some((node, node.status.as_ref()?)));
     statuses.filter(|(_, status)| !status.members.is_empty())
+}
+
+/// Names each member that responds but is unready, with the cause.
+pub fn unready(nodes: &[NodeStatus]) -> Vec<String> {
+    let unready = members(nodes).filter(|(_, status)| !status.unready_reason.is_empty());
+    unready
+        .map(|(node, status)| format!("node {} is not ready: {}", node.id, status.unready_reason))
+        .collect()
+}
+
+/// Names the running members that can't reach each other.
+pub fn broken_links(nodes: &[NodeStatus]) -> Vec<String> {
+    let mut links = Vec::new();
+    for (from, status) in members(nodes) {
+        let unreachable =
+            members(nodes).filter(|(to, _)| status.unreachable_nodes.contains(&to.id));
+        links.extend(
+            unreachable.map(|(to, _)| format!("node {} cannot reach node {}", from.id, to.id)),
+        );
+    }
+    links
+}
+
+/// Whether a majority of the voters respond and are ready.
+pub(crate) fn has_ready_quorum(nodes: &[NodeStatus]) -> bool {
+    let is_ready =
+        |id| members(nodes).any(|(node, status)| node.id == id && status.unready_reason.is_empty());
+    let newest = members(nodes).max_by_key(|(_, status)| (status.term, status.last_log_index));
+    let all = newest.iter().flat_map(|(_, status)| &status.members);
+    let (ready, unready): (Vec<_>, Vec<_>) = all
+        .filter(|it| it.voter)
+        .partition(|it| is_ready(it.node_id));
+    ready.len() > unready.len()
 }
 
 /// Whether two nodes have the same id of a cluster, but not the same history.

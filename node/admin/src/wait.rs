@@ -64,6 +64,11 @@ fn missing(nodes: &[NodeStatus], goal: &mut Option<u64>) -> Option<String> {
             Some(format!(
                 "node {node} has applied {applied} of {goal} entries"
             ))
+        } else if !status.unready_reason.is_empty() {
+            Some(format!(
+                "node {node} is not ready: {}",
+                status.unready_reason
+            ))
         } else if let Some(missing) = status.missing.filter(|missing| missing.is_copying()) {
             Some(format!("node {node} {}", missing.describe()))
         } else if status

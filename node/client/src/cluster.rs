@@ -275,7 +275,13 @@ impl Client {
         if self.pinned.is_some() {
             return Ok(self.clone());
         }
-        let status = self.status().await?;
+        let mut status = self.status().await?;
+        if status.leader_id == status.node_id && !status.unready_reason.is_empty() {
+            // A leader that is cut off, or whose disk hangs, doesn't learn of its successor.
+            let members = self.locate(status.members.clone()).await.into_iter();
+            let statuses = members.filter_map(|(_, reached)| Some(reached.ok()?.status));
+            status = statuses.max_by_key(|other| other.term).unwrap_or(status);
+        }
         let mut members = status.members.into_iter();
         let leader = members.find(|member| member.node_id == status.leader_id);
         let Some(leader) = leader else {

@@ -64,6 +64,11 @@ def test_one_of_two_clusters_is_down(check: Check) -> None:
     check(running("a", 10) | running("b", 2 * DAY), {10: [], 13: down, DAY: down, DAY + 20: []})
 
 
+def test_a_node_is_not_ready(check: Check) -> None:
+    series = running("a", 30) | {'snakepit_ready{job="a",instance="a2"}': "1+0x9 0+0x9 1+0x9"}
+    check(series, {11: [], 13: [alert("NodeNotReady", "warning", job="a", instance="a2")], 21: []})
+
+
 def test_the_only_cluster_is_down(check: Check) -> None:
     check(running("a", 10), {10: [], 13: [alert("Unavailable", job="a")], DAY + 20: [alert("Unavailable")]})
 

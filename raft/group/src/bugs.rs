@@ -45,6 +45,10 @@ pub enum Bug {
     IgnoreLease,
     /// The leader answers reads from a lease that no majority has promised.
     ReadWithoutPromises,
+    /// A heartbeat stream must open within one heartbeat interval.
+    ExpectNearbyNodes,
+    /// A node counts as healthy although its disk completes no writes.
+    IgnoreStalledDisks,
     /// An attempt of a job can write after its end.
     NoFence,
     /// A tool begins although its node does not know that it has the job.

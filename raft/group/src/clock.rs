@@ -6,12 +6,14 @@
 //! starts. After that it follows the clock slowly, so that a jump of the clock neither ends sessions early nor stops
 //! the time.
 //!
-//! The time stands still while no majority of the voters is connected, because clients cannot use their sessions then.
+//! The time stands still while no majority of the voters is connected and has working disks, because clients cannot use
+//! their sessions then.
+//!
 //! After such an outage it must jump forward. Before that, the leader writes the end of the outage to the log, so that
 //! sessions do not end because of it (see `proposer`). Until then, the time continues from before the outage, and the
 //! leader stamps no commands with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -99,6 +101,8 @@ struct State {
     leader_ms: u64,
     /// Readings of the wall clocks of other nodes, and when they arrived.
     others: BTreeMap<u64, (u64, Duration)>,
+    /// The nodes whose disks are stalled. They don't count towards a majority.
+    stalled: BTreeSet<u64>,
 }
 
 impl State {
@@ -161,6 +165,7 @@ impl ClusterClock {
             term: 0,
             leader_ms: 0,
             others: BTreeMap::new(),
+            stalled: BTreeSet::new(),
         };
         Self {
             local,
@@ -266,6 +271,15 @@ impl ClusterClock {
         (state.term, state.leader_ms, state.outage_ms) = (term, leader_ms, None);
     }
 
+    /// Record whether a node's disk is stalled.
+    pub(crate) fn record_disk(&self, node: u64, is_stalled: bool) {
+        let stalled = &mut lock(&self.state).stalled;
+        match is_stalled {
+            true => stalled.insert(node),
+            false => stalled.remove(&node),
+        };
+    }
+
     /// Record a reading of the wall clock of another node.
     pub(crate) fn record_wall_clock(&self, node: u64, wall_ms: u64) {
         let now = self.clocks.elapsed();
@@ -279,17 +293,19 @@ impl ClusterClock {
     }
 
     fn correct(&self, state: &mut State, now: Duration, last_event_ms: u64) {
-        state.outage_ms = None;
+        let is_ending_outage = state.outage_ms.take().is_some();
         let Some(voters) = self.voters_if_leader.get().and_then(|voters| voters()) else {
             return;
         };
-        let mut connected = 1;
+        // On a very slow disk, writing the end of one outage must not begin the next.
+        let can_commit = |node: &u64| is_ending_outage || !state.stalled.contains(node);
+        let mut connected = usize::from(can_commit(&self.local));
         let mut readings = vec![self.clocks.wall_ms()];
         let others = voters.iter().filter(|voter| **voter != self.local);
         readings.extend(others.filter_map(|voter| {
             let (wall_ms, at) = state.others.get(voter)?;
             let age = now.saturating_sub(*at);
-            connected += usize::from(age <= CORRECTION_INTERVAL);
+            connected += usize::from(age <= CORRECTION_INTERVAL && can_commit(voter));
             (age <= READING_AGE_MAX)
                 .then(|| wall_ms.saturating_add(u64::try_from(age.as_millis()).unwrap_or(0)))
         }));
@@ -457,6 +473,24 @@ mod tests {
         last_event_ms.store(START_MS, Ordering::Relaxed);
         machine.wall_ms.store(START_MS + 500, Ordering::Relaxed);
         assert_eq!(clock.now_ms(), START_MS + 500);
+    }
+
+    #[test]
+    fn a_stalled_disk_is_an_outage_that_a_slow_write_can_end() {
+        let mut test = TestClock::new(1, &[]);
+        test.clock.record_disk(1, true);
+        test.advance(20);
+        assert_eq!(test.clock.stamp_ms(), None);
+        test.clock.record_disk(1, false);
+        let end_ms = test.clock.outage_end_ms().unwrap();
+        test.clock.record_disk(1, true);
+        for _ in 0..20 {
+            test.machine.elapsed_ms.fetch_add(1_000, Ordering::Relaxed);
+            test.jump(1_000);
+            test.clock.now_ms();
+        }
+        test.clock.end_outage(end_ms);
+        assert!(test.clock.stamp_ms() >= Some(end_ms));
     }
 
     #[test]

@@ -199,7 +199,7 @@ impl Failover {
             vote: Some(vote),
             is_gone: contact.is_gone && contact.vote == Some(vote) && vote.term == term,
             last,
-            may_lead: !self.trust.is_wrong(),
+            may_lead: !self.trust.is_wrong() && !self.channels.reports.disk().is_stalled,
         };
         Some((answer, voters))
     }

@@ -39,7 +39,7 @@ use crate::read::lease::Leases;
 use crate::runtime::{self, Instant, LogBackend, StateBackend, planted};
 use crate::server::RaftService;
 use crate::server::forward::ForwardService;
-use crate::status::{GroupStatus, hears_from, spare_voters};
+use crate::status::{GroupStatus, spare_voters};
 use crate::store::job_index::JobIndex;
 use crate::store::log::RaftLog;
 use crate::store::log_size::LogSize;
@@ -160,6 +160,7 @@ impl Group {
         log_size.estimate(&*log)?;
         let log = RaftLog::new(log, options.append_bytes_max).with_size(log_size.clone());
         let voted_term = log.voted_term();
+        let (log_writes, state_writes) = (log.writes.clone(), state.writes());
         let raft = Raft::new(node_id, config, network, log, state.clone())
             .await
             .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
@@ -207,9 +208,8 @@ impl Group {
             forwarder: forwarder.clone(),
             applied: state.applied_index(),
             clock: clock.clone(),
-            rpc_timeout: options
-                .rpc_timeout()
-                .max(Duration::from_millis(options.election_timeout_min_ms)),
+            // Opening the stream, the request and the leader's quorum check each take a round trip.
+            rpc_timeout: 2 * options.lease(),
             stop: stop.clone(),
         });
         let job_index = state.job_index();
@@ -273,6 +273,7 @@ impl Group {
         runtime::spawn(group.clone().follow_goal());
         runtime::spawn(group.clone().announce_moves());
         runtime::spawn(group.clone().sweep_jobs());
+        runtime::spawn(group.clone().watch_disk(log_writes, state_writes));
         Ok(group)
     }
 
@@ -281,18 +282,14 @@ impl Group {
         &self.inner.local
     }
 
-    /// How many voters respond to this leader beyond the majority that it needs. Below 0, it cannot serve requests. 0 if
-    /// this node does not lead.
+    /// How many healthy voters this leader has beyond the majority that it needs. Below 0, it cannot commit. 0 if this
+    /// node does not lead.
     pub fn spare_voters(&self) -> i64 {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if metrics.current_leader != Some(metrics.id) {
+        let status = self.status();
+        if status.leader != Some(status.node_id) {
             return 0;
         }
-        let lease = self.inner.options.lease();
-        let responds = |node: u64| node == metrics.id || hears_from(&metrics, node, lease);
-        let membership = metrics.membership_config.membership();
-        spare_voters(membership.get_joint_config(), responds)
+        spare_voters(&status.voter_sets, |node| self.is_healthy(node))
     }
 
     /// The interceptor that checks the sender and the receiver of each call between nodes. All services for other nodes

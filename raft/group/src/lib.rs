@@ -23,6 +23,7 @@ mod barrier;
 mod bugs;
 mod clock;
 mod copies;
+mod disk;
 mod error;
 mod failover;
 mod group;

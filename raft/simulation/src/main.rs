@@ -23,6 +23,7 @@ mod checks;
 mod clients;
 mod faults;
 mod jobs;
+mod liveness;
 mod members;
 mod network;
 mod restore;
@@ -58,7 +59,7 @@ struct Options {
 /// One line for each known bug: its name, and the seed that last found it.
 const BUG_SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bug_seeds.txt");
 
-const BUGS: [Bug; 19] = [
+const BUGS: [Bug; 21] = [
     Bug::ReadWithoutBarrier,
     Bug::ForgetRequests,
     Bug::ForgetEnds,
@@ -78,6 +79,8 @@ const BUGS: [Bug; 19] = [
     Bug::StopEarly,
     Bug::IgnoreLease,
     Bug::ReadWithoutPromises,
+    Bug::ExpectNearbyNodes,
+    Bug::IgnoreStalledDisks,
 ];
 
 /// Only runs with jobs can find these.

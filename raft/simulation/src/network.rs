@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, poll_fn, select};
+use futures_util::stream::{BoxStream, StreamExt as _, unfold};
 use http_body::{Body as _, Frame};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use simulated_raft::Instant;
 use simulated_raft::simulation::{Process, sleep};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -53,6 +55,8 @@ struct Shared {
     silent: BTreeSet<u64>,
     /// Whether a request ends when its caller drops it, as on a healthy connection. Otherwise it runs on.
     cancels_requests: bool,
+    /// Added to the delay of each message.
+    latency: Duration,
     random: StdRng,
 }
 
@@ -65,6 +69,7 @@ impl Network {
                 refused: BTreeSet::new(),
                 silent: BTreeSet::new(),
                 cancels_requests: false,
+                latency: Duration::ZERO,
                 random: StdRng::seed_from_u64(seed),
             })),
             process: Process::default(),
@@ -86,6 +91,11 @@ impl Network {
         let servers = &mut self.shared().servers;
         servers.retain(|_, other| other.node != server.node);
         servers.insert(address.to_owned(), server);
+    }
+
+    /// Delay all messages, in each direction.
+    pub fn set_latency(&self, latency: Duration) {
+        self.shared().latency = latency;
     }
 
     /// Cut exactly these links, and restore all others.
@@ -122,6 +132,11 @@ impl Network {
         let shared = self.shared();
         let is_silent = shared.silent.contains(&from) || shared.silent.contains(&to);
         is_silent || shared.cut.contains(&(from, to))
+    }
+
+    /// When a message that is sent now has covered the distance. Several messages can be on their way at once.
+    fn arrival(&self) -> Instant {
+        Instant::now() + self.shared().latency
     }
 
     /// Wait until a message arrives. Fails if the connection breaks.
@@ -165,12 +180,17 @@ impl Network {
                     Err(error) => Err(error),
                 };
                 let is_last = frame.is_err();
-                if sender.send(frame).await.is_err() || is_last {
+                if sender.send((this.arrival(), frame)).await.is_err() || is_last {
                     return;
                 }
             }
         });
-        Body::new(TransferredBody(receiver))
+        let frames = unfold(receiver, |mut receiver| async {
+            let (arrival, frame) = receiver.recv().await?;
+            wait_until(arrival).await;
+            Some((frame, receiver))
+        });
+        Body::new(TransferredBody(frames.fuse().boxed()))
     }
 
     /// Wait for a future that depends on a connection between two processes. Fails if it is closed first.
@@ -196,7 +216,13 @@ impl Network {
     }
 }
 
-struct TransferredBody(mpsc::Receiver<Result<Frame<Bytes>, Status>>);
+async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        sleep(time - Instant::now()).await;
+    }
+}
+
+struct TransferredBody(BoxStream<'static, Result<Frame<Bytes>, Status>>);
 
 impl http_body::Body for TransferredBody {
     type Data = Bytes;
@@ -206,7 +232,7 @@ impl http_body::Body for TransferredBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        self.0.poll_recv(context)
+        self.0.poll_next_unpin(context)
     }
 }
 
@@ -235,6 +261,7 @@ impl simulated_raft::simulation::Network for Network {
             }
             let processes = [caller.unwrap_or_default(), server.process.clone()];
             let request = request.map(|body| this.transfer(body, (from, to), processes.clone()));
+            wait_until(this.arrival()).await;
             let mut routes = server.routes;
             let dropped = CancellationToken::new();
             let cancels = this.shared().cancels_requests;
@@ -250,7 +277,9 @@ impl simulated_raft::simulation::Network for Network {
                 .ok_or_else(|| Status::unavailable("the server task failed"))?;
             this.deliver(to, from).await?;
             let [caller, server] = processes;
-            Ok(response.map(|body| this.transfer(body, (to, from), [server, caller])))
+            let response = response.map(|body| this.transfer(body, (to, from), [server, caller]));
+            wait_until(this.arrival()).await;
+            Ok(response)
         })
     }
 }

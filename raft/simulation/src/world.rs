@@ -19,7 +19,7 @@ use crate::checks::{Checks, TIME_DIFFERENCE_MAX_MS};
 use crate::clients::LARGE_VALUE_BYTES;
 use crate::jobs::{self, JobChecks};
 use crate::network::{Network, Server};
-use crate::{clients, faults};
+use crate::{clients, faults, liveness};
 
 /// The initial time of all wall clocks, milliseconds since 1970.
 const START_MS: u64 = 1_800_000_000_000;
@@ -118,6 +118,8 @@ pub struct World {
     pub checks: Checks,
     pub has_jobs: bool,
     pub jobs: JobChecks,
+    /// The machines whose disks complete no writes.
+    pub hung_disks: Arc<Mutex<Vec<u64>>>,
     machines: Arc<Mutex<BTreeMap<u64, Machine>>>,
     random: Arc<Mutex<StdRng>>,
     folder: Arc<tempfile::TempDir>,
@@ -141,6 +143,7 @@ impl World {
             checks: Checks::default(),
             has_jobs,
             jobs: JobChecks::default(),
+            hung_disks: Arc::default(),
             machines: Arc::default(),
             random: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))),
             folder: Arc::new(folder),
@@ -287,6 +290,9 @@ impl World {
         process.spawn(async move {
             loop {
                 world.pause(Duration::from_millis(4)).await;
+                if lock(&world.hung_disks).contains(&id) {
+                    continue;
+                }
                 match is_planted(Bug::AcknowledgeEarly) {
                     true => disk.lie(),
                     false => disk.sync(),
@@ -498,6 +504,7 @@ pub async fn run(seed: u64) -> Result<Report, String> {
     let world = start_cluster(seed, jobs::is_in_seed(seed)).await?;
     spawn(world.clone().run_checks());
     clients::create_registers(&world).await?;
+    liveness::check(&world, seed).await?;
     let job_client = match world.has_jobs {
         true => Some(jobs::Client::start(&world).await?),
         false => None,

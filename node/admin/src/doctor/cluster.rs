@@ -52,17 +52,18 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
     }
     let service = check_service(&client).await;
     let is_serving = service.is_ok();
+    // The read may have waited for an election, so the first answers may be outdated.
+    let is_unsettled = leaders(&live).1.is_empty() || !problems::unready(&nodes).is_empty();
+    let latest = match is_serving && is_unsettled {
+        true => fetch(&client, known, are_named).await,
+        false => nodes.clone(),
+    };
     match service {
-        // The read has waited for an election, so the first answers are outdated.
-        Ok(()) if leaders(&live).1.is_empty() => {
-            let nodes = fetch(&client, known, are_named).await;
-            let live: Vec<_> = statuses(&nodes).collect();
-            leader(&mut checks, &live);
-        }
-        Ok(()) => leader(&mut checks, &live),
+        Ok(()) => leader(&mut checks, &Vec::from_iter(statuses(&latest))),
         Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
     }
     members(&mut checks, &nodes);
+    readiness(&mut checks, &latest);
     completeness(&mut checks, &nodes);
     room(&mut checks, &nodes);
     archive(&mut checks, &client, &nodes).await;
@@ -93,6 +94,20 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         super::failures::check(&mut checks, &client).await;
     }
     checks.checks
+}
+
+/// Reports the nodes that respond, but can't do their work.
+fn readiness(checks: &mut Checks, nodes: &[NodeStatus]) {
+    let verdict = match problems::has_ready_quorum(nodes) {
+        true => Verdict::Warn,
+        false => Verdict::Fail,
+    };
+    for problem in problems::unready(nodes) {
+        checks.add("ready", verdict, problem, problems::UNREADY_HINT);
+    }
+    for link in problems::broken_links(nodes) {
+        checks.warn("network", link, problems::UNREADY_HINT);
+    }
 }
 
 fn completeness(checks: &mut Checks, nodes: &[NodeStatus]) {

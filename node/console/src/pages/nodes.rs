@@ -58,6 +58,14 @@ pub(super) fn table(status: &StatusResponse, nodes: &BTreeMap<u64, Node>, pools:
         let change = (!member.change.is_empty()).then(|| Text::plain(&member.change));
         let missing = status.missing.unwrap_or_default().describe();
         let missing = (!missing.is_empty()).then(|| Text::bad(missing));
+        let reason = &status.unready_reason;
+        let unready = (!reason.is_empty()).then(|| Text::bad(format!("not ready: {reason}")));
+        let unreachable = status
+            .unreachable_nodes
+            .iter()
+            .filter(|id| nodes.contains_key(id));
+        let unreachable = unreachable.map(|id| Text::bad(format!("cannot reach node {id}")));
+        let problems = unready.into_iter().chain(unreachable).chain(problems);
         cells.extend([
             match status.role.as_str() {
                 "leader" => Text::good("leader"),

@@ -12,7 +12,7 @@ mod items;
 pub(crate) mod known_tools;
 mod requests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// For this long, a node that doesn't report is assumed to be busy rather than down.
 const UNRESPONSIVE_GRACE: Duration = Duration::from_secs(5);
 
+/// A node is reported as unreachable after this many failed polls in a row, which take 2 to 6 s.
+const UNREACHABLE_POLLS: u64 = 8;
+
 /// Another node of the cluster.
 #[derive(Debug)]
 struct Peer {
@@ -71,6 +74,8 @@ struct PeerLoad {
     worker_calls: HashMap<String, u32>,
     /// The number of completed polls, including failed ones.
     polls: u64,
+    /// How many polls in a row have failed.
+    failed_polls: u64,
     /// While the peer is unresponsive: when that started, and its last report.
     unresponsive: Option<(Instant, CapacityResponse)>,
     /// How many times the peer has become unresponsive.
@@ -78,6 +83,13 @@ struct PeerLoad {
 }
 
 impl PeerLoad {
+    /// Whether the peer responds, and doesn't report that it is unready.
+    fn is_ready(&self) -> bool {
+        self.report
+            .as_ref()
+            .is_some_and(|it| it.is_ready != Some(false))
+    }
+
     /// Returns a pool's entry in the last report.
     fn pool(&mut self, name: &str) -> Option<&mut PoolCapacity> {
         let mut pools = self.report.as_mut()?.pools.iter_mut();
@@ -230,13 +242,16 @@ impl Peers {
     }
 
     /// Counts a pool's free slots on the other nodes. Excludes nodes where calls are queued for the pool, and nodes
-    /// that can't run `tool`.
+    /// that are unready or can't run `tool`.
     pub fn free_slots(&self, name: &str, tool: Option<&str>) -> usize {
         let free_slots = self.read_pools(|_, load, pool| {
             let can_run = |tool| {
                 provides_tool(pool, tool) && pool.circuits_open.iter().all(|open| open != tool)
             };
-            let is_usable = pool.name == name && pool.queued == 0 && tool.is_none_or(can_run);
+            let is_usable = load.is_ready()
+                && pool.name == name
+                && pool.queued == 0
+                && tool.is_none_or(can_run);
             is_usable.then(|| pool.free.saturating_sub(load.calls_since_poll) as usize)
         });
         free_slots.into_iter().sum()
@@ -379,6 +394,33 @@ impl Peers {
             .is_ok_and(|peer| peer.load.locked().report.is_some())
     }
 
+    /// Whether a node can serve sessions, according to its last report.
+    pub fn is_ready(&self, node: u64) -> bool {
+        self.peer(node)
+            .is_ok_and(|peer| peer.load.locked().is_ready())
+    }
+
+    /// Whether the other nodes seem to work without this one: at least one is ready, and a majority may be. A node that
+    /// doesn't respond may only be cut off from this one.
+    pub fn have_ready_quorum(&self, voter_sets: &[BTreeSet<u64>]) -> bool {
+        let peers = self.all();
+        let is_ready = |peer: &Arc<Peer>| peer.load.locked().report.as_ref()?.is_ready;
+        let may_have_majority = |voters: &BTreeSet<u64>| {
+            let others = voters.iter().filter_map(|node| peers.get(node));
+            2 * others.filter(|peer| is_ready(peer) != Some(false)).count() > voters.len()
+        };
+        peers.values().any(|peer| is_ready(peer) == Some(true))
+            && voter_sets.iter().all(may_have_majority)
+    }
+
+    /// Returns the nodes that don't respond, except those that may only be busy.
+    pub fn unreachable(&self) -> Vec<u64> {
+        let is_unreachable = |peer: &Peer| peer.load.locked().failed_polls >= UNREACHABLE_POLLS;
+        let peers = self.all();
+        let unreachable = peers.iter().filter(|(_, peer)| is_unreachable(peer));
+        unreachable.map(|(node, _)| *node).collect()
+    }
+
     /// Whether a node that only just became unresponsive provided `tool`. A nonempty `name` selects only that pool.
     pub fn recently_had_tool(&self, tool: &str, name: &str) -> bool {
         let has_tool = |pool: &PoolCapacity| {
@@ -450,6 +492,11 @@ async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
         {
             let mut load = peer.load.locked();
             load.polls += 1;
+            load.failed_polls = if response.is_some() {
+                0
+            } else {
+                load.failed_polls + 1
+            };
             load.calls_since_poll = 0;
 
             match (response, load.report.take()) {

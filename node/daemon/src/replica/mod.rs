@@ -16,6 +16,7 @@
 //! | `sealing`, `subjects`, `key_sync` | Encrypt sealed sessions, and manage their keys |
 //! | `completeness`, `segments` | Track missing keys and segments, and copy segments |
 //! | `integrity` | Detects and repairs a corrupt log |
+//! | `health` | Defines when the node is ready, and releases waiting clients when it isn't |
 //! | `monitor`, `disk_space` | Watch the leader and the disk, for metrics and readiness |
 
 mod commits;
@@ -24,6 +25,7 @@ mod context;
 pub(crate) mod disk_space;
 mod errors;
 pub(crate) mod events;
+mod health;
 pub(crate) mod integrity;
 pub(crate) mod job_effects;
 mod key_sync;
@@ -40,6 +42,7 @@ mod subjects;
 pub(crate) mod versions;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -51,7 +54,7 @@ use snakepit_keys::KeyStore;
 use snakepit_machine::{
     Answer, Body, Command, Limits, Origin, Principal, Rejection, RejectionKind, RowsExt, SessionRow,
 };
-use snakepit_raft::Group;
+use snakepit_raft::{Group, ProposeError};
 use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -99,6 +102,7 @@ pub struct Replica {
     pub(crate) completeness: CompletenessTracker,
     /// The start time of the latest read that the leader confirmed.
     confirmed_read: Mutex<Option<Instant>>,
+    health: health::Health,
     /// The highest log index of a write to a sealed session through this node.
     last_sealed_write: AtomicU64,
     /// When this node last found that the cluster cannot record code identity yet.
@@ -145,6 +149,7 @@ impl Replica {
             validation_permits: Arc::new(Semaphore::new(processors)),
             touches: Arc::default(),
             confirmed_read: Mutex::default(),
+            health: health::Health::default(),
             last_sealed_write: AtomicU64::new(0),
             code_identity_unsupported_at: Mutex::new(None),
         })
@@ -258,8 +263,13 @@ impl Replica {
             let signal_queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
             let proposed = match screening {
                 ScreeningResult::Propose(command) => {
-                    let proposed = self.group.propose(command, context.deadline);
-                    join(proposed, signal_queued).await.0?
+                    let proposed = pin!(self.group.propose(command, context.deadline));
+                    let proposed = self.unless_released(context, proposed);
+                    let released = || Err(ProposeError::Unknown(self.release_reason()));
+                    join(proposed, signal_queued)
+                        .await
+                        .0
+                        .unwrap_or_else(released)?
                 }
                 ScreeningResult::Decided(local_outcome) => local_outcome,
             };
@@ -306,7 +316,8 @@ impl Replica {
         let mut session_config = config();
         if session_config.is_none() && !session_id.is_empty() && proposed.outcome.is_ok() {
             // The command may have just created the session.
-            let _ = self.wait_until_applied(context, proposed.index).await;
+            let applied = pin!(self.wait_until_applied(context, proposed.index));
+            let _ = self.unless_released(context, applied).await;
             session_config = config();
         }
         if session_config.is_some_and(|config| config.enable_telemetry)

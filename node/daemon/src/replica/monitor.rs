@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use snakepit_raft::{GroupStatus, Role};
+use snakepit_raft::{GroupStatus, ReadError, Role};
 use tokio_util::sync::CancellationToken;
 
 use crate::locks::Locked as _;
@@ -14,8 +15,8 @@ use crate::replica::Replica;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check while no leader responds.
 const CHECK_INTERVAL_WITHOUT_LEADER: Duration = Duration::from_millis(100);
-/// The timeout for the leader to confirm a read.
-const CONFIRM_TIMEOUT: Duration = Duration::from_millis(900);
+/// The timeout for the leader to confirm a read. A node whose reads are merely slow stays ready.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a confirmed read counts as proof that there is a leader.
 const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
 
@@ -70,6 +71,8 @@ impl Replica {
     pub(crate) async fn confirm_leader(&self, timeout: Duration) -> bool {
         let started = Instant::now();
         let barrier = self.catch_up((started + timeout).into()).await;
+        let is_behind = matches!(barrier, Err(ReadError::Deadline));
+        self.health.is_behind.store(is_behind, Ordering::Relaxed);
         barrier.map(|_| self.record_confirmed_read(started)).is_ok()
     }
 
@@ -98,14 +101,23 @@ impl Replica {
 /// Checks for a leader and updates the metrics periodically, until `stop`.
 pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     let mut warned = false;
+    let started = Instant::now();
     let mut members = MemberMetrics::default();
     loop {
         replica.confirm_leader(CONFIRM_TIMEOUT).await;
         replica.group.leader_silence();
         let (status, head) = (replica.group.status(), replica.state.head());
+        // A starting node gets as long to find a leader as a running one.
+        if started.elapsed() >= CONFIRMATION_MAX_AGE {
+            update_release(&replica, &status);
+        }
         let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
         let is_leader = u64::from(status.role == Role::Leader);
         let index = |name, index: Option<u64>| set(name, index.unwrap_or(0));
+        set(
+            "snakepit_ready",
+            replica.unready_reason(&status).is_none().into(),
+        );
         set("snakepit_raft_term", status.term);
         set("snakepit_raft_leader", is_leader);
         index("snakepit_raft_last_log_index", status.last_log);
@@ -129,6 +141,23 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
         if stop.run_until_cancelled(pause).await.is_none() {
             return;
         }
+    }
+}
+
+/// Decides whether waiting clients should move to another node. Without a quorum, no node is better, so they keep waiting.
+fn update_release(replica: &Replica, status: &GroupStatus) {
+    let should_release =
+        !replica.can_serve_sessions() && replica.peers.have_ready_quorum(&status.voter_sets);
+    if should_release == *replica.health.should_release.borrow() {
+        return;
+    }
+    replica.health.should_release.send_replace(should_release);
+    if should_release {
+        let reason = replica.unready_reason(status);
+        tracing::warn!(
+            reason,
+            "this node is not ready, and sends its clients to other nodes"
+        );
     }
 }
 

@@ -56,8 +56,14 @@ impl Replica {
     /// Waits until this node's rows are fresh enough for the request's consistency level.
     pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Barrier, Failure> {
         let started = Instant::now();
-        let barrier = self.group.barrier(context.consistency, context.deadline);
-        let barrier = barrier.await?;
+        let barrier = std::pin::pin!(self.group.barrier(context.consistency, context.deadline));
+        let Some(barrier) = self.unless_released(context, barrier).await else {
+            let reason = self.release_reason();
+            return Err(Failure::Unavailable(format!(
+                "{reason}; hint: retry on another node"
+            )));
+        };
+        let barrier = barrier?;
         if context.consistency == Consistency::Linearizable {
             self.record_confirmed_read(started);
         }

@@ -39,6 +39,7 @@ async fn capacity(scope: Scope, request: CapacityRequest) -> Reply<CapacityRespo
         web_address: scope.node.replica.settings.web_address(),
         tools_digest: 0,
         is_draining: scope.node.is_draining.load(Ordering::Relaxed),
+        is_ready: Some(scope.node.replica.can_serve_sessions()),
     };
     known_tools::omit_if_known(&mut report, request.tools_digest);
     Ok((0, report))

@@ -141,6 +141,8 @@ async fn status(scope: Scope, request: StatusRequest) -> Reply<StatusResponse> {
         highest_node_id: replica.group.highest_id(),
         refuses_writes: replica.group.is_short_of_space(),
         relayed: false,
+        unready_reason: replica.unready_reason(&status).unwrap_or_default(),
+        unreachable_nodes: node.peers.unreachable(),
         jobs_paused: pauses.all,
         jobs_paused_nodes: pauses.nodes.into_iter().collect(),
         stop_grace_ms: node.pools.stop_grace().as_millis() as u64,

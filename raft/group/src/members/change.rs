@@ -130,8 +130,7 @@ impl Group {
     }
 
     fn responding(&self, nodes: impl Iterator<Item = u64>) -> BTreeSet<u64> {
-        let lease = self.inner.options.lease();
-        nodes.filter(|node| self.responds(*node, lease)).collect()
+        nodes.filter(|node| self.is_healthy(*node)).collect()
     }
 
     /// Add to each member what is about to change. Only the leader knows for what a new voter waits.

@@ -10,6 +10,7 @@
 pub(crate) mod admission;
 pub(crate) mod announce;
 pub(crate) mod change;
+mod health;
 pub(crate) mod inquiry;
 pub(crate) mod membership;
 mod next_step;

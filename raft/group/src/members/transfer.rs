@@ -56,7 +56,7 @@ impl Group {
             member.voter
                 && member.id != status.node_id
                 && member.matched.is_some_and(|matched| matched >= min_index)
-                && self.responds(member.id, self.inner.options.lease())
+                && self.is_healthy(member.id)
         });
         let best = candidates
             .filter(|member| target.is_none_or(|target| target == member.id))

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -11,12 +10,11 @@ use openraft::raft::AppendEntriesRequest;
 use snakepit_proto::peer::LeaseUse;
 
 use super::commit_delay::{self, ImmediateCommits};
-use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
+use super::{
+    AppendResults, Connection, OPEN_TIMEOUT_MIN, RpcResult, bad_message, unreachable_peer,
+};
 use crate::store::convert::wire;
 use crate::types::{LogId, TypeConfig};
-
-/// Minimum timeout for opening the stream.
-const OPEN_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 pub(super) async fn stream<'s, S>(
     connection: &'s Connection,
@@ -67,6 +65,7 @@ where
 #[cfg(test)]
 mod tests {
     use std::task::Poll;
+    use std::time::Duration;
 
     use futures_util::FutureExt as _;
     use snakepit_storage::{Identity, NodeAddress, StateStore};

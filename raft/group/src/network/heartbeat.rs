@@ -7,9 +7,11 @@ use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use snakepit_proto::peer::{self, LeaseUse};
 
-use super::{AppendResults, Connection, RpcResult, bad_message, unreachable_peer};
+use super::{
+    AppendResults, Connection, OPEN_TIMEOUT_MIN, RpcResult, bad_message, unreachable_peer,
+};
 use crate::peers::channels::Exchange;
-use crate::runtime::Instant;
+use crate::runtime::{Instant, planted};
 use crate::store::convert::wire;
 use crate::types::TypeConfig;
 
@@ -71,7 +73,9 @@ async fn send(
 async fn open(connection: &Connection, option: &RPCOption) -> RpcResult<Idle> {
     let mut client = connection.client(connection.purpose);
     let opening = Exchange::open(|requests| async move { client.append(requests).await });
+    let mut timeout = option.hard_ttl().max(OPEN_TIMEOUT_MIN);
+    planted!(ExpectNearbyNodes => timeout = option.hard_ttl());
     connection
-        .with_timeout(RPCTypes::AppendEntries, option.hard_ttl(), opening)
+        .with_timeout(RPCTypes::AppendEntries, timeout, opening)
         .await
 }

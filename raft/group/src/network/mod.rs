@@ -32,6 +32,9 @@ use crate::store::convert::wire;
 use crate::types::{Snapshot, TypeConfig, Vote};
 use crate::{PEER_MESSAGE_BYTES_MAX, runtime};
 
+/// Minimum timeout for opening a stream, which takes up to three round trips with TLS.
+const OPEN_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// The result of a call to another node.
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 /// The results of a stream of log entries.

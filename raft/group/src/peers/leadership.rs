@@ -156,6 +156,15 @@ impl Leadership {
         }
     }
 
+    /// Wait until another node leads instead of `leader`, and then for a grace period.
+    pub(crate) async fn until_replaced(&self, leader: u64, grace: Duration) {
+        let mut leadership = self.clone();
+        while self.leader().is_none_or(|current| current == leader) {
+            leadership.changed().await;
+        }
+        runtime::sleep(grace).await;
+    }
+
     /// Wait until the leader has changed since the last call.
     pub(crate) async fn changed(&mut self) {
         if self.leader_changes.changed().await.is_err() {

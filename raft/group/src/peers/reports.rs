@@ -1,5 +1,5 @@
 //! Reports that nodes add to each response to the leader: their wall clock, the state machine versions that they
-//! support, whether their disk is nearly full, and whether they have all keys and segments.
+//! support, whether their disk is nearly full or stalled, and whether they have all keys and segments.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use snakepit_proto::peer;
 
 use crate::clock::ClusterClock;
+use crate::disk::DiskHealth;
 use crate::runtime::{Instant, lock};
 
 /// The latest reports of all nodes.
@@ -16,6 +17,7 @@ pub(crate) struct Reports {
     /// Highest version of the state machine that this node may run.
     machine_version_max: u32,
     is_short_of_space: AtomicBool,
+    disk: Mutex<DiskHealth>,
     /// `None` if nobody checks it.
     completeness: Mutex<Option<peer::Completeness>>,
     others: Mutex<BTreeMap<u64, peer::Report>>,
@@ -30,6 +32,7 @@ impl Reports {
             clock,
             machine_version_max,
             is_short_of_space: AtomicBool::new(false),
+            disk: Mutex::default(),
             completeness: Mutex::default(),
             others: Mutex::default(),
             was_called: AtomicBool::new(false),
@@ -41,12 +44,23 @@ impl Reports {
         self.is_short_of_space.store(is_short, Ordering::Relaxed);
     }
 
+    pub(crate) fn disk(&self) -> DiskHealth {
+        *lock(&self.disk)
+    }
+
+    pub(crate) fn set_disk(&self, disk: DiskHealth) {
+        *lock(&self.disk) = disk;
+    }
+
     pub(crate) fn own(&self) -> peer::Report {
+        let disk = self.disk();
         peer::Report {
             wall_ms: self.clock.wall_ms(),
             machine_version: self.machine_version_max,
             short_of_space: self.is_short_of_space.load(Ordering::Relaxed),
             completeness: lock(&self.completeness).clone(),
+            disk_latency_ms: u64::try_from(disk.latency.as_millis()).ok(),
+            is_disk_stalled: disk.is_stalled,
         }
     }
 
@@ -79,6 +93,7 @@ impl Reports {
     pub(crate) fn record(&self, node: u64, report: Option<peer::Report>) {
         if let Some(report) = report {
             self.clock.record_wall_clock(node, report.wall_ms);
+            self.clock.record_disk(node, report.is_disk_stalled);
             lock(&self.others).insert(node, report);
         }
     }
@@ -139,10 +154,9 @@ mod tests {
 
     fn report(machine_version: u32, short_of_space: bool) -> Option<peer::Report> {
         Some(peer::Report {
-            wall_ms: 0,
             machine_version,
             short_of_space,
-            completeness: None,
+            ..Default::default()
         })
     }
 

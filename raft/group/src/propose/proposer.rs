@@ -463,7 +463,15 @@ async fn forward(
     let commands: Vec<_> = batches.iter().flat_map(|batch| &batch.commands).collect();
     let deadline = batches.iter().filter_map(|batch| batch.deadline).min();
     let proposed = forwarder.propose(leader, &address, &commands, deadline);
-    let result = match proposed.await {
+    let proposed = tokio::select! {
+        biased;
+        proposed = proposed => proposed,
+        // A leader that hands over still responds, but one whose disk or machine has failed never will.
+        () = leadership.until_replaced(leader, options.lease() / 2) => {
+            Ok(Err(ProposeError::Unknown("the leader was replaced before it responded".into())))
+        }
+    };
+    let result = match proposed {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(ProposeError::Unknown(reason))) => Err(ProposeFailure::Unknown(reason)),
         Ok(Err(ProposeError::NoLeader { .. } | ProposeError::Stopping)) => {

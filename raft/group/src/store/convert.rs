@@ -105,7 +105,7 @@ pub(crate) mod wire {
     //! Conversions to and from the peer protocol.
 
     use openraft::raft::{
-        AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest, VoteResponse,
     };
     use snakepit_proto::peer::append_response::Result as Response;
 
@@ -215,11 +215,19 @@ pub(crate) mod wire {
         report: peer::Report,
         released_term: u64,
     ) -> peer::AppendResponse {
+        let conflict_hint = match result {
+            Err(AppendError::Conflict {
+                hint: Some(hint), ..
+            }) => Some(peer::ConflictHint {
+                log_ids: hint.log_ids.iter().map(id).collect(),
+            }),
+            _ => None,
+        };
         let result = match result {
             Ok(last) => Response::Matched(peer::Matched {
                 last: last.as_ref().map(id),
             }),
-            Err(AppendError::Conflict { log_id, hint: _ }) => Response::Conflict(id(log_id)),
+            Err(AppendError::Conflict { log_id, .. }) => Response::Conflict(id(log_id)),
             Err(AppendError::HigherVote(higher)) => Response::HigherVote(vote(higher)),
         };
         peer::AppendResponse {
@@ -227,6 +235,7 @@ pub(crate) mod wire {
             eager,
             report: Some(report),
             released_term,
+            conflict_hint,
         }
     }
 
@@ -237,7 +246,9 @@ pub(crate) mod wire {
             Response::Matched(matched) => Ok(matched.last.map(from_id)),
             Response::Conflict(log_id) => Err(AppendError::Conflict {
                 log_id: from_id(log_id),
-                hint: None,
+                hint: response
+                    .conflict_hint
+                    .map(|hint| ConflictHint::new(hint.log_ids.into_iter().map(from_id).collect())),
             }),
             Response::HigherVote(higher) => Err(AppendError::HigherVote(from_vote(Some(higher))?)),
         };
@@ -294,6 +305,22 @@ pub(crate) mod wire {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_conflict_keeps_its_hint() {
+        use openraft::raft::{AppendError, ConflictHint};
+
+        let id = |term, index| log_id(EntryId { term, index });
+        // An empty hint means an empty log, while older nodes send none.
+        for log_ids in [None, Some(vec![]), Some(vec![id(1, 4), id(2, 7)])] {
+            let conflict = Err(AppendError::Conflict {
+                log_id: id(3, 9),
+                hint: log_ids.map(ConflictHint::new),
+            });
+            let sent = wire::appended(&conflict, false, peer::Report::default(), 0);
+            assert_eq!(wire::from_appended(sent).unwrap(), conflict);
+        }
+    }
 
     #[test]
     fn an_empty_set_of_voters_is_invalid() {

@@ -11,6 +11,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use snakepit_storage::{Flushed, LogStorage};
 use tokio::sync::oneshot;
 
+use crate::disk::Writes;
 use crate::read::voted_term::VotedTerm;
 use crate::runtime;
 use crate::store::convert;
@@ -19,8 +20,9 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Time between two checks whether the store accepts entries again.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// Maximum size of a read for a follower that does not continue the last one. A new leader finds the end of a follower's
-/// log by bisection, and commits nothing until then. Each step sends entries that the follower usually has.
+/// Maximum size of a read for a follower that does not continue the last one. Followers before 0.6.0 send no conflict hint,
+/// so a new leader finds the end of their log by bisection, and commits nothing until then.
+/// Each step sends entries that the follower usually has.
 const PROBE_BYTES_MAX: usize = 1 << 10;
 
 /// The access of openraft to a log store. Cheap to clone.
@@ -31,6 +33,7 @@ pub struct RaftLog<L> {
     next_read: Option<u64>,
     voted_term: VotedTerm,
     size: LogSize,
+    pub(crate) writes: Writes,
 }
 
 impl<L> RaftLog<L> {
@@ -42,6 +45,7 @@ impl<L> RaftLog<L> {
             next_read: None,
             voted_term: VotedTerm::default(),
             size: LogSize::new(1 << 20),
+            writes: Writes::default(),
         }
     }
 
@@ -64,6 +68,7 @@ impl<L> Clone for RaftLog<L> {
             next_read: None,
             voted_term: self.voted_term.clone(),
             size: self.size.clone(),
+            writes: self.writes.clone(),
         }
     }
 }
@@ -151,6 +156,7 @@ impl<L: LogStorage> RaftLogStorage<TypeConfig> for RaftLog<L> {
         let record = convert::vote_record(vote);
         // The term must be raised before other nodes learn of the vote. They do only after it is on disk.
         self.voted_term.raise(record.term);
+        let _write = self.writes.start();
         wait_until_flushed(|done| self.store.save_vote(record, done)).await
     }
 
@@ -179,20 +185,25 @@ impl<L: LogStorage> RaftLogStorage<TypeConfig> for RaftLog<L> {
         let sizes = entries.iter();
         self.size
             .add(sizes.map(|entry| (entry.id.index, entry.payload.len() as u64)));
-        self.store.append(
-            entries,
-            Box::new(move |result| callback.io_completed(result)),
-        )
+        let (write, started) = (self.writes.start(), runtime::Instant::now());
+        let flushed = move |result| {
+            drop(write);
+            callback.io_completed(result);
+            metrics::histogram!("snakepit_raft_fsync_seconds").record(started.elapsed());
+        };
+        self.store.append(entries, Box::new(flushed))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let last = last.as_ref().map(convert::entry_id);
         self.size.truncate_after(last.map(|last| last.index));
+        let _write = self.writes.start();
         wait_until_flushed(|done| self.store.truncate_after(last, done)).await
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         self.size.purge(last.index());
+        let _write = self.writes.start();
         wait_until_flushed(|done| self.store.purge(convert::entry_id(&last), done)).await
     }
 }

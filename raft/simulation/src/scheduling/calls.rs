@@ -16,6 +16,11 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const HOP: Duration = Duration::from_millis(1);
 
 impl WorkerDirectory for Node {
+    /// These machines have no faults.
+    fn is_ready(&self, _: u64) -> bool {
+        true
+    }
+
     fn node_id(&self) -> u64 {
         self.id
     }

@@ -107,6 +107,12 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
     }),
     ("change", "change", |n| Cell::text(&n.change)),
     ("", "up", |n| Cell::json(n.status.is_some())),
+    ("", "unready_reason", |n| {
+        json(n, |s| s.unready_reason.clone())
+    }),
+    ("", "unreachable_nodes", |n| {
+        json(n, |s| s.unreachable_nodes.clone())
+    }),
     ("", "refuses_writes", |n| json(n, |s| s.refuses_writes)),
     ("", "jobs_paused", |n| {
         cell(n, |s| {
@@ -205,6 +211,13 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     }
     if let Some(problem) = problems::two_histories(&nodes) {
         return Err(Error::failed(problem).hint(problems::HISTORIES_HINT));
+    }
+    let unhealthy = [problems::unready(&nodes), problems::broken_links(&nodes)].concat();
+    for problem in &unhealthy {
+        note!("warning: {problem}");
+    }
+    if !unhealthy.is_empty() {
+        note!("hint: {}", problems::UNREADY_HINT);
     }
     let lacks = problems::missing(&nodes);
     for (problem, _) in &lacks {

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use snakepit_proto::transport::last_failure;
-use snakepit_raft::{CLOCKS_AGREE_MS, GroupStatus, Role};
+use snakepit_raft::{CLOCKS_AGREE_MS, Role};
 use tokio::sync::watch;
 
 use super::{Check, CheckStatus, ReadinessChecks};
@@ -71,25 +70,14 @@ impl ReadinessChecks for ProcessChecks {
     }
 }
 
-/// How many committed entries a ready node may have left to apply.
-const LAG_MAX: u64 = 1_000;
-
 impl ReadinessChecks for Readiness {
     fn checks(&self) -> Vec<Check> {
         let replica = &self.0.replica;
         let status = replica.group.status();
         let (committed, applied) = (status.committed.unwrap_or(0), status.applied.unwrap_or(0));
-        let is_current = committed.saturating_sub(applied) <= LAG_MAX;
-        let lag = format!("{applied} of {committed}");
-        let has_leader = replica.leader_confirmed();
-        let is_reachable_from_leader =
-            status.role == Role::Leader || replica.is_reachable_from_leader();
         let leader = match status.leader {
-            Some(leader) if has_leader && !is_reachable_from_leader => {
-                let address = replica.settings.address("").peer;
-                format!("node {leader} cannot reach this node at {address}")
-            }
-            _ => describe_leader(&status, has_leader),
+            Some(leader) => format!("node {leader}"),
+            None => "no leader is known".into(),
         };
         let missing = replica.completeness.missing().describe();
         let (log, log_detail) = integrity_check(replica.integrity.status());
@@ -104,6 +92,22 @@ impl ReadinessChecks for Readiness {
             verdict,
             detail,
         };
+        let fail_on = |name, problem: Option<String>, otherwise| {
+            check(
+                name,
+                CheckStatus::pass_if(problem.is_none()),
+                problem.unwrap_or(otherwise),
+            )
+        };
+        let disk = match replica.disk_problem() {
+            // If the other nodes are no better off, clients have nowhere else to go.
+            Some(problem) if !self.0.peers.have_ready_quorum(&status.voter_sets) => {
+                check("disk", CheckStatus::Warning, problem)
+            }
+            Some(problem) => check("disk", CheckStatus::Failed, problem),
+            // With little space, the node still serves reads and deletions.
+            None => check("disk", warn_unless(space == DiskSpace::Ample), disk_detail),
+        };
         let is_running = status.role != Role::Stopped;
         vec![
             check(
@@ -111,19 +115,18 @@ impl ReadinessChecks for Readiness {
                 CheckStatus::pass_if(is_running),
                 status.role.name().into(),
             ),
-            check(
-                "leader",
-                CheckStatus::pass_if(has_leader && is_reachable_from_leader),
-                leader,
+            fail_on("leader", replica.leader_problem(&status), leader),
+            fail_on(
+                "applied",
+                replica.lag_problem(&status),
+                format!("{applied} of {committed}"),
             ),
-            check("applied", CheckStatus::pass_if(is_current), lag),
             check("log", log, log_detail),
-            // The remaining checks only warn. Missing keys are fetched on demand, and other nodes can serve old events.
+            // Missing keys are fetched on demand, and other nodes can serve old events.
             check("complete", warn_unless(missing.is_empty()), missing),
             // The cluster doesn't depend on any one node's clock.
             check("clock", warn_unless(clock_is_correct), clock_detail),
-            // The node still serves reads and deletions.
-            check("disk", warn_unless(space == DiskSpace::Ample), disk_detail),
+            disk,
             // The node still serves sessions, and the tools of all other pools.
             check("workers", warn_unless(problems.is_empty()), problems),
         ]
@@ -169,35 +172,6 @@ fn warn_unless(is_ok: bool) -> CheckStatus {
     } else {
         CheckStatus::Warning
     }
-}
-
-fn describe_leader(status: &GroupStatus, is_confirmed: bool) -> String {
-    match status.leader {
-        Some(leader) if is_confirmed => format!("node {leader}"),
-        Some(leader) => match connection_failure(status) {
-            Some(failure) => format!("node {leader} does not confirm reads: {failure}"),
-            None => format!("node {leader} does not confirm reads"),
-        },
-        None if status.role == Role::Waiting => {
-            "this node has not joined a cluster; hint: run `snakepit cluster init` for a new cluster, \
-             or `snakepit cluster add` to add this node to a cluster"
-                .into()
-        }
-        None => match connection_failure(status) {
-            Some(failure) => format!("no leader is known: {failure}"),
-            None => "no leader is known".into(),
-        },
-    }
-}
-
-/// Why this node can't connect to the leader or, failing that, to another member.
-fn connection_failure(status: &GroupStatus) -> Option<String> {
-    let mut members: Vec<_> = status.members.iter().collect();
-    members.sort_by_key(|member| Some(member.id) != status.leader);
-    members.into_iter().find_map(|member| {
-        let failure = last_failure(&member.address.peer)?;
-        Some(format!("node {} cannot be reached: {failure}", member.id))
-    })
 }
 
 fn integrity_check(status: IntegrityStatus) -> (CheckStatus, String) {

@@ -6,6 +6,7 @@
 //! 3. Otherwise, the call stays local while this node has a free slot. If it has none, the call goes to the less loaded
 //!    of two random nodes, provided that node is less loaded than this one.
 //! 4. A quick call stays local anyway if its wait would be shorter than a network round trip, unless rule 2 applies.
+//! 5. A call with a session avoids unready nodes, unless no other can run it or strict affinity has bound it there.
 //!
 //! Load reports from other nodes are a fraction of a second old. So a busy node may bounce a call back while a third
 //! node has a free slot, up to [`rules::BOUNCES_MAX`] times. After that the call queues, but the balancer can still
@@ -25,6 +26,13 @@ use super::Catalog;
 impl WorkerDirectory for Catalog {
     fn node_id(&self) -> u64 {
         self.replica.id()
+    }
+
+    fn is_ready(&self, node: u64) -> bool {
+        match node == self.replica.id() {
+            true => self.replica.can_serve_sessions(),
+            false => self.peers.is_ready(node),
+        }
     }
 
     fn loads(&self, tool: &str) -> Vec<Load> {
@@ -71,6 +79,7 @@ mod tests {
     #[derive(Default)]
     struct KnownWorkers {
         loads: Vec<Load>,
+        unready: Vec<u64>,
         affinity: Affinity,
         workers: Vec<(u64, String, Busy)>,
         starting_elsewhere: Option<u64>,
@@ -80,6 +89,9 @@ mod tests {
     impl WorkerDirectory for KnownWorkers {
         fn node_id(&self) -> u64 {
             1
+        }
+        fn is_ready(&self, node: u64) -> bool {
+            !self.unready.contains(&node)
         }
         fn loads(&self, _: &str) -> Vec<Load> {
             self.loads.clone()
@@ -164,6 +176,33 @@ mod tests {
         assert_eq!(node("", None, Busy::No), Some(2));
         assert_eq!(node("s", Some(ROUND_TRIP), Busy::No), Some(2));
         assert_eq!(node("s", Some(ROUND_TRIP), Busy::Yes), None);
+    }
+
+    #[test]
+    fn session_calls_avoid_unready_nodes_while_another_can_run_them() {
+        let nodes_used = |unready: &[u64], sessions: &[String], busy| {
+            let known = KnownWorkers {
+                loads: vec![load(1, 2, 0), load(2, 2, 0), load(3, 0, 9)],
+                workers: (1..=3).map(|id| (id, format!("w{id}"), busy)).collect(),
+                unready: unready.to_vec(),
+                quick_wait: Some(Duration::ZERO),
+                ..KnownWorkers::default()
+            };
+            let node = |id: &String| {
+                target(&known, &call(id, ""), &History::default())
+                    .node
+                    .unwrap_or(1)
+            };
+            Vec::from_iter(std::collections::BTreeSet::from_iter(
+                sessions.iter().map(node),
+            ))
+        };
+        let sessions: Vec<_> = (0..100).map(|number| format!("s{number}")).collect();
+        assert_eq!(nodes_used(&[2], &sessions, Busy::No), [1, 3]);
+        assert_eq!(nodes_used(&[1, 2], &sessions, Busy::No), [3]);
+        assert_eq!(nodes_used(&[1, 2], &sessions, Busy::Yes), [3]);
+        assert_eq!(nodes_used(&[1, 2, 3], &sessions, Busy::No), [1, 2, 3]);
+        assert_eq!(nodes_used(&[1], &[String::new()], Busy::No), [1]);
     }
 
     #[test]

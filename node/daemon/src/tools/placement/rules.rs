@@ -66,6 +66,8 @@ pub(crate) enum Placement {
 pub(crate) trait WorkerDirectory {
     /// The id of this node.
     fn node_id(&self) -> u64;
+    /// Whether a node can serve sessions.
+    fn is_ready(&self, node: u64) -> bool;
     /// The load of all pools that offer a tool.
     fn loads(&self, tool: &str) -> Vec<Load>;
     /// How a pool assigns sessions to workers.
@@ -88,7 +90,10 @@ pub(crate) fn place(
     call: &ToolCall,
     history: &History,
 ) -> Placement {
-    let loads = candidates(directory, call.tool(), &call.pool);
+    let mut loads = candidates(directory, call.tool(), &call.pool);
+    if !call.session_id().is_empty() {
+        remove_unready(directory, &mut loads);
+    }
     let local_node = directory.node_id();
     let mut target = None;
     if let Some(load) = loads.first().filter(|_| !call.session_id().is_empty()) {
@@ -123,6 +128,19 @@ pub(crate) fn place(
         false => prefer_local_if_quick(directory, call, target, &loads),
     };
     Placement::Run(allow_bounce(target, &loads, history))
+}
+
+/// Removes the unready nodes of each pool that has workers on a ready one.
+fn remove_unready(directory: &impl WorkerDirectory, loads: &mut Vec<Load>) {
+    let is_ready = |load: &Load| directory.is_ready(load.node);
+    if loads.iter().all(is_ready) {
+        return;
+    }
+    let usable = loads
+        .iter()
+        .filter(|load| is_ready(load) && load.slots > 0 && !load.circuit_open);
+    let served_pools: Vec<_> = usable.map(|load| load.pool.clone()).collect();
+    loads.retain(|load| is_ready(load) || !served_pools.contains(&load.pool));
 }
 
 /// Replaces a remote target with the same pool on this node, if that is faster. Never overrides a preferred worker.
@@ -167,14 +185,14 @@ pub(crate) fn candidates(directory: &impl WorkerDirectory, tool: &str, pool: &st
 }
 
 /// Picks a session's worker by rendezvous hashing: all nodes agree on it, and losing a worker only moves that worker's
-/// sessions.
+/// sessions. Workers on ready nodes come first.
 pub(crate) fn preferred_worker(
     directory: &impl WorkerDirectory,
     session_id: &str,
     pool: &str,
 ) -> Option<(u64, String, Busy)> {
     let workers = directory.workers(pool).into_iter();
-    workers.max_by_key(|(_, worker, _)| weight(session_id, worker))
+    workers.max_by_key(|(node, worker, _)| (directory.is_ready(*node), weight(session_id, worker)))
 }
 
 /// Uses the preferred worker, unless the call would wait there while another worker is free.

@@ -15,6 +15,7 @@ use snakepit_storage::{EntryPayload, SnapshotRef, StateStorage};
 use tokio::sync::{Mutex, watch};
 
 use self::pending::{Pending, apply_error};
+use crate::disk::Writes;
 use crate::read::applied::{AppliedIndex, ApplyDemand};
 use crate::runtime;
 use crate::store::convert;
@@ -46,6 +47,7 @@ struct Shared<S> {
     demand: Arc<ApplyDemand>,
     job_index: Arc<JobIndex>,
     lag_max: Duration,
+    writes: Writes,
     /// Held while entries are applied.
     pending: Mutex<Pending>,
     /// Why delayed entries could not be applied. Raft does not receive this error.
@@ -73,6 +75,7 @@ impl<S: StateStorage> State<S> {
                 applied: watch::Sender::new(applied),
                 demand: Arc::default(),
                 lag_max,
+                writes: Writes::default(),
                 pending: Mutex::default(),
                 failure: OnceLock::new(),
                 last_limits: Default::default(),
@@ -92,6 +95,10 @@ impl<S: StateStorage> State<S> {
 
     pub(crate) fn job_index(&self) -> Arc<JobIndex> {
         self.shared.job_index.clone()
+    }
+
+    pub(crate) fn writes(&self) -> Writes {
+        self.shared.writes.clone()
     }
 
     pub(crate) fn failure(&self) -> Option<&str> {
@@ -142,6 +149,7 @@ impl<S: StateStorage> State<S> {
             }
         }
         let with_entries = |error| apply_error(first, last, &error);
+        let _write = self.shared.writes.start();
         let mut outcomes = None;
         if batch.bytes <= APPLY_AT_ONCE_BYTES_MAX {
             outcomes = self

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import re
@@ -184,6 +185,9 @@ def wrapped(function: Callable[..., Any]) -> Callable[..., Any]:
     def call(*arguments: Any, **named: Any) -> Any:
         return function(*arguments, **named)
 
+    # Since Python 3.14, `wraps` ignores changes to annotations. Those that can't be evaluated stay deferred.
+    with contextlib.suppress(Exception):
+        call.__annotations__ = function.__annotations__
     # `wraps` also copied the attribute that marks the function as a tool.
     vars(call).pop(ATTRIBUTE, None)
     return call

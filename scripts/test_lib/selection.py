@@ -36,19 +36,22 @@ def find(root: Path, name: str) -> list[Test]:
 
     In Python, it is part of the function's name, or of a folder or file in its path.
     """
-    found = [
-        Test(f"{program.package} {module}::{test}", program)
-        for program, module, file in _rust_files(root)
-        for test in _tests_in(file)
-        if name in f"{module}::{test}" or name in f"{module}::tests::{test}"
-    ]
+    return [test for test, names in _all_tests(root) if any(name in each for each in names)]
+
+
+@functools.cache
+def _all_tests(root: Path) -> list[tuple[Test, tuple[str, ...]]]:
+    """Each test, with the names by which it is found."""
+    found: list[tuple[Test, tuple[str, ...]]] = []
+    for program, module, file in _rust_files(root):
+        for test in _tests_in(file):
+            names = (f"{module}::{test}", f"{module}::tests::{test}")
+            found.append((Test(f"{program.package} {module}::{test}", program), names))
     tests = root / "python/tests"
-    return found + [
-        Test(f"{PYTHON}{file.relative_to(tests)}::{test}", file)
-        for file in tests.rglob("test_*.py")
-        for test in _tests_in(file)
-        if any(name in part for part in (*file.relative_to(tests).parts, test))
-    ]
+    for file in tests.rglob("test_*.py"):
+        path = file.relative_to(tests)
+        found += [(Test(f"{PYTHON}{path}::{test}", file), (*path.parts, test)) for test in _tests_in(file)]
+    return found
 
 
 def cargo_options(programs: Sequence[Program]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -64,15 +65,17 @@ def test_forked_worker_is_independent(node: FakeNode, zygote: Zygote) -> None:
     other_facts = other_link.ask("facts", name="SNAKEPIT_MARK")
     assert other_facts["mark"] is None
     assert other_facts["random"] != facts["random"]
-    first_descriptors = {
-        os.readlink(f"/proc/{first.pid}/fd/{fd}") for fd in os.listdir(f"/proc/{first.pid}/fd")
-    }
-    second_descriptors = {
-        os.readlink(f"/proc/{second.pid}/fd/{fd}") for fd in os.listdir(f"/proc/{second.pid}/fd")
-    }
-    assert not {
-        name for name in first_descriptors & second_descriptors if name.startswith(("socket:", "pipe:"))
-    }
+    shared = _open_files(first.pid) & _open_files(second.pid)
+    assert not {name for name in shared if name.startswith(("socket:", "pipe:"))}
+
+
+def _open_files(pid: int) -> set[str]:
+    names = set()
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        # A worker also opens files briefly, for example to import a module.
+        with contextlib.suppress(FileNotFoundError):
+            names.add(os.readlink(descriptor))
+    return names
 
 
 def test_output_goes_to_the_given_descriptors(node: FakeNode, zygote: Zygote) -> None:

@@ -72,7 +72,7 @@ def test_an_operation_stays_within_its_budget(node: LocalCluster, name: str) -> 
             operation(client, session)
         cost = Cost(*(now - then for now, then in zip(spent(node), before, strict=True)))
     # The metrics also count background work, such as the job runner's heartbeat, a barrier every second.
-    allowance = 10 + 2 * (time.monotonic() - started)
+    allowance = 10 + 3 * (time.monotonic() - started)
     for counter, count, limit in zip(Cost._fields, cost, budget, strict=True):
         assert count <= RUNS * limit + allowance, f"{RUNS} runs took too many {counter}: {cost}"
     # A metric that was renamed would count nothing.

@@ -293,11 +293,11 @@ mod tests {
         let python = crate::python::default();
         // `cargo test` must work without the package, so this one imports the same modules in its place.
         let packages = tempfile::tempdir().unwrap();
-        let imports = "from email import message\nfrom json import loads\n";
+        let imports = "from queue import Queue\nfrom json import loads\n";
         std::fs::create_dir(packages.path().join("snakepit")).unwrap();
         std::fs::write(packages.path().join("snakepit/__init__.py"), imports).unwrap();
         for (file, hidden) in [
-            ("email.py", "Python's module email"),
+            ("queue.py", "Python's module queue"),
             ("types.py", "Python's module types"),
             ("json/__init__.py", "Python's module json"),
             ("snakepit.py", "the package snakepit"),

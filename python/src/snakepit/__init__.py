@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from snakepit._values._literals import Consistency, UpdateKind, VariableType, VersionKind
     from snakepit._values._variable import Dependency, Lock, Registered, Variable
     from snakepit.errors import SnakepitError, ToolError, VariableNotFoundError
-    from snakepit.worker._steps import step
+    from snakepit.worker._jobs._steps import step
 
 __all__ = [
     "Adapter",
@@ -178,7 +178,7 @@ _NAMES = {
     "_values._literals": ["Consistency", "UpdateKind", "VariableType", "VersionKind"],
     "_values._variable": ["Dependency", "Lock", "Registered", "Variable"],
     "errors": ["SnakepitError", "ToolError", "VariableNotFoundError"],
-    "worker._steps": ["step"],
+    "worker._jobs._steps": ["step"],
 }
 
 

@@ -13,9 +13,9 @@ from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._values import _argument_types, _chunks, _tool_values
-from snakepit.worker._entries import Entry
-from snakepit.worker._interface import Interface
-from snakepit.worker._invocation import Invocation
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._execution._interface import Interface
+from snakepit.worker._host._entries import Entry
 from snakepit_bridge import _legacy, _pickles, _wire, serialization
 from snakepit_bridge._calls import TransportStub
 from snakepit_bridge._remote_tools import CORRELATION_ID

@@ -12,7 +12,8 @@ import pytest
 
 import snakepit
 import snakepit_bridge
-from snakepit.worker import _host, _interface
+from snakepit.worker import _host
+from snakepit.worker._execution import _interface
 from snakepit_bridge import SessionContext, configure_logging, telemetry
 from snakepit_bridge.base_adapter import BaseAdapter, tool
 from snakepit_bridge.base_adapter_threaded import (

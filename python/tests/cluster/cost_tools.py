@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from snakepit import Transaction, durable, tool
 from snakepit._client import _sent_values
-from snakepit.worker import _outbox
+from snakepit.worker._wire import _outbox
 from tests.support.waiting import FOREVER_S
 
 # No timer may fire: prefetched values stay fresh, and batched tokens leave with the result.

@@ -19,7 +19,7 @@ from pydantic_ai.models.test import TestModel as ScriptedModel
 
 from snakepit import RetryLater, current_job, step, testing
 from snakepit._values import _encoding
-from snakepit.worker._step_values import StepValues
+from snakepit.worker._jobs._step_values import StepValues
 
 TEXT = {"type": "output_text", "text": '{"city": "Oslo"}', "annotations": []}
 CALL = {"id": "c", "type": "function", "function": {"name": "book", "arguments": "{}"}}

@@ -13,8 +13,8 @@ from snakepit._proto.worker_v1_pb2 import Call, JobAttempt, Result
 from snakepit._running import PACING_SINCE, current
 from snakepit._transport import _methods
 from snakepit.integrations._fenced import fence
-from snakepit.worker._invocation import Invocation
-from snakepit.worker._jobs import has_finished
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._jobs._attempts import has_finished
 
 
 @pytest.fixture(autouse=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from snakepit import AsyncSession, Session, tool
-from snakepit.worker import _callbacks
+from snakepit.worker._calls import _callbacks
 from tests.jobs.outside import Outside
 
 # The usual limit of a request, short enough for a test to outlast it, and longer than a pause.

@@ -15,6 +15,21 @@ LAYERS = (
     {"_tools"},
     {"_client"},
 )
+# The layers of `snakepit.worker`, from the highest to the lowest.
+WORKER_LAYERS = (
+    "__main__",
+    "_process",
+    "_worker",
+    "_connection",
+    "_scheduling",
+    "_runner",
+    "_execution",
+    "_jobs",
+    "_calls",
+    "_wire",
+    "_host",
+    "_runtime",
+)
 
 
 def _name(path: Path) -> str:
@@ -59,6 +74,13 @@ def _layer(module: str) -> int:
 def test_no_layer_imports_a_higher_one() -> None:
     for module in MODULES:
         assert not {name for name in _imports(module) if _layer(name) > _layer(module)}, module
+
+
+def test_no_layer_of_the_worker_imports_a_higher_one() -> None:
+    modules = {name for name in MODULES if name.startswith("snakepit.worker.")}
+    depth = {name: WORKER_LAYERS.index(name.split(".")[2]) for name in modules}
+    for module in modules:
+        assert not {name for name in _imports(module) & modules if depth[name] < depth[module]}, module
 
 
 def test_only_public_modules_and_the_base_lie_at_the_top() -> None:

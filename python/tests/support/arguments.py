@@ -10,7 +10,7 @@ from snakepit._client._ops import tools
 from snakepit._tools import _readers
 from snakepit._tools._conversion import Reader
 from snakepit._tools._types import Signature, parse
-from snakepit.worker._interface import Interface
+from snakepit.worker._execution._interface import Interface
 
 
 def parameter_readers(function: Callable[..., Any]) -> dict[str, Reader]:

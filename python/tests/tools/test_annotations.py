@@ -22,7 +22,7 @@ from snakepit import tool
 from snakepit._tools._tool import session_parameter, session_type
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
-from snakepit.worker import _interface
+from snakepit.worker._execution import _interface
 from tests.support.arguments import parameter_readers
 from tests.support.fake_node import Link
 

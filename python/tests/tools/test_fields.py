@@ -16,7 +16,7 @@ from snakepit import tool
 from snakepit._offers.source import create_host
 from snakepit._values import _encoding
 from snakepit.errors import Invalid
-from snakepit.worker._interface import convert
+from snakepit.worker._execution._interface import convert
 from tests.support.arguments import parameter_readers, received
 
 

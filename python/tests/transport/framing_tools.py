@@ -23,7 +23,7 @@ from snakepit._transport import _methods, _tool_frames
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._http2.call import encode_message
 from snakepit.errors import SnakepitError
-from snakepit.worker._callbacks import Callbacks
+from snakepit.worker._calls._callbacks import Callbacks
 from tests.support.waiting import FOREVER_S, WAIT_S, Gate, wait_until
 
 BYTES_MAX = 64 * 1024 * 1024
@@ -32,7 +32,7 @@ from gevent import monkey
 monkey.patch_all()
 import sys, types, gevent
 from snakepit._proto.worker_v1_pb2 import Call
-from snakepit.worker._callbacks import Callbacks
+from snakepit.worker._calls._callbacks import Callbacks
 callbacks = Callbacks(sys.argv[1], 1 << 20)
 call = Call(session_id=sys.argv[2], call_token=sys.stdin.read())
 session = callbacks.session(types.SimpleNamespace(call=call, deadline=None, correlation_id=""))

@@ -26,7 +26,7 @@ from types import FrameType
 from typing import Any
 
 from snakepit import tool
-from snakepit.worker import _slots
+from snakepit.worker._scheduling import _slots
 
 SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP", "SIGCHLD", "SIGALRM", "SIGPIPE", "SIGUSR1", "SIGUSR2")
 

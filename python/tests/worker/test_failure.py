@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from snakepit.worker import _failure
+from snakepit.worker._runtime import _failure
 from tests.support.fake_node import FakeNode
 from tests.support.waiting import WAIT_S, wait_until
 

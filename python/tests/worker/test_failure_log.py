@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
-from snakepit.worker._failure_log import RECORDS_MAX, RateLimit
+from snakepit.worker._calls._failure_log import RECORDS_MAX, RateLimit
 from tests.support.fake_node import FakeNode, Link, drain
 from tests.support.waiting import FOREVER_MS, WAIT_S, growing_limits, wait_until
 

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Goodbye, Refusal, ToWorker, Welcome
-from snakepit.worker._frames import FrameStream
+from snakepit.worker._wire._frames import FrameStream
 from tests.support.waiting import WAIT_S
 
 LIMIT = 64 * 1024

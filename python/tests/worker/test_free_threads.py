@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import snakepit
-from snakepit.worker import _hello
+from snakepit.worker._connection import _hello
 from tests.support.fake_node import FakeNode, Link
 
 SOURCE = Path(snakepit.__file__).parent.parent

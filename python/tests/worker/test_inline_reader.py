@@ -1,4 +1,4 @@
-"""A worker whose thread reads the stream while its tools are quick: `snakepit.worker._inline_reader`.
+"""A worker whose thread reads the stream while its tools are quick: `snakepit.worker._scheduling._inline`.
 
 Its answers must be the same as without this optimisation.
 """

@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 from snakepit._proto.worker_v1_pb2 import FromWorker, Result
-from snakepit.worker import _outbox
-from snakepit.worker._outbox import Outbox
+from snakepit.worker._wire import _outbox
+from snakepit.worker._wire._outbox import Outbox
 from tests.support.waiting import WAIT_S
 
 FRAMES, CHAT, OTHER = 1, 2, 3

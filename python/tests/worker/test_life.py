@@ -81,7 +81,7 @@ def test_missing_node(node: FakeNode) -> None:
 
 _TOOL = """
 import subprocess
-from snakepit.worker import _descendants
+from snakepit.worker._runtime import _descendants
 script = "sleep 600 >/dev/null & echo $! $$; exec sleep 600 >/dev/null"
 process = subprocess.Popen(["/bin/sh", "-c", script], start_new_session=True, env={}, stdout=subprocess.PIPE)
 print(process.stdout.readline().decode(), flush=True)

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
-from snakepit.worker._outbox import Outbox
+from snakepit.worker._wire._outbox import Outbox
 from tests.support.fake_node import FakeNode, Link, drain
 from tests.support.waiting import FOREVER_MS, WAIT_S, Gate
 

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from snakepit._proto import worker_v1_pb2 as wire
-from snakepit.worker._main_thread import MainThread
+from snakepit.worker._runtime._main_thread import MainThread
 from tests.support.fake_node import FakeNode, Link
 from tests.support.waiting import FOREVER_MS, WAIT_S, growing_limits, wait_until
 

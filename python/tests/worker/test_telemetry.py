@@ -6,7 +6,7 @@ import time
 
 from snakepit import telemetry
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit.worker._telemetry import WAITING_MAX, Telemetry
+from snakepit.worker._calls._telemetry import WAITING_MAX, Telemetry
 from tests.support.fake_node import FakeNode, Link
 
 

@@ -12,7 +12,7 @@ import grpc.aio
 from snakepit._proto.worker_v1_pb2 import FromWorker, ToWorker
 from snakepit._transport._channels import Tls, open_async_channel, token_header
 from snakepit._transport._methods import Metadata, to_headers
-from snakepit.worker._connection import WELCOME_TIMEOUT_S
+from snakepit.worker._connection._connection import WELCOME_TIMEOUT_S
 
 _CONNECT: Final = "/snakepit.worker.v1.WorkerService/Connect"
 _STATUS_TIMEOUT_S: Final = 0.2
@@ -20,7 +20,7 @@ _CLOSE_TIMEOUT_S: Final = 1.0
 
 
 class GrpcStream:
-    """Has the methods of `snakepit.worker._connection.Stream`."""
+    """Has the methods of `snakepit.worker._connection._connection.Stream`."""
 
     def __init__(
         self, target: str, bytes_max: int, tls: Tls | None = None, *, metadata: Metadata = ()

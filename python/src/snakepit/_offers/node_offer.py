@@ -15,16 +15,17 @@ from snakepit._proto.worker_v1_pb2 import Welcome
 from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
 from snakepit._transport._methods import PRINCIPAL
 from snakepit.errors import Refused, SnakepitError, Unavailable
-from snakepit.worker._callbacks import Callbacks
-from snakepit.worker._connection import Connection
-from snakepit.worker._dispatcher import Dispatcher
-from snakepit.worker._hello import hello
+from snakepit.worker._calls._callbacks import Callbacks
+from snakepit.worker._calls._telemetry import Telemetry
+from snakepit.worker._connection._connection import Connection
+from snakepit.worker._connection._hello import hello
+from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
-from snakepit.worker._outbox import Outbox
 from snakepit.worker._runner import Runner
-from snakepit.worker._shared_slots import SharedSlots
-from snakepit.worker._telemetry import Telemetry
-from snakepit.worker._tool_loop import ToolLoop
+from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._scheduling._dispatcher import Dispatcher
+from snakepit.worker._scheduling._shared_slots import SharedSlots
+from snakepit.worker._wire._outbox import Outbox
 
 logger: Final = logging.getLogger("snakepit.serve")
 DELAY_MIN_S: Final = 0.1
@@ -41,6 +42,7 @@ class OfferSettings:
     name: str
     worker_id: str
     host: Host
+    instances: Instances
     slots: int
     principal: str
     tls: Tls | None
@@ -66,12 +68,12 @@ class Offer:
         """Let running calls end, say goodbye, and do not connect again."""
         self._stopping.set()
 
-    async def run(self, main: Runner | None) -> None:
-        """Serve until stopped, over any number of streams. `main` has the instance that all streams share."""
+    async def run(self) -> None:
+        """Serve until stopped, over any number of streams."""
         delay_s = DELAY_MIN_S
         while not self._stopping.is_set():
             try:
-                await self._serve_once(main)
+                await self._serve_once()
                 delay_s = DELAY_MIN_S
             except (Unavailable, Refused) as error:
                 is_refused = isinstance(error, Refused)
@@ -82,7 +84,7 @@ class Offer:
                 random_delay_s = delay_s * random.uniform(0.5, 1.0)  # noqa: S311
                 await asyncio.wait_for(self._stopping.wait(), random_delay_s)
 
-    async def _serve_once(self, main: Runner | None) -> None:
+    async def _serve_once(self) -> None:
         settings = self._settings
         metadata = ((PRINCIPAL, settings.principal),) if settings.principal else ()
         stream = GrpcStream(self.target, MESSAGE_BYTES_MAX, settings.tls, metadata=metadata)
@@ -96,14 +98,12 @@ class Offer:
             self.node_id = welcome.node_id
             logger.info("%s: node %d accepted the tools of %s", self.target, welcome.node_id, settings.name)
             self._record_attempt(None)
-            await self._transfer(connection, welcome, main, credits)
+            await self._transfer(connection, welcome, credits)
         finally:
             self.node_id = 0
             await connection.close()
 
-    async def _transfer(
-        self, connection: Connection, welcome: Welcome, main: Runner | None, credits: int
-    ) -> None:
+    async def _transfer(self, connection: Connection, welcome: Welcome, credits: int) -> None:
         """Use one stream. Its calls end with it, because no other stream can answer them."""
         settings = self._settings
         dispatcher = Dispatcher(
@@ -120,9 +120,7 @@ class Offer:
         if 0 < welcome.message_bytes_max < bytes_max:
             bytes_max = welcome.message_bytes_max
         callbacks = Callbacks(self.target, bytes_max, settings.tls)
-        runner = Runner(settings.host, callbacks, outbox, settings.tools, bytes_max, telemetry=telemetry)
-        if main is not None:
-            runner.share_with(main)
+        runner = Runner(settings.instances, callbacks, outbox, settings.tools, bytes_max, telemetry=telemetry)
         outbox.limit_messages(bytes_max)
         dispatcher.start(runner, outbox, chunk_credits=welcome.chunk_credits)
         draining = asyncio.create_task(self._drain_on_stop(dispatcher), name="drain")

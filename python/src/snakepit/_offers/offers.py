@@ -15,15 +15,13 @@ from typing import Final
 from snakepit._offers import process_hooks
 from snakepit._offers.node_offer import Offer, OfferSettings, logger
 from snakepit._transport._base_endpoints import NO_ENDPOINTS
-from snakepit._transport._channels import MESSAGE_BYTES_MAX, Tls
+from snakepit._transport._channels import Tls
 from snakepit._transport._status import is_untrusted
 from snakepit.errors import Invalid, Refused, SnakepitError, Unavailable
-from snakepit.worker._callbacks import Callbacks
+from snakepit.worker._execution._instances import Instances
 from snakepit.worker._host import Host
-from snakepit.worker._outbox import Outbox
-from snakepit.worker._runner import Runner
-from snakepit.worker._shared_slots import SharedSlots
-from snakepit.worker._tool_loop import ToolLoop
+from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._scheduling._shared_slots import SharedSlots
 
 # Time for closing the streams after the calls have ended.
 _GOODBYE_S: Final = 3.0
@@ -49,11 +47,12 @@ class Offers:
             raise Invalid("the tools have no name", hint="pass name=, which works like a pool name")
         if not 1 <= slots <= SLOTS_MAX:
             raise Invalid(f"slots is {slots}; it must be an integer from 1 to {SLOTS_MAX}")
-        self._tools = ToolLoop()
+        self._tools = ToolLoop(slots=slots)
         self._settings = OfferSettings(
             name=name,
             worker_id=f"{socket.gethostname()[:64]}-{os.getpid()}-{uuid.uuid4().hex[:8]}",
             host=host,
+            instances=Instances(host, self._tools),
             slots=slots,
             principal=principal,
             tls=tls,
@@ -64,8 +63,6 @@ class Offers:
         self._offers: list[Offer] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._is_installed = False
-        self._main: Runner | None = None
-        self._main_callbacks: Callbacks | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._on_replaced: Callable[[], None] = lambda: None
 
@@ -84,7 +81,7 @@ class Offers:
         process_hooks.install()
         self._is_installed = True
         try:
-            await self._make_instance()
+            await self._settings.instances.start()
         except BaseException:
             await self.stop(0.0)
             raise
@@ -92,7 +89,7 @@ class Offers:
         for target in self._targets:
             offer = Offer(target, self._settings)
             self._offers.append(offer)
-            self._tasks.append(loop.create_task(offer.run(self._main), name=f"offer {target}"))
+            self._tasks.append(loop.create_task(offer.run(), name=f"offer {target}"))
         try:
             await self._wait_until_accepted(loop.time() + timeout_s, timeout_s)
         except SnakepitError:
@@ -172,24 +169,11 @@ class Offers:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
         self._tasks.clear()
-        if self._main is not None:
-            try:
-                await self._main.stop()
-            except Exception as error:
-                logger.error("cleanup: %s", error)
-        if self._main_callbacks is not None:
-            self._main_callbacks.close()
+        try:
+            await self._settings.instances.stop()
+        except Exception as error:
+            logger.error("cleanup: %s", error)
         self._tools.close()
         if self._is_installed:
             self._is_installed = False
             process_hooks.uninstall()
-
-    async def _make_instance(self) -> None:
-        """Create the instance that lives as long as the process, for all streams."""
-        host = self._settings.host
-        if not host.per_worker:
-            return
-        self._main_callbacks = Callbacks(self._targets[0], MESSAGE_BYTES_MAX, self._settings.tls)
-        outbox = Outbox(asyncio.get_running_loop(), lambda _: None)
-        self._main = Runner(host, self._main_callbacks, outbox, self._tools, MESSAGE_BYTES_MAX)
-        await self._main.start()

@@ -13,9 +13,9 @@ from typing import Any, Final
 from snakepit import telemetry as events
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._running import Stream, current
-from snakepit.worker._invocation import Invocation
-from snakepit.worker._output import CallStream, WorkerStream
-from snakepit.worker._telemetry import Telemetry
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._calls._telemetry import Telemetry
+from snakepit.worker._runtime._output import CallStream, WorkerStream
 
 
 class _Router:

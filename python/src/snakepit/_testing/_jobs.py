@@ -23,7 +23,7 @@ from snakepit._testing._job_streams import Items, JobStream
 from snakepit._testing._memory import Memory
 from snakepit._transport import _methods, _trace_context
 from snakepit._values._durations import to_ms
-from snakepit.worker._waits import matches
+from snakepit.worker._calls._waits import matches
 
 NODE_ID: Final = 1
 OWN_SESSION: Final = f"{OWN_SESSIONS}local"

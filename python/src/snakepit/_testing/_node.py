@@ -39,7 +39,7 @@ from snakepit._transport._methods import A, Method, Q
 
 if TYPE_CHECKING:
     from snakepit._offers.source import Source
-    from snakepit.worker._invocation import Invocation
+    from snakepit.worker._calls._invocation import Invocation
 
 # The endpoint of all connections, which never open a socket.
 _TARGETS: Final = ("memory",)

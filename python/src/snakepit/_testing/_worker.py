@@ -21,12 +21,13 @@ from snakepit._running import StopRequest
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
-from snakepit.worker import _outcome
-from snakepit.worker._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
-from snakepit.worker._item_queue import Item, fill_progress
-from snakepit.worker._outcome import CANCELLED
+from snakepit.worker._calls import _outcome
+from snakepit.worker._calls._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
+from snakepit.worker._calls._outcome import CANCELLED
+from snakepit.worker._execution._instances import Instances
 from snakepit.worker._runner import Runner
-from snakepit.worker._tool_loop import ToolLoop
+from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._wire._item_queue import Item, fill_progress
 
 WORKER_ID: Final = "test"
 
@@ -38,17 +39,18 @@ class Worker:
         self._node = node
         self._host = create_host(source, slots=1, typed_results=typed_results)
         self.specs = self._host.specs
-        self._loop = ToolLoop()
+        self._loop = ToolLoop(slots=1, is_exclusive=True)
+        self._instances = Instances(self._host, self._loop)
         outbox: Any = self
         # The test gets the exceptions itself.
         self._runner = Runner(
-            self._host, node, outbox, self._loop, MESSAGE_BYTES_MAX, one_slot=True, logs_failures=False
+            self._instances, node, outbox, self._loop, MESSAGE_BYTES_MAX, logs_failures=False
         )
         self._sequences = itertools.count(1)
         self._streams: dict[int, queue.SimpleQueue[Chunk | Result]] = {}
         # The job that runs now. There is at most one.
         self._attempt: Invocation | None = None
-        self._runner.start_here()
+        self._instances.start_here()
 
     def find(self, tool: str) -> pb.ToolSpec | None:
         """The description of a tool; None if the adapter does not have it."""
@@ -122,7 +124,7 @@ class Worker:
 
     def close(self) -> None:
         """Clean up the adapter."""
-        self._runner.stop_here()
+        self._instances.stop_here()
         self._loop.close()
 
     def _run(self, invocation: Invocation) -> Result:

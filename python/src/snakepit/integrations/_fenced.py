@@ -20,7 +20,7 @@ from snakepit._transport._wording import HINT, split_hint
 from snakepit.errors import Denied
 
 if TYPE_CHECKING:
-    from snakepit.worker._invocation import Invocation
+    from snakepit.worker._calls._invocation import Invocation
 
 # Chats are sessions of their own, and the token alone allows only the session of the job.
 _ALL_SESSIONS: Final = ("x-snakepit-sessions", "all")

@@ -18,8 +18,8 @@ from snakepit._values._misfit import MisfitError
 from snakepit.errors import Invalid
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._ui_stream import answer_id, approvals_in, replaces_answer
-from snakepit.worker._step_runs import mark_tool
-from snakepit.worker._steps import step
+from snakepit.worker._calls._step_runs import mark_tool
+from snakepit.worker._jobs._steps import step
 
 with needs_extra("pydantic-ai"):
     import pydantic_ai as ai

@@ -1,20 +1,19 @@
 """The worker runtime: a process that runs an adapter's tools for its node.
 
-A node starts ``python -m snakepit.worker``, directly or through a zygote. `_process` sets up the process, and
-`_worker` loads the adapter, connects to the node and serves calls until the node drains the worker or ends.
-`_host` imports the adapter, and `_entries` finds its tools. `_settings` describes the environment.
+These are its layers. Each may import only those below it, and a test enforces that.
 
-The path of a call:
+- `_process` starts the process, directly or by forking a zygote.
+- `_worker` loads the adapter, wires up the layers below, and reconnects.
+- `_connection` does the handshake, reads the node's messages and sends heartbeats.
+- `_scheduling` decides when each call runs, and on which thread.
+- `_runner` runs one call, from its arguments to its result.
+- `_execution` provides the call's instance, arguments, transaction and stream.
+- `_jobs` adds what job attempts need: items, retry hints and steps.
+- `_calls` holds the state of a call, and reports its outcome.
+- `_wire` frames and batches messages.
+- `_host` imports the adapter and finds its tools.
+- `_runtime` has the settings, threads, event loops and log.
 
-1. `_connection` reads it from the node.
-2. `_dispatcher` accepts it as a `Invocation`, and decides when and where it runs.
-3. `_slots` runs it on a thread, or `_async_slots` on the event loop of async tools.
-4. `_runner` calls the tool. `_interface` decodes its arguments and encodes its result.
-5. `_outbox` collects results, and `_connection` writes them to the node.
-
-A call can be an attempt of a job. `_jobs` has what differs then, and `_steps` stores results in it.
-
-If a worker has one slot and its tools are quick, the slot's thread does all of this itself: `_inline_reader`.
-
-The same modules run the tools that other processes offer to nodes; see `snakepit._offers`.
+Released nodes import `_worker` and `_host.load`, and look for `_runner.py` in crash reports, so those three
+must keep their paths. `snakepit._offers` and `snakepit._testing` reuse the layers below `_worker`.
 """

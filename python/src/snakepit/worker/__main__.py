@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 from snakepit import _hidden_modules
 
 try:
-    from snakepit.worker import _failure
+    from snakepit.worker._runtime import _failure
 except (ImportError, AttributeError) as error:
     # The report of errors itself needs some modules of Python.
     _hidden_modules.raise_explained(error)
@@ -22,12 +22,12 @@ def main() -> NoReturn:
     """Run this process as a worker, or with ``--zygote`` as the process from which workers are forked."""
     try:
         if "--zygote" in sys.argv[1:]:
-            from snakepit.worker import _zygote
+            from snakepit.worker._process import _zygote
 
             _zygote.main(sys.argv[1:])
-        from snakepit.worker import _process
+        from snakepit.worker._process import _start
 
-        _process.run(sys.argv[1:])
+        _start.run(sys.argv[1:])
     except Exception as error:
         # A package that the runtime needs is missing, or too old for the generated code.
         _failure.report(error)

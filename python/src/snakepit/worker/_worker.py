@@ -12,19 +12,22 @@ from typing import Any, Final
 from snakepit import telemetry as events
 from snakepit._proto.worker_v1_pb2 import Hello, Welcome
 from snakepit.errors import Refused, Unavailable
-from snakepit.worker import _children, _failure, _host, _life
-from snakepit.worker._callbacks import Callbacks
-from snakepit.worker._connection import WELCOME_TIMEOUT_S, Connection
-from snakepit.worker._dispatcher import Dispatcher
-from snakepit.worker._frames import FrameStream
-from snakepit.worker._hello import gil_warning, hello
-from snakepit.worker._main_thread import MainThread, restore_current_loop
-from snakepit.worker._outbox import Outbox
-from snakepit.worker._output import logger
+from snakepit.worker import _host
+from snakepit.worker._calls._callbacks import Callbacks
+from snakepit.worker._calls._telemetry import Telemetry
+from snakepit.worker._connection._connection import WELCOME_TIMEOUT_S, Connection
+from snakepit.worker._connection._hello import gil_warning, hello
+from snakepit.worker._execution import _children
+from snakepit.worker._execution._instances import Instances
 from snakepit.worker._runner import Runner
-from snakepit.worker._settings import Settings
-from snakepit.worker._telemetry import Telemetry
-from snakepit.worker._tool_loop import ToolLoop
+from snakepit.worker._runtime import _failure, _life
+from snakepit.worker._runtime._main_thread import MainThread, restore_current_loop
+from snakepit.worker._runtime._output import logger
+from snakepit.worker._runtime._settings import Settings
+from snakepit.worker._runtime._tool_loop import ToolLoop
+from snakepit.worker._scheduling._dispatcher import Dispatcher
+from snakepit.worker._wire._frames import FrameStream
+from snakepit.worker._wire._outbox import Outbox
 
 RETRY_INTERVAL_S: Final = 0.1
 # Room for data around the largest allowed message.
@@ -84,6 +87,7 @@ class Worker:
         self._main = main
         self._dispatcher: Dispatcher
         self._outbox: Outbox
+        self._instances: Instances
         self._runner: Runner
         self._telemetry = Telemetry()
 
@@ -116,7 +120,7 @@ class Worker:
         # The main thread is now free for the adapter's cleanup.
         self._dispatcher.close()
         try:
-            await self._runner.stop()
+            await self._instances.stop()
         except Exception as error:
             logger.error("cleanup: %s: %s", type(error).__name__, error)
         return _life.EXIT_DRAINED
@@ -124,7 +128,9 @@ class Worker:
     async def _prepare(self) -> None:
         settings = self._settings
         one_slot = settings.slots == 1
-        tools = ToolLoop(self._main if one_slot or settings.concurrency == "asyncio" else None)
+        loop_thread = self._main if one_slot or settings.concurrency == "asyncio" else None
+        tools = ToolLoop(loop_thread, slots=settings.slots, is_exclusive=one_slot)
+        self._instances = Instances(self._host, tools, self._main)
         self._dispatcher = Dispatcher(
             self._host,
             tools,
@@ -143,21 +149,19 @@ class Worker:
         events.send_to(self._telemetry)
         callbacks = Callbacks(settings.target, settings.message_bytes_max)
         self._runner = Runner(
-            self._host,
+            self._instances,
             callbacks,
             self._outbox,
             tools,
             settings.message_bytes_max,
             telemetry=self._telemetry,
-            main=self._main,
-            one_slot=one_slot,
         )
         # Loading a model can take minutes, or hang.
         with _host.log_stacks():
-            await self._runner.start()
+            await self._instances.start()
             # Only while other workers serve: otherwise a passing failure would leave the pool empty.
             if settings.standby or settings.replaces:
-                await self._runner.check_constructor()
+                await self._instances.check_constructor()
 
     async def _reconnect(self, broken: Connection, lasted_s: float) -> tuple[Connection, Welcome] | None:
         """A new connection and its welcome message; None after `reconnect_ms`, or if the node refuses.

@@ -1,0 +1,1 @@
+"""The state of one call, and how its outcome is reported."""

@@ -1,0 +1,265 @@
+"""The state of a call in the worker."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from snakepit._client._draft import Draft
+from snakepit._client._scope import Scope, Steps
+from snakepit._client._sent_values import Sent
+from snakepit._client._session import Session
+from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
+from snakepit._running import StopRequest, Stream
+from snakepit._transport import _trace_context
+from snakepit._transport._methods import AsyncTransport, Metadata, Method, Transport
+from snakepit.telemetry import Sink
+from snakepit.worker._calls import _waits
+from snakepit.worker._calls._callbacks import Callbacks
+from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._host._entries import Entry
+from snakepit.worker._runtime._output import CallOutput
+from snakepit.worker._runtime._tool_loop import ToolLoop
+
+if TYPE_CHECKING:
+    from snakepit._client._aio_session import AsyncSession
+
+T = TypeVar("T", Transport, AsyncTransport)
+
+CHUNK_CREDITS_DEFAULT: Final = 64
+# Keys in the metadata of a request.
+TIMEOUT_MS: Final = "timeout_ms"
+THREAD_SENSITIVE: Final = "thread_sensitive"
+CORRELATION_ID: Final = "correlation_id"
+_DIGITS_MAX: Final = 15
+# Where a call was sent: nowhere yet, to the slots' threads, to the loop of async tools, or to the thread of
+# sensitive tools.
+WAITING, ON_SLOTS, ON_LOOP, ON_SENSITIVE_THREAD = range(4)
+
+
+class Invocation:
+    """One call: the request, the tool that serves it, and the handles to stop it.
+
+    `now` and `deadline` are times of the monotonic clock; without a deadline it is None. `stop_reason`
+    contains the type and message of the error if the call was stopped. The runner adds `callbacks` and
+    `telemetry`. After that, the call is the running call for code inside the tool.
+    """
+
+    __slots__ = (
+        "_session",
+        "call",
+        "callbacks",
+        "correlation_id",
+        "credits",
+        "deadline",
+        "draft",
+        "entry",
+        "error",
+        "executor",
+        "has_finished",
+        "has_timed_out",
+        "item_count",
+        "output",
+        "received",
+        "rejected_arguments",
+        "requested_stop",
+        "sent",
+        "sequence",
+        "stated_result",
+        "steps",
+        "stop_reason",
+        "stop_request",
+        "task",
+        "telemetry",
+        "thread",
+        "thread_sensitive",
+        "timeout_ms",
+        "timer",
+    )
+
+    def __init__(self, call: Call, entry: Entry, now: float) -> None:
+        self.call = call
+        self.received = now
+        self.timeout_ms = call.deadline_ms
+        self.thread_sensitive = entry.thread_sensitive
+        self.correlation_id = ""
+        if call.metadata:
+            self._read_metadata(call.metadata)
+        self.sequence = call.sequence
+        self.entry = entry
+        self.deadline = now + self.timeout_ms / 1000 if self.timeout_ms else None
+        self.executor = WAITING
+        self.credits: SyncCredits | AsyncCredits | None = None
+        self.stop_reason: tuple[str, str] | None = None
+        # Why a sync tool of a job should stop. It does so only if it is a generator.
+        self.requested_stop: tuple[str, str] | None = None
+        # Set by `Job.stop`. Unlike the reasons above, it keeps the result.
+        self.stop_request = StopRequest() if call.HasField("job") else None
+        if self.stop_request is not None:
+            self.steps = StepRuns()
+        # The value from `set_result`, if there is one.
+        self.stated_result: tuple[object, ...] = ()
+        # The id of the thread that runs it; 0 before and after that.
+        self.thread = 0
+        # Its exception, until that is logged.
+        self.error: BaseException | None = None
+        self.has_timed_out = False
+        # Whether the tool of a job has returned undisturbed, and no conflict can make it run again.
+        self.has_finished = False
+        # How many items the generator of a job has yielded.
+        self.item_count = 0
+        # Whether its error is in the arguments, so that the tool did not start.
+        self.rejected_arguments = False
+        self.task: asyncio.Task[None] | None = None
+        self.timer: asyncio.TimerHandle | None = None
+        self.callbacks: Callbacks
+        self.telemetry: Sink | None = None
+        self._session: Session | None = None
+        # The reads and changes of an atomic tool.
+        self.draft: Draft | None = None
+        # What an atomic tool can read without a request, until it ends.
+        self.sent: Sent | None = None
+        # Created for the first printed text.
+        self.output: CallOutput | None = None
+
+    @property
+    def job(self) -> JobAttempt | None:
+        """The job of the call, if it is an attempt of one."""
+        return self.call.job if self.call.HasField("job") else None
+
+    @property
+    def trace(self) -> Metadata:
+        """The headers of the call's trace context; empty if it has none."""
+        return _trace_context.of_metadata(self.call.metadata)
+
+    @property
+    def session(self) -> Session:
+        """The caller's session, created at first use."""
+        if self._session is None:
+            session = self.callbacks.session(self)
+            session._sender.transport = self._beside_transaction(session._sender.transport)
+            self._session = session
+        return self._session
+
+    @property
+    def async_session(self) -> AsyncSession:
+        """The caller's session for asyncio."""
+        session = self.callbacks.async_session(self)
+        session._sender.transport = self._beside_transaction(session._sender.transport)
+        return session
+
+    @property
+    def transport(self) -> Transport:
+        """The transport for requests of the tool."""
+        return self._beside_transaction(self.callbacks.transport(self))
+
+    def _beside_transaction(self, transport: T) -> T:
+        return transport if self.sent is None else cast(T, _BesideTransaction(transport, self))
+
+    def before_request(self) -> None:
+        """Note a request that is not one of the call's transaction. Raises Conflict if it must run again.
+
+        It can change the session, or show a later moment. So afterwards, the transaction asks the node too.
+        """
+        if (sent := self.sent) is not None:
+            sent.is_void = sent.has_requested = True
+            if self.draft is not None:
+                self.draft.before_request()
+
+    def set_result(self, value: object) -> None:
+        """Record the result of a generator."""
+        self.stated_result = (value,)
+        if self.job is not None:
+            self.steps.note_write()
+
+    def wait_for(self, scope: Scope, name: str, by: str, timeout_ms: int, default: object) -> Steps[Any]:
+        """The requests of `Session.wait_for`. Only for jobs."""
+        return _waits.wait_for(self, scope, name, by, timeout_ms=timeout_ms, default=default)
+
+    def write(self, stream: Stream, text: str) -> None:
+        """Store and log printed text. Can be called from any thread."""
+        if self.output is None:
+            with _OUTPUT_LOCK:
+                if self.output is None:
+                    self.output = CallOutput(self.call.tool, self.call.call_id, self.call.session_id)
+        self.output.write(stream, text)
+
+    def _read_metadata(self, metadata: Mapping[str, str]) -> None:
+        """Read `timeout_ms` and `thread_sensitive`, which a caller can set for one call, as in Snakepit."""
+        text = metadata.get(TIMEOUT_MS, "")
+        if text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX and int(text):
+            self.timeout_ms = min(self.timeout_ms or int(text), int(text))
+        if metadata.get(THREAD_SENSITIVE, "").lower() in ("1", "true"):
+            self.thread_sensitive = True
+        self.correlation_id = metadata.get(CORRELATION_ID, "")
+
+
+_OUTPUT_LOCK: Final = threading.Lock()
+
+
+class _BesideTransaction:
+    """A sync or async transport for the requests of an atomic tool that are not those of its transaction."""
+
+    __slots__ = ("_invocation", "_transport")
+
+    def __init__(self, transport: Any, invocation: Invocation) -> None:
+        self._transport = transport
+        self._invocation = invocation
+
+    def unary(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
+        """Send a request."""
+        self._invocation.before_request()
+        return self._transport.unary(method, request, **options)
+
+    def stream(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
+        """Send a request and return its responses."""
+        self._invocation.before_request()
+        return self._transport.stream(method, request, **options)
+
+
+class SyncCredits:
+    """The number of chunks that a generator on a thread may still send. The loop calls `add` and `stop`."""
+
+    def __init__(self, credits: int) -> None:
+        self._available = threading.Semaphore(credits)
+        self._stopped = False
+
+    def take(self) -> bool:
+        """Wait for a credit. Returns False if the stream was stopped."""
+        self._available.acquire()
+        return not self._stopped
+
+    def add(self, credits: int) -> None:
+        """Allow this many more chunks."""
+        if credits > 0:
+            self._available.release(credits)
+
+    def stop(self) -> None:
+        """Wake the generator, so that it ends."""
+        self._stopped = True
+        self._available.release()
+
+
+class AsyncCredits:
+    """The same for an async task. `add` can be called from any thread."""
+
+    def __init__(self, credits: int, tools: ToolLoop) -> None:
+        self._available = asyncio.Semaphore(credits)
+        self._tools = tools
+
+    async def take(self) -> None:
+        """Wait for a credit, on the tools' loop."""
+        await self._available.acquire()
+
+    def add(self, credits: int) -> None:
+        """Allow this many more chunks."""
+        self._tools.post(self._add, credits)
+
+    def stop(self) -> None:
+        """Does nothing, because cancelling the task is enough."""
+
+    def _add(self, credits: int) -> None:
+        for _ in range(credits):
+            self._available.release()

@@ -1,0 +1,1 @@
+"""What the runner needs around a tool: its instance, arguments, transaction and stream."""

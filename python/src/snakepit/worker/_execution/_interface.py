@@ -1,0 +1,166 @@
+"""What a worker passes to the tools of an adapter, and how it sends their results.
+
+`Interface` is that of the package `snakepit`. Adapters that were written for a different package expect a
+context object in place of a `Session`. A package that supports them has a subclass of `Interface`, as entry
+point of the group `snakepit.interface`. It is loaded only for such adapters.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Callable, Mapping
+from importlib.metadata import entry_points
+from typing import Any, Final
+
+from google.protobuf.any_pb2 import Any as WireAny
+
+from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._tools import _arrays, _typed_arguments
+from snakepit._tools._conversion import Reader
+from snakepit._tools._pydantic_fields import FieldReader
+from snakepit._tools._results import Results
+from snakepit._values import _argument_types, _chunks, _encoding, _models, _tool_values
+from snakepit._values._forms import MisfitError
+from snakepit.errors import Invalid
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._host import Host
+from snakepit.worker._host._entries import Entry
+
+GROUP: Final = "snakepit.interface"
+
+
+def interface_of(host: Host) -> Interface:
+    """The interface for a loaded adapter. Raises Invalid if it needs a package that is not installed."""
+    if not host.expects_context:
+        return Interface(host.source)
+    for entry_point in entry_points(group=GROUP):
+        interface: Interface = entry_point.load()(host.source)
+        return interface
+    raise Invalid(
+        f"{host.name} expects a context object, and no installed package provides one",
+        hint="uninstall snakepit-cluster, and install it again from its repository or its wheel",
+    )
+
+
+class Interface:
+    """One instance serves a worker, from any number of threads."""
+
+    def __init__(self, source: object) -> None:
+        """`source` is the adapter's class or module."""
+
+    def context(self, invocation: Invocation) -> Any:
+        """The context object of a call, if its adapter expects one. Sends no request."""
+
+    def prepare(self, instance: Any, context: Any) -> Callable[[], Any] | None:
+        """Prepare an instance for a call. Returns a hook to call before it, whose result may be awaitable."""
+
+    def arguments(self, call: Call, entry: Entry) -> dict[str, Any]:
+        """The arguments of a call, converted to their annotated types.
+
+        Raises Invalid if an argument cannot be decoded or does not match its annotation.
+        """
+        arguments, readers = _decode(call, entry), entry.readers
+        if _typed_arguments.KEY in call.metadata and entry.parameters is not None:
+            readers = {**readers, **entry.parameters.readers(call.metadata[_typed_arguments.KEY], readers)}
+        if not readers:
+            return arguments
+        for key in call.metadata:
+            name = key.removeprefix(_argument_types.DTYPES_PREFIX)
+            if name != key and name in readers and name in arguments and entry.signature is not None:
+                parsed, dtypes = entry.signature.fields[name].type, json.loads(call.metadata[key])
+                arguments[name] = _arrays.with_dtypes(parsed, arguments[name], dtypes)
+        typed = _argument_types.attach(arguments, call.metadata, readers)
+        arguments = convert(arguments, readers)
+        _argument_types.detach(arguments, typed)
+        return arguments
+
+    def encoder(
+        self, invocation: Invocation, *, item: bool = False
+    ) -> Callable[[Any], tuple[WireAny, bytes | None]]:
+        """The function that encodes the result of a call, or an item of a job. It raises Invalid."""
+        results, call = invocation.entry.results, invocation.call
+        if results is None:
+            return self.encode
+
+        def encode(value: Any) -> tuple[WireAny, bytes | None]:
+            if call.stream and results.hides_returned:
+                value = None
+            # A stream need not return anything.
+            if value is not None or item or not (call.stream or results.is_stream):
+                value = results.apply(value, item=item)
+            return _tool_values.encode_result(value, arrays=results.typed and call.nested_arrays)
+
+        chosen = self.encode if results.is_idle else encode
+        return functools.partial(_models.with_text, chosen) if _wants_text(call, results) else chosen
+
+    def chunk(self, invocation: Invocation, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
+        """Like `encode_chunk`, for a value that this call has yielded."""
+        results, call = invocation.entry.results, invocation.call
+        if results is None:
+            return self.encode_chunk(yielded)
+
+        def encode(value: Any) -> tuple[bytes, bool, dict[str, str]]:
+            data, is_final = _chunks.parts(value)
+            chunk = _chunks.StreamChunk(results.apply(data, item=True), is_final)
+            return _chunks.encode_chunk(chunk, arrays=results.typed and call.nested_arrays)
+
+        chosen = self.encode_chunk if results.is_idle else encode
+        return _models.with_text(chosen, yielded) if _wants_text(call, results) else chosen(yielded)
+
+    def encode(self, value: Any) -> tuple[WireAny, bytes | None]:
+        """Encode a result. Raises Invalid if it contains an object that cannot be converted."""
+        return _tool_values.encode_result(value)
+
+    def encode_chunk(self, yielded: Any) -> tuple[bytes, bool, dict[str, str]]:
+        """The bytes, the mark of the last chunk and the metadata of a yielded value."""
+        return _chunks.encode_chunk(yielded)
+
+    def unexpected_stream(self, message: str) -> Any:
+        """The result of a tool that streams, for a call that expects one value. Usually raises Invalid."""
+        raise Invalid(message)
+
+
+def convert(arguments: dict[str, Any], readers: Mapping[str, Reader]) -> dict[str, Any]:
+    """Convert the arguments that have a reader, and add defaults that Python does not know.
+
+    Raises Invalid if a value does not match.
+    """
+    for name, reader in readers.items():
+        if name in arguments:
+            read: Callable[[], Any] = functools.partial(reader, arguments[name])
+        elif isinstance(reader, FieldReader):
+            read = reader.default
+        else:
+            continue
+        try:
+            arguments[name] = read()
+        except MisfitError as error:
+            # A ValueError or TypeError is a refusal, and its message is enough. Any other exception is a bug
+            # in the type.
+            cause = error.__cause__
+            is_refusal = isinstance(cause, (ValueError, TypeError))
+            raise error.as_invalid(f"argument {name}") from None if is_refusal else cause
+    return arguments
+
+
+def _wants_text(call: Call, results: Results) -> bool:
+    """Whether fields such as `Base64Bytes` are sent as text, which HTTP and MCP don't encode again."""
+    return results.typed or _argument_types.READS_JSON in call.metadata
+
+
+def _decode(call: Call, entry: Entry) -> dict[str, Any]:
+    if not call.binary_parameters:
+        parameters, decode = call.parameters, _encoding.decode
+        return {name: decode(parameters[name]) for name in parameters}
+    arguments: dict[str, Any] = {}
+    for name, payload in call.binary_parameters.items():
+        if call.metadata.get(f"binary_format:{name}") == "pickle":
+            raise Invalid(
+                f"the argument {name} is a pickle, which is refused, because reading it could run code"
+            )
+        arguments[name] = payload
+    for name, value in call.parameters.items():
+        binary = call.binary_parameters.get(name)
+        arguments[name] = _tool_values.decode(value, binary, as_lists=name in entry.list_arguments)
+    return arguments

@@ -1,0 +1,1 @@
+"""What a job attempt adds to a call: items, retry hints and steps."""

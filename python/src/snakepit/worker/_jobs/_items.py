@@ -1,0 +1,202 @@
+"""Runs the generator of a job, and sends the items that it yields."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
+from typing import Any, Final, NamedTuple, cast
+
+from google.protobuf.any_pb2 import Any as WireAny
+
+from snakepit._proto.worker_v1_pb2 import Progress, Result
+from snakepit._running import StopRequest
+from snakepit._tools._durable import mark_final
+from snakepit._tools._until_stopped import read_on_thread
+from snakepit._values import _chunks, _encoding
+from snakepit.errors import Invalid
+from snakepit.worker._calls import _failure_log
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._calls._outcome import DEADLINE
+from snakepit.worker._wire._item_queue import Item, fill_progress
+from snakepit.worker._wire._outbox import Outbox
+
+# Nodes show no larger item as progress.
+PROGRESS_BYTES_MAX: Final = 64 << 10
+# The key of the number of items in the metadata of a result.
+ITEM_COUNT: Final = "items"
+
+
+class Encoded(NamedTuple):
+    """An item as it was when it was yielded. The generator may change the object afterwards."""
+
+    value: WireAny
+    payload: bytes | None
+
+
+def is_other_iterator(value: object) -> bool:
+    """Whether a result is an iterator without `yield`, such as a `map`. Its items are no progress."""
+    if isinstance(value, Generator | AsyncGenerator):
+        return getattr(value, "__name__", "") == "<genexpr>"
+    return isinstance(value, Iterator | AsyncIterator)
+
+
+def keep_result(items: Iterator[Any], results: list[Any]) -> Iterator[Any]:
+    """The same items. If their generator returns a value, it is added to `results`."""
+    result = yield from cast("Generator[Any, None, Any]", items)
+    if result is not None:
+        results.append(result)
+
+
+def with_idle_timeout(items: Iterator[Any], invocation: Invocation) -> Generator[Any, None, Any]:
+    """The same items and result. A generator that stays silent for too long is abandoned on its thread."""
+    results: list[Any] = []
+    silence = StopRequest()
+    yield from read_on_thread(keep_result(items, results), silence, invocation.entry.idle_timeout_s)
+    if silence.is_set:
+        raise _idle_error(invocation)
+    return results[0] if results else None
+
+
+def _idle_error(invocation: Invocation) -> TimeoutError:
+    invocation.has_timed_out = True
+    return TimeoutError(f"the job has yielded nothing for {invocation.entry.idle_timeout_s:g} s")
+
+
+def iterator_error(value: object) -> Invalid:
+    """The error for an iterator without `yield`. The job would keep only its last item."""
+    error = Invalid(
+        f"the tool returned an iterator of the type {type(value).__name__}, but a job has one result",
+        hint="return a list, or use yield to show progress",
+    )
+    return mark_final(error)
+
+
+class Items:
+    """Runs the generator of a job to its end. Its result is what it returns or sets, or else its last item.
+
+    If an atomic generator yields only strings, their concatenation takes the place of the last one.
+    """
+
+    def __init__(
+        self, invocation: Invocation, outbox: Outbox, encode: Callable[[Any], tuple[WireAny, bytes | None]]
+    ) -> None:
+        self._invocation = invocation
+        self._outbox = outbox
+        self._encode = encode
+        self._last: Item | None = None
+        self._sends_all = invocation.call.job.wants_items
+        entry = invocation.entry
+        # Whether strings need no check and no conversion. Models yield thousands of them.
+        self._takes_text = entry.results is not None and entry.results.sends_text_as_is
+        # A decorator can hide that an atomic tool yields. Such jobs have always had their last item.
+        is_declared = entry.supports_streaming or (entry.results is not None and entry.results.is_stream)
+        self._texts: list[str] | None = [] if entry.is_atomic and is_declared else None
+
+    def run(self, items: Iterator[Any]) -> Any:
+        """Take all items. The caller closes the generator."""
+        try:
+            while not self._must_stop(items):
+                try:
+                    item = next(items)
+                except StopIteration as end:
+                    return self._result() if end.value is None else end.value
+                self._show(item)
+        finally:
+            self._outbox.end_progress(self._invocation.sequence)
+        return None
+
+    async def run_async(self, items: AsyncIterator[Any]) -> Any:
+        """The same for an async generator."""
+        idle_s = self._invocation.entry.idle_timeout_s
+        watchdog = None
+        try:
+            async with asyncio.timeout(None) as silence:
+                if idle_s is not None:
+                    self._invocation.steps.active_at = time.monotonic()
+                    watchdog = asyncio.create_task(self._expire_when_idle(silence, idle_s))
+                async for item in items:
+                    if self._must_stop(items):
+                        if not self._invocation.entry.is_async:
+                            return None
+                        # A generator that never awaits gives its cancellation no chance to arrive. It must
+                        # arrive now, and not during the generator's cleanup.
+                        await asyncio.sleep(0)
+                        raise asyncio.CancelledError
+                    self._show(item)
+                    if watchdog is not None:
+                        self._invocation.steps.active_at = time.monotonic()
+        except TimeoutError as error:
+            if silence.expired():
+                raise _idle_error(self._invocation) from error.__cause__
+            raise
+        finally:
+            if watchdog is not None:
+                watchdog.cancel()
+            self._outbox.end_progress(self._invocation.sequence)
+        return self._result()
+
+    async def _expire_when_idle(self, silence: asyncio.Timeout, timeout_s: float) -> None:
+        while (remaining_s := timeout_s - self._invocation.steps.idle_s()) > 0:  # noqa: ASYNC110
+            await asyncio.sleep(remaining_s)
+        silence.reschedule(0)
+
+    def _result(self) -> Encoded | None:
+        if self._invocation.stated_result:
+            return None
+        results = self._invocation.entry.results
+        types = () if results is None else results.item.choices
+        # Without any item, only the annotation can tell.
+        is_text = self._texts or any(one.hint is str or one.kind == "any" for one in types)
+        if self._texts is not None and is_text:
+            return Encoded(*_encoding.encode("".join(self._texts), name="result"))
+        if self._last is None:
+            return None
+        _, _, type_url, value, payload = self._last
+        return Encoded(WireAny(type_url=type_url, value=value), payload)
+
+    def _must_stop(self, items: object) -> bool:
+        invocation = self._invocation
+        # The dispatcher stops async tools by itself.
+        if invocation.stop_reason is None and not invocation.entry.is_async:
+            is_late = invocation.deadline is not None and time.monotonic() >= invocation.deadline
+            late = (DEADLINE, f"the job's time limit of {invocation.timeout_ms} ms has passed")
+            invocation.stop_reason = late if is_late else invocation.requested_stop
+            if is_late:
+                _failure_log.timed_out(invocation, self._outbox.post, items)
+        return invocation.stop_reason is not None
+
+    def _show(self, item: Any) -> None:
+        invocation = self._invocation
+        is_token = type(item) is str and self._takes_text
+        data = item if is_token else _chunks.parts(item)[0]
+        try:
+            if is_token:
+                (type_url, value), payload = _encoding.encode_text(data), None
+            else:
+                encoded, payload = self._encode(data)
+                type_url, value = encoded.type_url, encoded.value
+        except Invalid as error:
+            mark_final(error)
+            raise
+        if self._texts is not None and isinstance(data, str):
+            self._texts.append(data)
+        else:
+            self._texts = None
+        invocation.item_count += 1
+        # Older nodes get a sample of the items, without numbers.
+        number = invocation.item_count if self._sends_all else 0
+        self._last = invocation.sequence, number, type_url, value, payload
+        size = len(value) + len(payload) if payload else len(value)
+        if self._sends_all:
+            self._outbox.send_item(self._last, size)
+        elif size <= PROGRESS_BYTES_MAX:
+            self._outbox.show_progress(fill_progress(Progress(), self._last))
+
+
+def add_item_count(result: Result, invocation: Invocation) -> None:
+    """Say in the result of a job how many items it has had, so that their readers notice missing ones."""
+    entry = invocation.entry
+    may_yield = entry.results is not None and entry.results.is_stream
+    if invocation.call.job.wants_items and (may_yield or invocation.item_count):
+        result.metadata[ITEM_COUNT] = str(invocation.item_count)

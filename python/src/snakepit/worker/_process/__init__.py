@@ -1,0 +1,1 @@
+"""Starts a worker process, either directly or by forking a zygote."""

@@ -1,0 +1,72 @@
+"""Runs this process as a worker, from its settings to its exit code."""
+
+from __future__ import annotations
+
+import atexit
+import faulthandler
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from typing import Any, Final, NoReturn
+
+from snakepit.errors import Invalid, Refused, SnakepitError
+from snakepit.worker._runtime import _failure, _life, _output, _settings
+
+# Processes that tools start inherit this variable, so that the node can find them.
+WORKER_PID: Final = "SNAKEPIT_WORKER_PID"
+
+
+def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
+    """Run a worker, and end the process with it.
+
+    `forked`: this process was forked twice from a zygote, and is only now becoming the node's child. Exit
+    codes: 0 drained, 1 the stream broke or the node refused, 2 the settings or the adapter are wrong, 3 the
+    node has ended.
+    """
+    # The inherited handler may differ from that of a script.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        settings = _settings.from_environment(os.environ, arguments)
+        if forked and settings.node_pid is None:
+            raise Invalid("SNAKEPIT_NODE_PID is not set; a forked worker cannot find its node without it")
+    except SnakepitError as error:
+        _failure.report(error)
+        _life.exit_now(_life.EXIT_WRONG)
+    try:
+        _life.bind_to_node(settings.node_pid, wait_s=_life.ADOPTION_TIMEOUT_S if forked else 0.0)
+    except SnakepitError as error:
+        _failure.report(error)
+        _life.exit_now(_life.EXIT_ORPHAN)
+    _output.set_up(settings.log_level)
+    # The node reads the stack of a crash from the output. Those of many other threads would displace it.
+    faulthandler.enable(2, all_threads=settings.slots == 1)
+    if sys.breakpointhook is sys.__breakpointhook__:
+        sys.breakpointhook = _breakpoint
+    _settings.remove_worker_variables(os.environ)
+    os.environ[WORKER_PID] = str(os.getpid())
+    # The arguments belong to the worker. An adapter that parses the command line must find it empty.
+    del sys.argv[1:]
+
+    from snakepit.worker import _worker
+    from snakepit.worker._calls import _failure_log
+
+    try:
+        code = _worker.run(settings)
+    except BaseException as error:
+        _failure.report(error)
+        code = _life.EXIT_WRONG
+    _failure_log.LIMIT.flush()
+    # As at the end of a script, but without waiting for threads that tools left running.
+    atexit._run_exitfuncs()
+    _life.exit_now(code)
+
+
+def _breakpoint(*arguments: Any, **named: Any) -> Any:
+    """Refuse to start pdb, which would read an empty input. A debugger that the user has chosen works."""
+    if os.environ.get("PYTHONBREAKPOINT"):
+        return sys.__breakpointhook__(*arguments, **named)
+    raise Refused(
+        "breakpoint() does not work in a worker, which has no terminal",
+        hint="run the tool in your process with snakepit.testing, or set PYTHONBREAKPOINT in the pool's env",
+    )

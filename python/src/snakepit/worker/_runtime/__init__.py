@@ -1,0 +1,1 @@
+"""Process-wide services: settings, threads, event loops, logging and exit."""

@@ -1,0 +1,97 @@
+"""The event loop of async tools. The connection uses a separate loop, which tools cannot block."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import Future
+from contextvars import Context
+from typing import Any, TypeVar
+
+from snakepit.worker._runtime._main_thread import MainThread, is_main_thread
+from snakepit.worker._runtime._stop_iteration import new_event_loop
+
+T = TypeVar("T")
+
+
+class ToolLoop:
+    """Runs on the main thread if there is one, otherwise on its own thread, which is started at first use.
+
+    `is_exclusive` means that only one call uses the loop at a time, so that call may block it.
+    """
+
+    def __init__(self, main: MainThread | None = None, *, slots: int, is_exclusive: bool = False) -> None:
+        self._main = main
+        self._slots = slots
+        self._is_exclusive = is_exclusive
+        self._lock = threading.Lock()
+        self._own_loop: asyncio.AbstractEventLoop | None = None
+        self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._woken = False
+        # A new context, because the caller's context would keep its call in memory.
+        self._context = Context()
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop."""
+        if self._main is not None:
+            self._main.has_async_work = True
+            return self._main.loop
+        return self._own_loop or self._start()
+
+    def run(self, work: Awaitable[T]) -> T:
+        """Wait for an awaitable, from a thread that runs a sync tool."""
+        if self._main is not None and is_main_thread():
+            return self._main.run_until_complete(_await(work))
+        return self.submit(_await(work)).result()
+
+    async def run_blocking(self, function: Callable[..., T], /, *arguments: Any) -> T:
+        """Call a sync function from the loop, without holding up other calls."""
+        if self._is_exclusive:
+            return function(*arguments)
+        return await asyncio.to_thread(function, *arguments)
+
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        """Run a coroutine on the loop."""
+        return asyncio.run_coroutine_threadsafe(work, self.loop)
+
+    def post(self, function: Callable[..., None], *arguments: Any) -> None:
+        """Call a function on the loop, in the order of the calls to `post`. The function must not raise."""
+        self._posted.append((function, arguments))
+        # Waking a loop needs a system call, so all functions of a batch share one.
+        if not self._woken:
+            self._woken = True
+            self.loop.call_soon_threadsafe(self._run_posted, context=self._context)
+
+    def close(self) -> None:
+        """Stop the loop's own thread, if there is one, without waiting for running work."""
+        if self._own_loop is not None:
+            self._own_loop.call_soon_threadsafe(self._own_loop.stop)
+
+    def _run_posted(self) -> None:
+        self._woken = False
+        while self._posted:
+            function, arguments = self._posted.popleft()
+            function(*arguments)
+
+    def _start(self) -> asyncio.AbstractEventLoop:
+        with self._lock:
+            if self._own_loop is None:
+                loop = new_event_loop()
+                threading.Thread(target=_serve, args=(loop,), name="snakepit-async", daemon=True).start()
+                self._own_loop = loop
+            return self._own_loop
+
+
+async def _await(work: Awaitable[T]) -> T:
+    return await work
+
+
+def _serve(loop: asyncio.AbstractEventLoop) -> None:
+    asyncio.set_event_loop(loop)
+    try:
+        loop.run_forever()
+    finally:
+        loop.close()

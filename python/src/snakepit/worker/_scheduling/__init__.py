@@ -1,0 +1,1 @@
+"""Decides when each call runs, and on which thread."""

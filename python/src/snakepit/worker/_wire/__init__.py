@@ -1,0 +1,1 @@
+"""Framing and batching of the messages between a worker and its node."""

@@ -1,51 +1,71 @@
 """Test your tools without a cluster.
 
-`connect` returns a client that runs an adapter's tools in the current process. As in a real worker, arguments
+`connect` returns a client that runs a project's tools in the current process. As in a real worker, arguments
 are converted, results are encoded, and exceptions are raised as `ToolError`::
 
-    import my_tools
     from snakepit import testing
 
 
     def test_add() -> None:
-        with testing.connect(my_tools) as client:
+        with testing.connect(project=__file__) as client:
             session = client.create_session("s")
             assert client.call("add", session, amount=2.5).value == 2.5
             assert session["total"] == 2.5
 
-Sessions are kept in memory, and enforce types and constraints like a real node. Jobs run only while your test
-waits for one or calls `run_jobs`. Watches, locks, pools, programs, cron and the event log are not supported
-and raise Refused; use `snakepit.LocalCluster` to test them. Rate limits are ignored.
+Sessions are kept in memory, and enforce types, constraints and access rules like a real node. Jobs run only
+while your test waits for one or calls `run_jobs`. Watches, locks, pools, programs, cron and the event log
+raise Refused; use `snakepit.LocalCluster` to test them. An option that isn't enforced, such as an exceeded
+timeout or rate limit, causes a RuntimeWarning.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 
 from snakepit._client._aio_client import AsyncClient
 from snakepit._client._client import Client
 from snakepit._client._sender import AsyncSender, Sender
+from snakepit._local._project import read_project
 from snakepit._offers.source import Source
-from snakepit._testing._node import AsyncMemoryEndpoints, MemoryEndpoints, Node
+from snakepit._testing._endpoints import AsyncMemoryEndpoints, MemoryEndpoints
+from snakepit._testing._node import Node
+from snakepit._testing._pool import Pool
 from snakepit._values._codec import Codec
 
 __all__ = ["AsyncMemoryClient", "MemoryClient", "connect", "connect_async"]
 
 
-def connect(adapter: Source, *, principal: str = "test", typed_results: bool = False) -> MemoryClient:
-    """Create an in-memory client for `adapter`: a module, a class, an import path or a list of functions.
+def connect(
+    adapter: Source | None = None,
+    *,
+    project: str | os.PathLike[str] | None = None,
+    principal: str = "test",
+    typed_results: bool | None = None,
+) -> MemoryClient:
+    """Create an in-memory client. Raises the same errors as a worker would when loading the adapter.
 
-    Raises the same errors as a worker would when loading the adapter. Changes are attributed to `principal`.
-    Set `typed_results` if the adapter's pool has this setting.
+    - `project`: a project's directory, or any file in it, such as `__file__`. Its tools run with its
+      settings, and a client that they create without endpoints uses the in-memory sessions.
+    - `adapter`: a module, a class, an import path or a list of functions. Defaults to the project's adapter.
+      Without a project, it runs as in a pool with one slot.
+    - `principal`: the caller that changes are attributed to.
+    - `typed_results`: overrides this pool setting.
     """
-    return MemoryClient(MemoryEndpoints(Node(adapter, principal, typed_results=typed_results)))
+    pool = Pool(adapter, None if project is None else read_project(project), typed_results)
+    return MemoryClient(MemoryEndpoints(Node(pool, principal)))
 
 
 def connect_async(
-    adapter: Source, *, principal: str = "test", typed_results: bool = False
+    adapter: Source | None = None,
+    *,
+    project: str | os.PathLike[str] | None = None,
+    principal: str = "test",
+    typed_results: bool | None = None,
 ) -> AsyncMemoryClient:
     """The asyncio version of `connect`, for example for testing a web service."""
-    return AsyncMemoryClient(AsyncMemoryEndpoints(Node(adapter, principal, typed_results=typed_results)))
+    pool = Pool(adapter, None if project is None else read_project(project), typed_results)
+    return AsyncMemoryClient(AsyncMemoryEndpoints(Node(pool, principal)))
 
 
 class MemoryClient(Client):

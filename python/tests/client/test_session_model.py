@@ -52,6 +52,7 @@ def test_sessions_of_a_node(low_node: LocalCluster, client: Any, sealed: bool) -
     run(lambda: SessionMachine(client, stub, sealed=sealed))
 
 
+@pytest.mark.filterwarnings("ignore:snakepit.testing ignores pool")
 def test_sessions_in_memory() -> None:
     with snakepit.testing.connect(session_model) as client:
         run(lambda: SessionMachine(client, None, sealed=False))

@@ -17,7 +17,7 @@ def test_generated_tests_pass(tmp_path: Path) -> None:
         name = f"my_{kind}"
         for file, template in ((f"{name}.py", f"{kind}.py"), (f"test_{name}.py", f"test_{kind}.py")):
             text = (TEMPLATES / template).read_text().replace("{{name}}", name).replace("{{class}}", "Tools")
-            text = text.replace("{{options}}", "")
+            text = text.replace("{{source}}", repr(name))
             (tmp_path / file).write_text(text.replace("{{adapter}}", f"{name}.Tools"))
     command = [sys.executable, "-m", "pytest", "-W", "error", "-p", "no:cacheprovider"]
     done = subprocess.run(command, cwd=tmp_path, check=False, capture_output=True, text=True)

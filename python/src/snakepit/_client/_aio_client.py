@@ -14,6 +14,7 @@ from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_programs import AsyncPrograms
 from snakepit._client._aio_session import AsyncSession
 from snakepit._client._aio_tool_stream import AsyncToolStream
+from snakepit._client._implicit_endpoints import AsyncImplicitEndpoints
 from snakepit._client._ops import catalog, exchange, jobs, pools, sessions, subjects, submits, tools
 from snakepit._client._ops.catalog import ToolInfo
 from snakepit._client._ops.jobs import JobStatus
@@ -73,7 +74,8 @@ class AsyncClient:
         consistency: Consistency = "",
         allow_pickle: bool = False,
     ) -> None:
-        self._endpoints = AsyncEndpoints(
+        kind = AsyncEndpoints if endpoints else AsyncImplicitEndpoints
+        self._endpoints = kind(
             *find_cluster(endpoints),
             metadata=(*principal_metadata(principal), *consistency_metadata(consistency)),
             timeout_s=timeout_s,

@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Any, Self, Unpack
 
 from snakepit._client import _signatures
+from snakepit._client._implicit_endpoints import ImplicitEndpoints
 from snakepit._client._job import Job
 from snakepit._client._ops import catalog, exchange, jobs, pools, sessions, subjects, submits, tools
 from snakepit._client._ops.catalog import ToolInfo
@@ -72,7 +73,8 @@ class Client:
         consistency: Consistency = "",
         allow_pickle: bool = False,
     ) -> None:
-        self._endpoints = Endpoints(
+        kind = Endpoints if endpoints else ImplicitEndpoints
+        self._endpoints = kind(
             *find_cluster(endpoints),
             metadata=(*principal_metadata(principal), *consistency_metadata(consistency)),
             timeout_s=timeout_s,

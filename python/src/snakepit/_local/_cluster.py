@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 import time
@@ -15,6 +16,8 @@ from snakepit._client._aio_client import AsyncClient, connect_async
 from snakepit._client._client import Client, connect
 from snakepit._client._traces import short_traces
 from snakepit._local._launch import Launch, Settings
+from snakepit._local._project import read_project
+from snakepit._local._project_pool import start_pool
 from snakepit._tools import _importing
 from snakepit.errors import Refused, Unavailable
 
@@ -31,8 +34,10 @@ class LocalCluster:
     processes exit when your process does, even after a crash. To test failure handling, `kill` a node, such
     as the `leader`, and `start` it again.
 
-    - `adapter`: the tools to serve, as an import path, a module or a class. Without an adapter, no workers
-      start. Workers can import anything that your process can.
+    - `project`: a project's directory, or any file in it, such as `__file__`. Its tools run with its settings
+      and its `.env` file, as in `snakepit dev`.
+    - `adapter`: the tools to serve, as an import path, a module or a class. Defaults to the project's.
+      Without either, no workers start. Workers can import anything that your process can.
     - `workers`: the number of workers per node.
     - `dir`: a directory that keeps the data between runs. Defaults to a temporary directory.
     - `binary`: the `snakepit` executable. Defaults to SNAKEPIT_BIN, then the one in this Python environment,
@@ -46,6 +51,7 @@ class LocalCluster:
         self,
         nodes: int = 1,
         *,
+        project: str | os.PathLike[str] | None = None,
         adapter: str | ModuleType | type = "",
         workers: int = 2,
         python: str = "",
@@ -56,9 +62,11 @@ class LocalCluster:
         start_timeout_s: float = START_TIMEOUT_S,
         shutdown_timeout_s: float = SHUTDOWN_TIMEOUT_S,
     ) -> None:
+        self._project = None if project is None else read_project(project)
+        self._adapter = path_of(adapter)
         self._settings = Settings(
             nodes=nodes,
-            adapter=path_of(adapter),
+            adapter=self._adapter if project is None else "",
             workers=workers,
             python=python,
             binary=binary,
@@ -92,6 +100,8 @@ class LocalCluster:
             finalizer = weakref.finalize(self, launch.end)
             try:
                 launch.begin()
+                if self._project is not None:
+                    start_pool(self._project, self._adapter, self._settings, launch)
             except BaseException:
                 finalizer()
                 raise

@@ -225,10 +225,11 @@ def _environment(program: str, extra: Mapping[str, str]) -> dict[str, str]:
     """The environment for nodes: PATH contains the program's folder, PYTHONPATH this process's modules."""
     variables = {name: value for name, value in os.environ.items() if not name.startswith("SNAKEPIT_")}
     path = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(program).parent)])
-    return {**variables, "PATH": path, "PYTHONPATH": os.pathsep.join(_import_paths()), **extra}
+    return {**variables, "PATH": path, "PYTHONPATH": os.pathsep.join(import_paths()), **extra}
 
 
-def _import_paths() -> Sequence[str]:
+def import_paths() -> Sequence[str]:
+    """Where this process finds modules, apart from installed packages."""
     installed = [str(Path(prefix).resolve()) for prefix in (sys.prefix, sys.base_prefix)]
     paths = [str(Path(path or ".").resolve()) for path in sys.path]
     outside = [

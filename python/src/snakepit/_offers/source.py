@@ -10,20 +10,28 @@ from snakepit._tools._callables import name_of
 from snakepit._tools._tool import metadata_of, tool, wrapped
 from snakepit.errors import Invalid
 from snakepit.worker import _host
+from snakepit.worker._runtime._settings import Concurrency, Instance
 
 Source = str | type | ModuleType | Iterable[Callable[..., Any]]
 
 _HOW_TO_NAME: Final = 'define it with def, or give it a name: tool(name="...")(function)'
 
 
-def create_host(source: Source, *, slots: int, typed_results: bool = False) -> _host.Host:
+def create_host(
+    source: Source,
+    *,
+    slots: int,
+    typed_results: bool = False,
+    instance: Instance | None = None,
+    concurrency: Concurrency | None = None,
+) -> _host.Host:
     """Create the host. Raises Invalid if there are no tools, or they do not support this number of slots."""
     if isinstance(source, str):
-        host = _host.load(source, slots=slots, typed_results=typed_results)
+        host = _host.load(source, instance=instance, slots=slots, typed_results=typed_results)
     else:
         adapter = source if isinstance(source, (type, ModuleType)) else _create_module(source)
-        host = _host.Host(adapter, instance=None, slots=slots, typed_results=typed_results)
-    if slots > 1:
+        host = _host.Host(adapter, instance=instance, slots=slots, typed_results=typed_results)
+    if concurrency == "thread" or (concurrency is None and slots > 1):
         host.require_thread_safe()
     return host
 

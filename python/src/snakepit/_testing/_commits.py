@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -12,6 +13,7 @@ from google.protobuf.any_pb2 import Any as Encoded
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._testing import _access
 from snakepit._testing._types import Value, convert_for
 from snakepit._values import _encoding
 from snakepit._values._codec import type_name
@@ -33,6 +35,8 @@ class Stored:
     # The new items and the other effects of the versions that changed the end of a list, by position.
     list_steps: dict[int, tuple[Encoded, pb.ListStep]] = field(default_factory=dict)
     revision: int = 1
+    # When it was last used, by the monotonic clock.
+    used_s: float = field(default_factory=time.monotonic)
 
     def put(self, name: str, value: Value, cause: pb.ChangeCause) -> pb.Variable:
         """Set a variable. If it does not exist, create one that takes values of all types."""
@@ -112,6 +116,8 @@ def commit(
     try:
         for change in request.changes:
             with _at_line(change.written_at):
+                if change.name in session.variables:
+                    _access.require(session.variables[change.name], "write", cause)
                 if change.WhichOneof("change") == "delete":
                     session.delete(change.name)
                     response.changed.pop(change.name, None)
@@ -133,6 +139,8 @@ def _at_line(line: str) -> Iterator[None]:
 
 
 def _require_unchanged(session: Stored, request: sessions.CommitRequest) -> None:
+    if request.state.created_ms not in (0, state_of(session).created_ms):
+        raise errors.SessionNotFoundError(f"Session not found: {request.session_id}")
     for seen in request.seen:
         variable = session.variables.get(seen.name)
         current = (variable.id, variable.version) if variable is not None else ("", 0)
@@ -151,7 +159,8 @@ def _apply(session: Stored, change: sessions.Change, cause: pb.ChangeCause) -> s
         if isinstance(current, bool) or not isinstance(current, (int, float)):
             raise errors.Invalid(f"variable {change.name} is not a number")
         value = (_encoding.encode(current + _encoding.decode(change.add))[0], b"")
-        changed.sum.CopyFrom(value[0])
+        if variable is None or _access.allows(variable, "read", cause):
+            changed.sum.CopyFrom(value[0])
     elif not change.HasField("set"):
         return _change_list(session, change, cause)
     stored = session.put(change.name, value, cause)
@@ -163,6 +172,8 @@ def _change_list(session: Stored, change: sessions.Change, cause: pb.ChangeCause
     is_trimmed = change.HasField("trimmed_list")
     wanted = change.trimmed_list.list if is_trimmed else change.list
     variable = session.variables.get(change.name)
+    if variable is not None and wanted.return_removed:
+        _access.require(variable, "read", cause)
     items = [] if variable is None else _encoding.decode(variable.value, variable.binary_value or None)
     if not isinstance(items, list):
         raise errors.Invalid(f"variable {change.name} is not a list")

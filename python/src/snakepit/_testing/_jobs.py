@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import itertools
-import json
+import math
 import re
 import threading
 import time
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -18,12 +19,15 @@ from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import WAITS_SINCE, StopRequest, current
+from snakepit._testing import _support
+from snakepit._testing._access import matches
 from snakepit._testing._arguments import check_arguments
+from snakepit._testing._call_keys import identity
 from snakepit._testing._job_streams import Items, JobStream
 from snakepit._testing._memory import Memory
-from snakepit._transport import _methods, _trace_context
+from snakepit._testing._pool import Pool
+from snakepit._transport import _methods
 from snakepit._values._durations import to_ms
-from snakepit.worker._calls._waits import matches
 
 NODE_ID: Final = 1
 OWN_SESSION: Final = f"{OWN_SESSIONS}local"
@@ -35,6 +39,8 @@ _RETRY_DELAY_MAX_MS: Final = 600_000
 _POSTPONEMENTS_MAX: Final = 1000
 _POSTPONED_MAX_MS: Final = 86_400_000
 _STEPS_MAX: Final = 1000
+_DEPENDENTS_MAX: Final = 16
+_AWAITED_MAX: Final = 2000
 # Jobs that submit each other without an end must not hang a test.
 _ATTEMPTS_MAX: Final = 100_000
 
@@ -95,9 +101,12 @@ Run = Callable[[pb.ExecuteToolRequest, str, str, JobAttempt, StopRequest], pb.Ex
 class Jobs:
     """The jobs of all sessions of one client. They run one at a time. Safe to share between threads."""
 
-    def __init__(self, memory: Memory, find_tool: Callable[[str], pb.ToolSpec | None], run: Run) -> None:
+    def __init__(
+        self, memory: Memory, pool: Pool, find_tool: Callable[[str], pb.ToolSpec | None], run: Run
+    ) -> None:
         self._memory = memory
         self._lock = memory.lock
+        self._pool = pool
         self._find_tool = find_tool
         self._run = run
         self._slot = threading.Lock()
@@ -108,6 +117,8 @@ class Jobs:
         # The clock begins at 0, and only `run_due` moves it.
         self._now_ms = 0
         self._is_paused = False
+        # For each tool with a rate limit, when its latest attempts started.
+        self._starts_ms: dict[str, deque[int]] = {}
 
     # --- requests ---
 
@@ -118,9 +129,7 @@ class Jobs:
         with self._lock:
             match request:
                 case sessions.CommitRequest():
-                    for submit in request.submits:
-                        if not submit.pool and (spec := self._find_tool(submit.tool)) is not None:
-                            check_arguments(submit, spec, has_session=bool(request.session_id))
+                    self._check_tools(request)
                     return self.commit(request, cause)
                 case sessions.GetJobRequest():
                     return self._show(self._find(request.session_id, request.name), request.with_submit)
@@ -140,10 +149,12 @@ class Jobs:
                 case sessions.RetryJobRequest():
                     self._retry(self._find(request.session_id, request.name), cause)
                     return sessions.RetryJobResponse()
-                case _:
+                case sessions.PauseJobsRequest():
                     if request.node in (0, NODE_ID):
                         self._is_paused = request.paused
                     return sessions.PauseJobsResponse(all_paused=self._is_paused)
+                case _:
+                    raise _support.refusal(request.DESCRIPTOR.name)
 
     def stream(self, request: sessions.StreamJobRequest, *, is_call: bool = False) -> JobStream:
         """The items of a job. Reading them runs what is due, as waiting does."""
@@ -184,6 +195,7 @@ class Jobs:
             )
         self._memory.require(session_id)
         accepted = list(self._accept(session_id, request))
+        self._check_dependents(session_id, accepted)
         changed = self._memory.answer(_methods.COMMIT, request, cause).changed if request.session_id else {}
         for submit in accepted:
             awaited = [self._jobs[session_id, name] for name in submit.when_ended]
@@ -192,6 +204,13 @@ class Jobs:
                 due_ms = max(self._now_ms, submit.start_at_ms - _real_ms())
             self._add(session_id, submit, cause, random_name(), due_ms).awaited = awaited
         return sessions.CommitJobsResponse(session_id=session_id, changed=changed)
+
+    def _check_tools(self, request: sessions.CommitRequest) -> None:
+        for submit in request.submits:
+            self._pool.check_name(submit.pool)
+            spec = self._find_tool(submit.tool)
+            if spec is not None and not submit.pool:
+                check_arguments(submit, spec, has_session=bool(request.session_id))
 
     def _accept(self, session_id: str, request: sessions.CommitRequest) -> Iterator[sessions.Submit]:
         """The submits that add a job. Raises the error of the first one that is refused."""
@@ -206,16 +225,33 @@ class Jobs:
             if earlier is None or submit.replace:
                 new[submit.name] = submit
                 yield submit
-            elif _identity(earlier) != _identity(submit):
+            elif identity(earlier) != identity(submit):
                 raise errors.AlreadyExists(
                     f"the job {submit.name} exists with other arguments or options",
                     hint="choose another job_name, or give replace_job=True",
                 )
 
+    def _check_dependents(self, session_id: str, new: list[sessions.Submit]) -> None:
+        """Raise Exhausted if too many jobs would wait for one open job."""
+        if not any(submit.when_ended for submit in new):
+            return
+        stored = [job.submit for job in self._open if job.shown.session_id == session_id]
+        open_jobs = {submit.name: submit for submit in (*stored, *new)}
+        dependents = Counter(name for submit in open_jobs.values() for name in set(submit.when_ended))
+        for name, count in dependents.items():
+            if count > _DEPENDENTS_MAX and name in open_jobs:
+                raise errors.Exhausted(
+                    f"{_DEPENDENTS_MAX} jobs already wait for job {name}@{session_id}, which is the limit",
+                    hint="let one job wait for it, and submit the others",
+                )
+
     def _check(self, submit: sessions.Submit) -> None:
         if submit.cron:
-            hint = "test this with snakepit.LocalCluster"
-            raise errors.Refused(f"snakepit.testing does not support cron; {hint}", hint=hint)
+            raise _support.refusal("cron")
+        if len(submit.when_ended) > _AWAITED_MAX:
+            raise errors.Invalid(
+                f"when_ended names {len(submit.when_ended)} jobs, the limit is {_AWAITED_MAX}"
+            )
         _check_name(submit.name)
         if submit.retries > _RETRIES_MAX:
             raise errors.Invalid(f"a job has at most {_RETRIES_MAX} retries")
@@ -322,7 +358,10 @@ class Jobs:
             with self._lock:
                 if self._now_ms >= end_ms:
                     break
-                self._now_ms = min([end_ms, *(job.due_ms for job in self._open if job.due_ms > self._now_ms)])
+                next_ms = min([end_ms, *(job.due_ms for job in self._open if job.due_ms > self._now_ms)])
+                busy = {job.shown.session_id for job in self._open}
+                self._memory.age_sessions((next_ms - self._now_ms) / 1000, busy)
+                self._now_ms = next_ms
         return attempts
 
     def _attempts(self) -> Iterator[int]:
@@ -366,6 +405,8 @@ class Jobs:
     def _why_not_started(self, job: Stored) -> str:
         if self._is_paused:
             return "jobs are paused"
+        if not self._pool.serves(job.submit.pool):
+            return f"there is no pool {job.submit.pool}"
         return f"no worker offers {job.submit.tool}" if self._find_tool(job.submit.tool) is None else ""
 
     def _is_serial(self, job: Stored) -> bool:
@@ -399,6 +440,9 @@ class Jobs:
                 now_ms=_real_ms() + self._now_ms,
                 wants_items=True,
             )
+            rules = (self._find_tool(shown.tool) or pb.ToolSpec()).durable
+            timeout_ms = job.submit.timeout_ms or rules.timeout_ms or math.inf
+            timeout = _support.Timeout(f"a job of {shown.tool}", timeout_ms / 1000)
             try:
                 response = self._run(_request(job), shown.call_id, shown.principal, attempt, job.stop_request)
             except errors.Conflict as conflict:
@@ -412,7 +456,20 @@ class Jobs:
                     self._record(job, response)
                 if job.is_open:
                     job.items.begin_run()
+            # These come last, because warnings may be configured to raise.
+            timeout.check()
+            self._check_rate(shown.tool, rules)
+            _support.check_size(len(response.result.value) + len(response.binary_result))
             return True
+
+    def _check_rate(self, tool: str, rules: pb.Durable) -> None:
+        """Count an attempt, and warn if a cluster would have delayed it."""
+        if not rules.rate_runs:
+            return
+        starts_ms = self._starts_ms.setdefault(tool, deque(maxlen=rules.rate_runs + 1))
+        starts_ms.append(self._now_ms)
+        if len(starts_ms) > rules.rate_runs and self._now_ms - starts_ms[0] < rules.rate_window_ms:
+            _support.warn(f"let {tool} exceed its rate limit")
 
     def _record(self, job: Stored, response: pb.ExecuteToolResponse) -> None:
         shown, submit, error = job.shown, job.submit, response.error
@@ -458,20 +515,6 @@ def _request(job: Stored) -> pb.ExecuteToolRequest:
         parameters_if_declared=submit.parameters_if_declared,
         metadata=submit.metadata,
     )
-
-
-def _identity(submit: sessions.Submit) -> sessions.Submit:
-    """What two submits of the same job have in common."""
-    identity = sessions.Submit()
-    identity.CopyFrom(submit)
-    identity.replace = False
-    identity.ClearField("parameters_if_declared")
-    for key in (_trace_context.PARENT, _trace_context.STATE):
-        identity.metadata.pop(key, None)
-    for value in identity.parameters.values():
-        if value.type_url.endswith((".map", ".list")):
-            value.value = json.dumps(json.loads(value.value), sort_keys=True).encode()
-    return identity
 
 
 def _real_ms() -> int:

@@ -5,20 +5,18 @@ from __future__ import annotations
 import itertools
 import json
 import threading
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from fnmatch import fnmatchcase
 from typing import Any
 
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._testing import _commits, _types
+from snakepit._testing import _access, _commits, _support, _types
 from snakepit._testing._commits import Stored
 from snakepit._testing._types import Value
 from snakepit._transport._methods import Method
-
-_HINT = "test this with snakepit.LocalCluster"
 
 
 class Memory:
@@ -39,6 +37,7 @@ class Memory:
             "GetVariables": self._get_variables,
             "ListVariables": self._list_variables,
             "RegisterVariable": self._register_variable,
+            "SetAccess": self._set_access,
             "SetVariable": self._set_variable,
             "SetVariables": self._set_variables,
             "DeleteVariable": self._delete_variable,
@@ -52,13 +51,31 @@ class Memory:
         """The response to a request. Raises the same errors as a client."""
         handler = self._handlers.get(method.name)
         if handler is None:
-            raise errors.Refused(f"snakepit.testing does not support {method.name}; {_HINT}", hint=_HINT)
+            raise _support.refusal(method.name)
         with self.lock:
+            self._use(getattr(request, "session_id", ""))
             return handler(request, cause)
+
+    def age_sessions(self, seconds: float, busy: set[str]) -> None:
+        """Count skipped time as idle time, except in the `busy` sessions, which have open jobs."""
+        for session_id, session in self._sessions.items():
+            if session_id not in busy:
+                session.used_s -= seconds
+
+    def _use(self, session_id: str) -> None:
+        """Restart a session's TTL. Warn if it was given one, and would have expired."""
+        session = self._sessions.get(session_id)
+        if session is None:
+            return
+        idle_s = time.monotonic() - session.used_s
+        session.used_s = time.monotonic()
+        if not session.request.ttl_is_minimum and 0 < session.request.config.ttl_seconds < idle_s:
+            _support.warn(f"kept the session {session_id} beyond its TTL")
 
     def require(self, session_id: str) -> None:
         """Raise SessionNotFoundError if there is no such session."""
         self.find(session_id)
+        self._use(session_id)
 
     def find(self, session_id: str) -> Stored:
         """A session. Raises SessionNotFoundError if it does not exist."""
@@ -66,11 +83,14 @@ class Memory:
             raise errors.SessionNotFoundError(f"Session not found: {session_id}")
         return self._sessions[session_id]
 
-    def _variable(self, session_id: str, identifier: str) -> pb.Variable:
+    def _variable(
+        self, session_id: str, identifier: str, action: _access.Action, cause: pb.ChangeCause
+    ) -> pb.Variable:
         variables = self.find(session_id).variables
         found = variables.get(identifier) or next((v for v in variables.values() if v.id == identifier), None)
         if found is None:
             raise errors.VariableNotFoundError(f"Variable not found: {identifier}")
+        _access.require(found, action, cause)
         return found
 
     # --- sessions ---
@@ -81,6 +101,8 @@ class Memory:
     def _initialize_session(
         self, request: pb.InitializeSessionRequest, _: object
     ) -> pb.InitializeSessionResponse:
+        if request.subject and not request.session_id.startswith("sealed:"):
+            raise errors.Invalid("the id of a session with a subject must begin with sealed:")
         created = request.session_id not in self._sessions
         if created:
             self._sessions[request.session_id] = Stored(request, datetime.now(UTC), self._positions)
@@ -103,45 +125,70 @@ class Memory:
             variable_count=len(session.variables),
             update_count=sum(variable.version for variable in session.variables.values()),
             revision=session.revision,
+            subject=session.request.subject,
         )
         response.created_at.FromDatetime(session.created_at)
         response.expires_at.FromDatetime(datetime.now(UTC) + timedelta(seconds=ttl_s))
         return response
 
     def _heartbeat(self, request: pb.HeartbeatRequest, _: object) -> pb.HeartbeatResponse:
-        return pb.HeartbeatResponse(session_valid=request.session_id in self._sessions)
+        session = self._sessions.get(request.session_id)
+        if session is None:
+            return pb.HeartbeatResponse()
+        previous_s = session.request.config.ttl_seconds
+        session.request.config.ttl_seconds = request.ttl_seconds or previous_s
+        return pb.HeartbeatResponse(session_valid=True, previous_ttl_seconds=previous_s)
 
     # --- variables ---
 
-    def _get_variable(self, request: pb.GetVariableRequest, _: object) -> pb.GetVariableResponse:
+    def _get_variable(self, request: pb.GetVariableRequest, cause: pb.ChangeCause) -> pb.GetVariableResponse:
         return pb.GetVariableResponse(
-            variable=self._variable(request.session_id, request.variable_identifier)
+            variable=self._variable(request.session_id, request.variable_identifier, "read", cause)
         )
 
-    def _get_variables(self, request: pb.BatchGetVariablesRequest, _: object) -> pb.BatchGetVariablesResponse:
+    def _get_variables(
+        self, request: pb.BatchGetVariablesRequest, cause: pb.ChangeCause
+    ) -> pb.BatchGetVariablesResponse:
         session = self.find(request.session_id)
         response = pb.BatchGetVariablesResponse(state=_commits.state_of(session))
         for name in request.variable_identifiers:
             try:
-                variable = self._variable(request.session_id, name)
+                variable = self._variable(request.session_id, name, "read", cause)
             except errors.VariableNotFoundError:
                 response.missing_variables.append(name)
             else:
                 response.variables[name].CopyFrom(variable)
         return response
 
-    def _read_list(self, request: sessions.ReadListRequest, _: object) -> sessions.ReadListResponse:
-        return _commits.read_list(self._variable(request.session_id, request.variable_identifier), request)
-
-    def _list_variables(self, request: pb.ListVariablesRequest, _: object) -> pb.ListVariablesResponse:
-        session = self.find(request.session_id)
-        variables = session.variables
-        # In globs of Snakepit, brackets have no special meaning.
-        pattern = (request.pattern or "*").replace("[", "[[]")
-        return pb.ListVariablesResponse(
-            variables=[variables[name] for name in sorted(variables) if fnmatchcase(name, pattern)],
-            state=_commits.state_of(session),
+    def _read_list(
+        self, request: sessions.ReadListRequest, cause: pb.ChangeCause
+    ) -> sessions.ReadListResponse:
+        return _commits.read_list(
+            self._variable(request.session_id, request.variable_identifier, "read", cause), request
         )
+
+    def _list_variables(
+        self, request: pb.ListVariablesRequest, cause: pb.ChangeCause
+    ) -> pb.ListVariablesResponse:
+        session = self.find(request.session_id)
+        listed = [
+            variable
+            for name, variable in sorted(session.variables.items())
+            if _access.matches(request.pattern or "*", name) and _access.allows(variable, "read", cause)
+        ]
+        response = pb.ListVariablesResponse(variables=listed, state=_commits.state_of(session))
+        if request.without_values:
+            for variable in response.variables:
+                _omit_value(variable)
+        return response
+
+    def _set_access(
+        self, request: sessions.SetAccessRequest, cause: pb.ChangeCause
+    ) -> sessions.SetAccessResponse:
+        _access.validate(request.access_control_json)
+        variable = self._variable(request.session_id, request.variable_identifier, "write", cause)
+        variable.access_control_json = request.access_control_json
+        return sessions.SetAccessResponse()
 
     def _register_variable(
         self, request: pb.RegisterVariableRequest, cause: pb.ChangeCause
@@ -149,14 +196,19 @@ class Memory:
         session = self.find(request.session_id)
         constraints = json.loads(request.constraints_json or "{}") or {}
         value = _types.convert(request.type, request.initial_value, request.initial_binary_value, constraints)
+        _access.validate(request.access_control_json)
         existing = session.variables.get(request.name)
-        if existing is not None and existing.type != request.type:
+        if existing is not None:
+            _access.require(existing, "write", cause)
+        if existing is not None and existing.type != request.type and not existing.free_type:
             hint = "delete it first, or choose a different name"
             raise errors.AlreadyExists(
                 f"variable {request.name} exists with type {existing.type}, not {request.type}; hint: {hint}",
                 hint=hint,
             )
-        variable = existing or pb.Variable(name=request.name, type=request.type)
+        variable = existing or pb.Variable(name=request.name)
+        variable.type = request.type
+        variable.free_type = False
         variable.constraints_json = request.constraints_json
         variable.access_control_json = request.access_control_json or variable.access_control_json
         variable.metadata.clear()
@@ -164,7 +216,7 @@ class Memory:
         return pb.RegisterVariableResponse(success=True, variable_id=variable.id, version=variable.version)
 
     def _set_variable(self, request: pb.SetVariableRequest, cause: pb.ChangeCause) -> pb.SetVariableResponse:
-        variable = self._variable(request.session_id, request.variable_identifier)
+        variable = self._variable(request.session_id, request.variable_identifier, "write", cause)
         value = _checked(variable, (request.value, request.binary_value), request.expected_version)
         self.find(request.session_id).store(variable, value, cause, request.metadata)
         return pb.SetVariableResponse(success=True, new_version=variable.version)
@@ -179,7 +231,7 @@ class Memory:
             payload = request.binary_updates.get(name, b"")
             expected_version = request.expected_versions.get(name, 0)
             try:
-                variable = self._variable(request.session_id, name)
+                variable = self._variable(request.session_id, name, "write", cause)
                 checked.append((name, variable, _checked(variable, (sent, payload), expected_version)))
             except errors.SnakepitError as error:
                 response.errors[name] = error.message
@@ -191,17 +243,19 @@ class Memory:
         response.success = not response.errors
         return response
 
-    def _delete_variable(self, request: pb.DeleteVariableRequest, _: object) -> pb.DeleteVariableResponse:
-        variable = self._variable(request.session_id, request.variable_identifier)
+    def _delete_variable(
+        self, request: pb.DeleteVariableRequest, cause: pb.ChangeCause
+    ) -> pb.DeleteVariableResponse:
+        variable = self._variable(request.session_id, request.variable_identifier, "write", cause)
         self.find(request.session_id).delete(variable.name)
         return pb.DeleteVariableResponse(success=True)
 
     # --- history ---
 
     def _get_variable_history(
-        self, request: pb.GetVariableHistoryRequest, _: object
+        self, request: pb.GetVariableHistoryRequest, cause: pb.ChangeCause
     ) -> pb.GetVariableHistoryResponse:
-        variable = self._variable(request.session_id, request.variable_identifier)
+        variable = self._variable(request.session_id, request.variable_identifier, "read", cause)
         session = self.find(request.session_id)
         entries = session.history[variable.id]
         before = request.before_version or variable.version + 1
@@ -217,14 +271,22 @@ class Memory:
     ) -> pb.RollbackVariableResponse:
         session = self.find(request.session_id)
         name = request.variable_identifier
-        variable = self._variable(request.session_id, name)
+        variable = self._variable(request.session_id, name, "write", cause)
         entries = session.history[variable.id]
         old = next((entry for entry in entries if entry.version == request.target_version), None)
         if old is None:
             raise errors.NotFound(f"variable {name} has no version {request.target_version}")
         value = _checked(variable, (old.value, old.binary_value), request.expected_version)
         session.store(variable, value, cause, request.metadata, kind="rollback", rolled_back_to=old.version)
-        return pb.RollbackVariableResponse(success=True, variable=variable)
+        response = pb.RollbackVariableResponse(success=True, variable=variable)
+        if not _access.allows(variable, "read", cause):
+            _omit_value(response.variable)
+        return response
+
+
+def _omit_value(variable: pb.Variable) -> None:
+    variable.ClearField("value")
+    variable.ClearField("binary_value")
 
 
 def _checked(variable: pb.Variable, sent: Value, expected_version: int) -> Value:
@@ -237,4 +299,5 @@ def _checked(variable: pb.Variable, sent: Value, expected_version: int) -> Value
 _KINDS: dict[type[errors.SnakepitError], str] = {
     errors.VariableNotFoundError: "not_found",
     errors.Conflict: "conflict",
+    errors.Denied: "denied",
 }

@@ -1,14 +1,11 @@
-"""A node in memory, with one worker, and the connections of clients and tools to it."""
+"""A node in memory, with one worker."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import hashlib
 import itertools
 from typing import TYPE_CHECKING, Any, Final
-
-import grpc.aio
 
 from snakepit import errors
 from snakepit._client._aio_session import AsyncSession
@@ -22,27 +19,25 @@ from snakepit._proto.session_v1_pb2 import (
     GetStepRequest,
     PutStepRequest,
     StreamJobRequest,
-    Submit,
 )
 from snakepit._proto.worker_v1_pb2 import JobAttempt, Progress
 from snakepit._running import StopRequest, current
+from snakepit._testing import _support
+from snakepit._testing._call_keys import CallKeys, as_submit, identity, key_reused
+from snakepit._testing._endpoints import AsyncMemoryEndpoints, MemoryEndpoints, replacing
 from snakepit._testing._job_streams import JobStream
 from snakepit._testing._jobs import NODE_ID, Jobs
 from snakepit._testing._memory import Memory
+from snakepit._testing._pool import Pool
 from snakepit._testing._worker import WORKER_ID, ChunkStream, Worker
 from snakepit._transport import _methods
-from snakepit._transport._aio_connections import AsyncStream
-from snakepit._transport._aio_endpoints import AsyncEndpoints
-from snakepit._transport._connections import Stream
+from snakepit._transport._base_endpoints import BaseEndpoints
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import A, Method, Q
 
 if TYPE_CHECKING:
-    from snakepit._offers.source import Source
     from snakepit.worker._calls._invocation import Invocation
 
-# The endpoint of all connections, which never open a socket.
-_TARGETS: Final = ("memory",)
 # The methods that an attempt of a job may still use after its end.
 _READS: Final = ("Get", "List", "Read", "Ping")
 
@@ -50,20 +45,31 @@ _READS: Final = ("Get", "List", "Read", "Ping")
 class Node:
     """Answers requests, and gives tools the sessions of their calls."""
 
-    # Framework integrations keep their own clients.
-    is_own_worker = False
-
-    def __init__(self, source: Source, principal: str, *, typed_results: bool = False) -> None:
+    def __init__(self, pool: Pool, principal: str) -> None:
+        self.pool = pool
+        # Whether framework integrations in a job use the job's connection.
+        self.is_own_worker = pool.project is not None
         self._memory = Memory()
+        self._keys = CallKeys()
         self._principal = principal
         self._numbers = itertools.count(1)
         # For whom each call runs.
         self._callers: dict[str, str] = {}
-        self._worker = Worker(source, self, typed_results=typed_results)
-        self.jobs = Jobs(self._memory, self._worker.find, self._run_attempt)
+        self._worker = Worker(pool, self)
+        self.jobs = Jobs(self._memory, pool, self._worker.find, self._run_attempt)
+        self._worker.start()
+
+    def intercept(self, real: BaseEndpoints) -> BaseEndpoints | None:
+        """Handle a request that the adapter sends through a client without endpoints."""
+        if self.pool.project is not None:
+            return replacing(real, self)
+        hint = "pass project= to keep it in memory, or give the client endpoints"
+        _support.warn(f"lets a tool's connect() reach the real cluster at {real._targets[0]}", hint)
+        return None
 
     def answer(self, method: Method[Q, A], request: Q, invocation: Invocation | None = None) -> Any:
         """The response to a request of a client, or of a tool."""
+        _support.check_request(method, request)
         if isinstance(request, ListToolsRequest):
             specs = sorted(self._worker.specs, key=lambda spec: spec.name)
             return ListToolsResponse(
@@ -80,12 +86,7 @@ class Node:
                 node=NODE_ID,
             )
         if isinstance(request, pb.ExecuteToolRequest):
-            spec = self._worker.find(request.tool_name)
-            if spec is not None and spec.HasField("durable"):
-                return self._call_durable(request, cause)
-            response = self._worker.run(request, self._accept(method, request))
-            response.node_id = NODE_ID
-            return response
+            return self._call(method, request, cause)
         if invocation is not None and isinstance(request, GetStepRequest | PutStepRequest):
             with self._memory.lock:
                 return self.jobs.running(invocation.call.job, invocation.call.call_id).answer_step(request)
@@ -105,38 +106,62 @@ class Node:
             return self.jobs.answer(request, cause)
         if isinstance(request, pb.CleanupSessionRequest):
             self.jobs.delete_all(request.session_id)
+            self._keys.forget(request.session_id)
         return self._memory.answer(method, request, cause)
 
-    def _submit_call(self, request: pb.ExecuteToolRequest, cause: pb.ChangeCause) -> tuple[str, bool]:
+    def _call(
+        self, method: Method[Any, Any], request: pb.ExecuteToolRequest, cause: pb.ChangeCause
+    ) -> pb.ExecuteToolResponse:
+        spec = self._route(request)
+        if spec is not None and spec.HasField("durable"):
+            return self._call_durable(method, request, cause)
+        call_id = self._accept(method, request)
+        response = self._keys.run_once(request, cause.principal, lambda: self._worker.run(request, call_id))
+        response.node_id = NODE_ID
+        return response
+
+    def _route(self, request: pb.ExecuteToolRequest) -> pb.ToolSpec | None:
+        """The tool of a call. Raises NotFound if the call names another pool."""
+        spec = self._worker.find(request.tool_name)
+        declares_pool = spec is not None and any(parameter.name == "pool" for parameter in spec.parameters)
+        if declares_pool and "pool" in request.parameters_if_declared:
+            return spec
+        name = request.metadata.get("pool", "")
+        self.pool.check_name(name)
+        if not self.pool.serves(name):
+            hint = f"the project's pool is {self.pool.name}"
+            raise errors.NotFound(f"no pool {name} has a tool {request.tool_name}", hint=hint)
+        return spec
+
+    def _submit_call(
+        self, method: Method[Any, Any], request: pb.ExecuteToolRequest, cause: pb.ChangeCause
+    ) -> tuple[str, bool]:
         """Submit a call as a job. Returns its name, and whether it has existed."""
-        name, session_id = submits.random_name(), request.session_id
-        if key := request.metadata.get("idempotency_key"):
-            name = hashlib.sha256(repr((cause.principal, key)).encode()).hexdigest()
+        submit, session_id = as_submit(request), request.session_id
+        _support.check_fields(submit, is_stored=True)
+        request_id = dict(method.metadata).get(_methods.REQUEST_ID) or submits.random_name()
+        # Unlike a key, a request id may be reused for a different call.
+        key = request.metadata.get("idempotency_key") or (
+            request_id,
+            identity(submit).SerializeToString(deterministic=True),
+        )
+        name = submit.name = hashlib.sha256(repr((cause.principal, key)).encode()).hexdigest()
         if current.get() is not None:
             hint = "submit it, and the next step with when_ended"
             raise errors.Refused(f"a tool cannot wait for the durable tool {request.tool_name}", hint=hint)
-        submit = Submit(
-            name=name,
-            tool=request.tool_name,
-            parameters=request.parameters,
-            binary_parameters=request.binary_parameters,
-            parameters_if_declared=request.parameters_if_declared,
-            metadata={name: text for name, text in request.metadata.items() if name != "timeout_ms"},
-        )
         with self._memory.lock:
             is_repeat = self.jobs.has(session_id, name)
             try:
                 self.jobs.commit(CommitRequest(session_id=session_id, submits=[submit]), cause)
             except errors.AlreadyExists:
-                message = "the idempotency key was used for a call with another tool or other arguments"
-                reused = errors.Invalid(message, hint="use a new key for each call")
-                reused.reason = "key_reused"
-                raise reused from None
+                raise key_reused() from None
         return name, is_repeat
 
-    def _call_durable(self, request: pb.ExecuteToolRequest, cause: pb.ChangeCause) -> pb.ExecuteToolResponse:
+    def _call_durable(
+        self, method: Method[Any, Any], request: pb.ExecuteToolRequest, cause: pb.ChangeCause
+    ) -> pb.ExecuteToolResponse:
         """Submit a call as a job, and wait for it."""
-        name, is_repeat = self._submit_call(request, cause)
+        name, is_repeat = self._submit_call(method, request, cause)
         job = self.jobs.answer(GetJobRequest(session_id=request.session_id, name=name, wait_ms=1), cause)
         if not job.HasField("result") and (error := jobs.error_of(job)) is not None:
             raise error
@@ -168,14 +193,14 @@ class Node:
 
     def stream(self, method: Method[Q, A], request: Q) -> ChunkStream | JobStream:
         """The items of a streaming tool or a job. Other streams, such as watches, are not supported."""
+        _support.check_request(method, request)
         if isinstance(request, StreamJobRequest):
             return self.jobs.stream(request)
         if not isinstance(request, pb.ExecuteToolRequest):
-            self._memory.answer(method, request, pb.ChangeCause())
-            raise AssertionError(method.name)
+            raise _support.refusal(method.name)
         if request.resume_call_id:
             raise errors.Invalid("the in-memory node has no journal, so it cannot resume a call")
-        spec = self._worker.find(request.tool_name)
+        spec = self._route(request)
         if spec is None or not (spec.durable.serial or spec.durable.rate_runs or spec.durable.running_max):
             if request.with_job and "idempotency_key" in request.metadata:
                 problem = (
@@ -187,7 +212,9 @@ class Node:
             request.metadata["idempotency_key"] = request.job_key
             request.parameters_if_declared["idempotency_key"].CopyFrom(request.parameters["idempotency_key"])
             del request.parameters["idempotency_key"]
-        name, _ = self._submit_call(request, pb.ChangeCause(principal=self._caller(method), node=NODE_ID))
+        name, _ = self._submit_call(
+            method, request, pb.ChangeCause(principal=self._caller(method), node=NODE_ID)
+        )
         return self.jobs.stream(StreamJobRequest(session_id=request.session_id, name=name), is_call=True)
 
     def close(self) -> None:
@@ -220,89 +247,3 @@ class Node:
 
     def _caller(self, method: Method[Any, Any]) -> str:
         return dict(method.metadata).get(_methods.PRINCIPAL, self._principal)
-
-
-class MemoryEndpoints(Endpoints):
-    """The connection of a client, or of the tool call `invocation`."""
-
-    def __init__(self, node: Node, invocation: Invocation | None = None) -> None:
-        super().__init__(_TARGETS)
-        self.node = node
-        self._invocation = invocation
-
-    def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
-        """The response. There are no time limits."""
-        response: A = self.node.answer(method, request, self._invocation)
-        return response
-
-    def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> Stream[A]:
-        """The responses."""
-        return Stream(self.node.stream(method, request), _ignore)
-
-    def unary_all(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Any:
-        """The response of the only node."""
-        return [self.unary(method, request, timeout_s=timeout_s)]
-
-    def close(self) -> None:
-        """Clean up the adapter, if this is the connection of a client."""
-        if self._invocation is None and not self._closed:
-            self.node.close()
-        super().close()
-
-
-class AsyncMemoryEndpoints(AsyncEndpoints):
-    """`MemoryEndpoints` for asyncio."""
-
-    def __init__(self, node: Node, invocation: Invocation | None = None) -> None:
-        super().__init__(_TARGETS)
-        self.node = node
-        self._invocation = invocation
-
-    async def unary(self, method: Method[Q, A], request: Q, **_options: Any) -> A:
-        """The response. Tools run on another thread, because they may use an event loop of their own."""
-        response: A
-        if method.runs_tool or (isinstance(request, GetJobRequest) and request.wait_ms):
-            response = await asyncio.to_thread(self.node.answer, method, request, self._invocation)
-        else:
-            response = self.node.answer(method, request, self._invocation)
-        return response
-
-    def stream(self, method: Method[Q, A], request: Q, **_options: Any) -> AsyncStream[A]:
-        """The responses."""
-        return AsyncStream(_AsyncChunks(self.node.stream(method, request)), _ignore)
-
-    async def unary_all(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Any:
-        """The response of the only node."""
-        return [await self.unary(method, request, timeout_s=timeout_s)]
-
-    async def close(self) -> None:
-        """Clean up the adapter, if this is the connection of a client."""
-        if self._invocation is None and not self._closed:
-            await asyncio.to_thread(self.node.close)
-        await super().close()
-
-
-class _AsyncChunks:
-    """`ChunkStream` in place of a stream of gRPC for asyncio."""
-
-    def __init__(self, chunks: ChunkStream | JobStream) -> None:
-        self._chunks = chunks
-        self._is_broken = False
-
-    async def read(self) -> Any:
-        """As in grpcio, a cancelled read cancels the call. Its thread may still consume a chunk."""
-        if self._is_broken:
-            raise asyncio.CancelledError
-        try:
-            return await asyncio.to_thread(next, self._chunks, grpc.aio.EOF)
-        except asyncio.CancelledError:
-            self._is_broken = True
-            self.cancel()
-            raise
-
-    def cancel(self) -> None:
-        self._chunks.cancel()
-
-
-def _ignore() -> None:
-    """There is no other node to move to."""

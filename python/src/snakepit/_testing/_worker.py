@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import itertools
 import queue
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from snakepit import errors
+from snakepit._client._implicit_endpoints import intercepting
 from snakepit._client._ops import tools
 from snakepit._client._ops.commits import Attempts
-from snakepit._offers.source import Source, create_host
+from snakepit._offers import process_hooks
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, JobAttempt, Progress, Result
 from snakepit._running import StopRequest
+from snakepit._testing import _support
+from snakepit._testing._pool import Pool
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
@@ -33,24 +38,38 @@ WORKER_ID: Final = "test"
 
 
 class Worker:
-    """One worker with one slot. `node` has the sessions of its tools."""
+    """The only worker of `pool`. `node` has the sessions of its tools."""
 
-    def __init__(self, source: Source, node: Any, *, typed_results: bool) -> None:
+    def __init__(self, pool: Pool, node: Any) -> None:
+        self._pool = pool
         self._node = node
-        self._host = create_host(source, slots=1, typed_results=typed_results)
-        self.specs = self._host.specs
-        self._loop = ToolLoop(slots=1, is_exclusive=True)
-        self._instances = Instances(self._host, self._loop)
-        outbox: Any = self
-        # The test gets the exceptions itself.
-        self._runner = Runner(
-            self._instances, node, outbox, self._loop, MESSAGE_BYTES_MAX, logs_failures=False
-        )
+        self.specs: Sequence[pb.ToolSpec] = ()
+        self._loop = ToolLoop(slots=pool.slots, is_exclusive=pool.slots == 1)
+        self._threads = ThreadPoolExecutor(pool.slots if pool.concurrency == "thread" else 1, "snakepit-slot")
         self._sequences = itertools.count(1)
-        self._streams: dict[int, queue.SimpleQueue[Chunk | Result]] = {}
+        self._streams: dict[int, ChunkStream] = {}
         # The job that runs now. There is at most one.
         self._attempt: Invocation | None = None
-        self._instances.start_here()
+
+    def start(self) -> None:
+        """Load and initialize the adapter."""
+        with contextlib.ExitStack() as resources, intercepting(self._node.intercept):
+            resources.enter_context(self._pool.environment())
+            resources.callback(self._loop.close)
+            resources.callback(self._threads.shutdown, wait=False)
+            self._host = self._pool.load()
+            self.specs = self._host.specs
+            for spec in self.specs:
+                _support.check_fields(spec)
+            instances = Instances(self._host, self._loop)
+            outbox: Any = self
+            # The test gets the exceptions itself.
+            self._runner = Runner(
+                instances, self._node, outbox, self._loop, MESSAGE_BYTES_MAX, logs_failures=False
+            )
+            instances.start_here()
+            resources.callback(instances.stop_here)
+            self._resources = resources.pop_all()
 
     def find(self, tool: str) -> pb.ToolSpec | None:
         """The description of a tool; None if the adapter does not have it."""
@@ -64,7 +83,7 @@ class Worker:
         job: JobAttempt | None = None,
         stop: StopRequest | None = None,
     ) -> pb.ExecuteToolResponse:
-        """Run a tool on this thread. An atomic one runs again after a conflict."""
+        """Run a tool and wait for it. An atomic one runs again after a conflict."""
         start, attempts = time.monotonic(), Attempts()
         while True:
             attempts.begin()
@@ -73,7 +92,7 @@ class Worker:
                 self._attempt, invocation.stop_request = invocation, stop
                 self._node.begin_run(invocation)
             try:
-                result = self._commit(invocation, self._run(invocation))
+                result = self._commit(invocation, self._run_with_output(invocation))
                 break
             except errors.Conflict as conflict:
                 if stop is not None and stop.is_set:
@@ -86,6 +105,9 @@ class Worker:
             error=None if result.success else result.error,
             execution_time_ms=round((time.monotonic() - start) * 1000),
             worker_id=WORKER_ID,
+            pool=self._pool.name,
+            stdout=result.stdout,
+            stderr=result.stderr,
             call_id=invocation.call.call_id,
         )
 
@@ -96,19 +118,19 @@ class Worker:
             hint = "use call, or return a generator"
             raise errors.Invalid(f"tool {request.tool_name} does not stream; {hint}", hint=hint)
         invocation.credits = SyncCredits(CHUNK_CREDITS_DEFAULT)
-        received = self._streams[invocation.sequence] = queue.SimpleQueue()
+        stream = self._streams[invocation.sequence] = ChunkStream(invocation, with_result=request.with_result)
 
         def run() -> None:
             result = self._run(invocation)
             self._streams.pop(invocation.sequence)
-            received.put(result)
+            stream.received.put(result)
 
         threading.Thread(target=run, name=f"snakepit-{request.tool_name}", daemon=True).start()
-        return ChunkStream(invocation, received, with_result=request.with_result)
+        return stream
 
     def post(self, chunk: Chunk) -> None:
         """Receive a chunk from the runner, in place of the connection to the node."""
-        self._streams[chunk.sequence].put(chunk)
+        self._streams[chunk.sequence].received.put(chunk)
 
     def send_item(self, item: Item, _value_bytes: int) -> None:
         """Receive an item of a job from the runner. Stops its generator if the job has ended."""
@@ -124,12 +146,32 @@ class Worker:
 
     def close(self) -> None:
         """Clean up the adapter."""
-        self._instances.stop_here()
-        self._loop.close()
+        for stream in list(self._streams.values()):
+            stream.cancel()
+        with intercepting(self._node.intercept):
+            self._resources.close()
+
+    def _run_with_output(self, invocation: Invocation) -> Result:
+        # Test runners replace the standard streams between tests, so ours can't stay installed.
+        process_hooks.install()
+        try:
+            return self._run(invocation)
+        finally:
+            process_hooks.uninstall()
 
     def _run(self, invocation: Invocation) -> Result:
-        # The runner leaves the call in its context.
-        return contextvars.copy_context().run(self._runner.run, invocation)
+        """Run a call. The caller's thread stands in for a worker's main thread."""
+        with intercepting(self._node.intercept):
+            # The runner leaves the call in its context.
+            context = contextvars.copy_context()
+            if self._needs_slot_thread(invocation):
+                return self._threads.submit(context.run, self._runner.run, invocation).result()
+            return context.run(self._runner.run, invocation)
+
+    def _needs_slot_thread(self, invocation: Invocation) -> bool:
+        if self._pool.slots == 1 or invocation.entry.is_async:
+            return False
+        return self._pool.concurrency == "asyncio" or not invocation.thread_sensitive
 
     def _commit(self, invocation: Invocation, result: Result) -> Result:
         """Write the changes of an atomic tool. The result is an error if they are refused."""
@@ -174,12 +216,10 @@ class Worker:
 class ChunkStream:
     """The chunks of a running tool, in place of a stream of gRPC."""
 
-    def __init__(
-        self, invocation: Invocation, received: queue.SimpleQueue[Chunk | Result], *, with_result: bool
-    ) -> None:
+    def __init__(self, invocation: Invocation, *, with_result: bool) -> None:
         self._with_result = with_result
         self._invocation = invocation
-        self._received = received
+        self.received: queue.SimpleQueue[Chunk | Result] = queue.SimpleQueue()
         self._number = itertools.count()
         self._ended = False
 
@@ -189,7 +229,7 @@ class ChunkStream:
     def __next__(self) -> pb.ToolChunk:
         if self._ended:
             raise StopIteration
-        item = self._received.get()
+        item = self.received.get()
         if isinstance(item, Chunk):
             assert isinstance(self._invocation.credits, SyncCredits)  # noqa: S101
             self._invocation.credits.add(1)
@@ -221,4 +261,4 @@ class ChunkStream:
         if self._invocation.credits is not None:
             self._invocation.credits.stop()
         # Wake a waiting reader. The tool may never finish if the client closes its event loop.
-        self._received.put(Result())
+        self.received.put(Result())

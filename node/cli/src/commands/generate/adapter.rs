@@ -74,7 +74,7 @@ pub(super) fn run(context: &Context, args: &Args) -> Result {
             .replace("{{name}}", &args.name)
             .replace("{{class}}", &class_name(&args.name))
             .replace("{{adapter}}", &adapter)
-            .replace("{{options}}", "")
+            .replace("{{source}}", &format!("\"{adapter}\""))
     };
     let files = [
         (args.dir.join(format!("{}.py", args.name)), fill(module)),

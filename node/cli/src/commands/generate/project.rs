@@ -95,7 +95,7 @@ fn tools_files(project: &str, module: &str) -> Vec<(String, String)> {
         template
             .replace("{{project}}", project)
             .replace("{{name}}", module)
-            .replace("{{options}}", ", typed_results=True")
+            .replace("{{source}}", "project=__file__")
     };
     vec![
         (

@@ -7,13 +7,11 @@ from collections.abc import Iterator
 import pytest
 from snakepit import Client, testing
 
-import {{name}}
-
 
 @pytest.fixture
 def client() -> Iterator[Client]:
     """Run the tools in this process, like a worker would, with in-memory sessions."""
-    with testing.connect({{name}}{{options}}) as client:
+    with testing.connect({{source}}) as client:
         yield client
 
 

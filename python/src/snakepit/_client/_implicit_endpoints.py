@@ -1,0 +1,65 @@
+"""The connections of clients that were created without endpoints.
+
+Such a client finds its cluster through the environment or the user's login, which may be production. So
+`snakepit.testing` can intercept its requests. This happens for each request, because programs often create a
+client when they are imported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from typing import Any, Final
+
+from snakepit._transport._aio_endpoints import AsyncEndpoints
+from snakepit._transport._base_endpoints import BaseEndpoints
+from snakepit._transport._endpoints import Endpoints
+
+# Returns the connection to use instead of the given one, or None to let the request through.
+Interceptor = Callable[[BaseEndpoints], BaseEndpoints | None]
+
+_current: Final[ContextVar[Interceptor | None]] = ContextVar("snakepit_interceptor", default=None)
+# For threads that a tool starts, which don't inherit context variables.
+_active: Final[list[Interceptor]] = []
+
+
+@contextlib.contextmanager
+def intercepting(interceptor: Interceptor) -> Iterator[None]:
+    """Intercept the requests of this block, of its tasks, and of other threads while it runs."""
+    token = _current.set(interceptor)
+    _active.append(interceptor)
+    try:
+        yield
+    finally:
+        _active.remove(interceptor)
+        _current.reset(token)
+
+
+def _replacement(endpoints: Any) -> Any:
+    interceptor = _current.get() or next(reversed(_active), None)
+    return None if interceptor is None else interceptor(endpoints)
+
+
+class _Interceptable:
+    """Works for sync and async connections, because it only passes on what they return."""
+
+    def unary(self, *request: Any, **options: Any) -> Any:
+        target: Any = _replacement(self) or super()
+        return target.unary(*request, **options)
+
+    def unary_all(self, *request: Any, **options: Any) -> Any:
+        target: Any = _replacement(self) or super()
+        return target.unary_all(*request, **options)
+
+    def stream(self, *request: Any, **options: Any) -> Any:
+        target: Any = _replacement(self) or super()
+        return target.stream(*request, **options)
+
+
+class ImplicitEndpoints(_Interceptable, Endpoints):
+    """The connection of `connect()`."""
+
+
+class AsyncImplicitEndpoints(_Interceptable, AsyncEndpoints):
+    """The connection of `connect_async()`."""

@@ -111,7 +111,7 @@ def test_a_later_attempt_replays_every_kind_of_result() -> None:
     (first, second), session = twice(run)
     assert first == second
     assert (len(requests), session) == (4, {"facts": ["tea"]})
-    assert sorted(runs) == ["local", "local", "photo", "refuse", "remember", "remember"]
+    assert sorted(runs) == ["local", "local", "photo", "refuse", "remember"]
 
 
 def test_concurrent_runs_stay_apart_and_a_failing_tool_repeats_no_other() -> None:

@@ -13,11 +13,12 @@ import openai
 import pytest
 from langchain_core.language_models import GenericFakeChatModel
 from langchain_core.messages import AIMessage, BaseMessage, HumanMessage
-from pydantic import BaseModel
+from openai.types.chat import ChatCompletion, ChatCompletionMessage
+from pydantic import BaseModel, Field, computed_field
 from pydantic_ai import Agent, BinaryContent, ModelMessage, ModelRequest, UserPromptPart
 from pydantic_ai.models.test import TestModel as ScriptedModel
 
-from snakepit import RetryLater, current_job, step, testing
+from snakepit import RetryLater, current_job, errors, step, testing
 from snakepit._values import _encoding
 from snakepit.worker._jobs._step_values import StepValues
 
@@ -154,6 +155,37 @@ def test_a_session_stores_what_the_sdk_would_send() -> None:
         assert session["chat"] == REPLIES["/v1/chat/completions"]["choices"]
         assert session["claude"] == REPLIES["/v1/messages"]["content"]
         assert session["other"]["name"] is None
+
+
+class Reply(ChatCompletionMessage):
+    api_key: str = Field("secret", exclude=True)
+    user_name: str | None = Field(None, alias="userName")
+
+    @computed_field
+    def length(self) -> int:
+        return len(self.content or "")
+
+
+def test_a_subclass_of_an_sdk_model_keeps_its_own_rules() -> None:
+    sent = json.loads(_encoding.encode_json(Reply(role="assistant", content="Hi", refusal=None)))
+    assert sent == {"role": "assistant", "content": "Hi", "refusal": None, "user_name": None, "length": 2}
+
+
+class Rated(BaseModel):
+    reply: ChatCompletion
+    stars: int = Field(le=5)
+
+
+def test_only_the_objects_of_an_sdk_may_violate_the_return_type() -> None:
+    reply = Provider().openai.chat.completions.create(model="m", messages=QUESTION)
+
+    @step
+    def rate(stars: int) -> Rated:
+        return Rated.model_construct(reply=reply, stars=stars)
+
+    assert rate(5).reply.choices[0].finish_reason == "eos"
+    with pytest.raises(errors.Invalid, match="stars"):
+        rate(6)
 
 
 def test_pydantic_ai() -> None:

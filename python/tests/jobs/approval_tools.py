@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from snakepit import AsyncTransaction, Session, Transaction, current_job, durable, step, tool
+from snakepit import AsyncSession, AsyncTransaction, Session, Transaction, current_job, durable, step, tool
 
 
 def notes(outside: str) -> list[str]:
@@ -84,3 +84,40 @@ def child(session: Transaction, variable: str) -> None:
 @durable(running_max=1)
 def limited() -> Iterator[str]:
     yield current_job().id
+
+
+@durable
+def instalments(session: Transaction, outside: str, pops_first: bool = False) -> None:
+    for amount in (5, 500, 5000):
+        if pops_first:
+            session.pop("approved", None)
+        if session.wait_for("approved", by="staff-*", timeout_s=600):
+            note(outside, str(amount))
+        if not pops_first:
+            del session["approved"]
+
+
+@durable
+async def clean_up(session: AsyncSession, outside: str) -> None:
+    try:
+        try:
+            await session.wait_for("approved", timeout_s=600)
+        finally:
+            await session.setdefault("unlocked", True)
+            await asyncio.shield(session.setdefault("shielded", True))
+            note(outside, "unlock")
+    except Exception:
+        await session.setdefault("refunded", True)
+        raise
+
+
+@durable
+async def pay_anyway(session: AsyncSession, how: str) -> None:
+    if how == "race":
+        waits = [asyncio.create_task(session.wait_for(name, timeout_s=600)) for name in "ab"]
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    else:
+        with contextlib.suppress(BaseException):
+            await session.wait_for("approved", timeout_s=600)
+    payment = session.setdefault("paid", True) if how == "write" else session.submit("child", variable="paid")
+    await (asyncio.create_task(payment) if how == "task" else payment)

@@ -37,6 +37,18 @@ def submit_review(session, outside, **options):
     return job
 
 
+@pytest.mark.parametrize("subject", ["", "bob"])
+def test_each_instalment_needs_its_own_answer(client, outside, subject):
+    session = client.create_session("sealed:instalments" if subject else "instalments", subject=subject)
+    session.with_options(principal="customer")["approved"] = "please"
+    job = session.submit("instalments", outside=outside.path)
+    for attempt, is_approved in enumerate((True, False, True), 1):
+        wait_until(lambda n=attempt: (status := job.status()).attempt == n and status.reason == REASON)
+        session.with_options(principal="staff-eve")["approved"] = is_approved
+    job.result()
+    assert notes(outside.path) == ["5", "5000"]
+
+
 @pytest.mark.parametrize("subject", ["", "ann"])
 def test_the_log_and_the_timeline_name_the_approver(nodes, client, outside, subject):
     session = client.create_session(f"sealed:{subject}" if subject else "plain", subject=subject)

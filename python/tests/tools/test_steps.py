@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import enum
 import threading
 from collections import OrderedDict
@@ -13,13 +12,14 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from pydantic import BaseModel, Field
 
-from snakepit import RetryLater, Transaction, current_job, durable, errors, set_result, step, testing
+from snakepit import RetryLater, current_job, durable, errors, set_result, step, testing
 from snakepit._running import _warned
 from snakepit._values import _encoding, _snapshots
 from snakepit._values._misfit import MisfitError
@@ -179,48 +179,6 @@ def test_running_steps_finish_when_their_attempt_fails(how: str) -> None:
     assert sent == ["ann", "bob"]
 
 
-def test_a_timeout_still_cancels_a_step() -> None:
-    ended = []
-
-    @step
-    async def hang() -> None:
-        try:
-            await asyncio.Event().wait()
-        finally:
-            ended.append(True)
-
-    async def run() -> list[bool]:
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(hang(), 0.05)
-        return ended
-
-    assert result_of(run) == [True]
-
-
-@pytest.mark.parametrize("on_thread", [False, True])
-def test_a_step_that_writes_to_the_transaction_runs_again(
-    on_thread: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    pay = counted(runs := [])
-
-    def run(session: Transaction) -> list[str]:
-        def remember() -> None:
-            pay("once")
-            if on_thread:
-                threads.submit(session.append, "facts", "secret").result()
-            else:
-                session.append("facts", "secret")
-
-        step(step(remember), name="outer")()
-        postpone_once()
-        return session["facts"]
-
-    with ThreadPoolExecutor() as threads:
-        assert (result_of(run), runs) == (["secret"], ["once"])
-    assert "the step outer changes its tool's transaction" in caplog.text
-    assert "secret" not in caplog.text
-
-
 class Colour(enum.Enum):
     RED = 1
 
@@ -280,11 +238,53 @@ def test_data_in_a_result_cannot_name_a_class() -> None:
     assert result_of(run)
 
 
-def test_a_result_that_contradicts_its_annotation_is_kept() -> None:
-    def content() -> str:
-        return None  # type: ignore[return-value]
+class Verdict(BaseModel):
+    note: str = ""
+    is_approved: bool = False
+    amount: int = Field(0, le=100)
 
-    assert step(content)() is None
+
+def returning(hint: Any, value: Any, **options: Any) -> Any:
+    def decide():
+        return value
+
+    decide.__annotations__ = {"return": hint}
+    return step(decide, **options)()
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (bool, "no"),
+        (bool | None, "no"),
+        (tuple[str, bool], (None, "no")),
+        (Literal["pay", "decline"], "maybe"),
+        (Colour, 2),
+        (Verdict, {"amount": 5000}),
+        (Verdict, {"is_approved": "no"}),
+        (Verdict | None, {"note": None, "amount": 5000}),
+        (dict[int, list[Verdict]], {1: [None, Verdict.model_construct(amount=5000)]}),
+    ],
+)
+def test_a_violated_constraint_is_rejected(hint: Any, value: Any) -> None:
+    with pytest.raises(errors.Invalid, match="the result of the step"):
+        returning(hint, value)
+    assert returning(hint, value, each_call=True) == value
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"), [(str, None), (Verdict, "secret"), (Verdict, {"note": ["secret"]})]
+)
+def test_another_misfit_is_kept_with_a_warning(
+    hint: Any, value: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert returning(hint, value) == value
+    assert "doesn't match its return type" in caplog.text
+    assert "secret" not in caplog.text
+
+
+def test_only_a_step_without_each_call_converts_its_result() -> None:
+    assert returning(Verdict, {"amount": 5}) == Verdict(amount=5)
     assert step(lambda: Frozen((1,)), name="exact", each_call=True)() == Frozen((1,))
     assert step(lambda: Frozen((1,)), name="as before")() == {"value": [1]}
 

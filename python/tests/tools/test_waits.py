@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from snakepit import errors, testing
+from snakepit import Transaction, errors, step, testing
 from tests.jobs import approval_tools
 from tests.jobs.approval_tools import notes
 
@@ -84,6 +84,58 @@ def test_a_gathered_suspension_is_no_approval(client, session, tmp_path):
     job = session.submit("careless", outside=str(tmp_path))
     client.run_jobs()
     assert (job.status().state, job.status().error, list(tmp_path.iterdir())) == ("waiting", None, [])
+
+
+@pytest.mark.parametrize("pops_first", [False, True])
+def test_a_wait_after_a_deletion_needs_a_newer_write(client, session, tmp_path, pops_first):
+    if pops_first:
+        answer(session, "staff-eve", "left over")
+    job = session.submit("instalments", outside=str(tmp_path), pops_first=pops_first)
+    for is_approved in (True, False, True):
+        client.run_jobs()
+        assert job.status().state == "waiting"
+        # A double click is one answer.
+        answer(session, "staff-eve", is_approved)
+        answer(session, "staff-eve", is_approved)
+    job.result()
+    assert (notes(tmp_path), "approved" in session) == (["5", "5000"], pops_first)
+
+
+def test_an_answer_that_arrives_during_the_attempt_counts_once():
+    paid = []
+
+    def run(session: Transaction) -> None:
+        for amount in (5, 500):
+            session.pop("approved", None)
+            step(lambda: answer(outside, "", True), name="ask", each_call=False)()
+            session.wait_for("approved", timeout_s=60)
+            paid.append(amount)
+
+    with testing.connect([run]) as client:
+        outside = client.create_session("s")
+        job = outside.submit("run")
+        client.run_jobs()
+        assert (job.status().state, paid) == ("waiting", [5])
+
+
+@pytest.mark.parametrize(("before", "value"), [("please", False), ("please", True), (None, "false")])
+def test_another_writer_does_not_turn_an_answer_into_text(session, tmp_path, before, value):
+    answer(session, "customer", before)
+    answer(session, "staff-eve", value)
+    assert session.submit("review", outside=str(tmp_path)).result() == value
+
+
+def test_cleanup_may_write_during_a_suspension_and_runs_no_error_handler(client, session, tmp_path):
+    session.submit("clean_up", outside=str(tmp_path))
+    client.run_jobs()
+    assert (sorted(session), list(tmp_path.iterdir())) == (["shielded", "unlocked"], [])
+
+
+@pytest.mark.parametrize("how", ["write", "submit", "task", "race"])
+def test_nothing_is_written_after_a_swallowed_suspension(client, session, how):
+    job = session.submit("pay_anyway", how=how)
+    client.run_jobs()
+    assert (job.status().state, list(session)) == ("waiting", [])
 
 
 def test_a_rollback_is_no_approval(client, session, tmp_path):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from numbers import Integral, Real
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
@@ -59,6 +59,18 @@ class Written:
 
 
 _NOTHING: Final = Written()
+# One change of a variable, without the earlier ones, or one submitted job.
+Operation = tuple[str, Written] | sessions.Submit
+
+
+class Observer(Protocol):
+    """Follows the transaction of a job, so that its steps can store their operations."""
+
+    def note_read(self, name: str) -> None:
+        """Called when the program gets a variable's value."""
+
+    def note_operation(self, operation: Operation) -> None:
+        """Called just before an operation is applied. An exception prevents it."""
 
 
 class Draft:
@@ -76,7 +88,7 @@ class Draft:
         "_written",
         "is_sent",
         "may_submit",
-        "on_write",
+        "observer",
     )
 
     def __init__(
@@ -92,8 +104,7 @@ class Draft:
         self.is_sent = False
         # A node that does not know jobs would commit the changes of an atomic tool without them.
         self.may_submit = True
-        # Called for each change and each submitted job.
-        self.on_write: Callable[[], None] | None = None
+        self.observer: Observer | None = None
         # Created when a list or a map is handed out.
         self._copies: _lost_changes.Copies | None = None
 
@@ -101,6 +112,11 @@ class Draft:
     def scope(self) -> Scope:
         """The session."""
         return self._scope
+
+    @property
+    def snapshot(self) -> Snapshot:
+        """The variables as they were read, without the transaction's changes."""
+        return self._snapshot
 
     @property
     def is_outdated(self) -> bool:
@@ -158,6 +174,8 @@ class Draft:
         stored: list[Any] = []
         if not self._written.get(name, _NOTHING).replaces:
             stored = yield from self._snapshot.last(name, count)
+        if self.observer is not None:
+            self.observer.note_read(name)
         # Another task or thread may have changed the variable meanwhile.
         written = self._written.get(name, _NOTHING)
         if written.amount is not None:
@@ -183,6 +201,8 @@ class Draft:
 
     def _hand_out(self, name: str, variable: pb.Variable | None) -> Any:
         """A new copy of the value for the program."""
+        if self.observer is not None:
+            self.observer.note_read(name)
         written = self._written.get(name, _NOTHING)
         value = self._current(name, variable, written)
         self._watch(name, value, variable, written)
@@ -235,6 +255,9 @@ class Draft:
         yield from self._snapshot.load((name,))
         if not self._exists(name):
             raise VariableNotFoundError(f"Variable not found: {name}")
+        self._delete(name)
+
+    def _delete(self, name: str) -> None:
         self._write(name, Written(deleted=True))
         if not self._snapshot.has(name):
             del self._written[name]
@@ -244,13 +267,16 @@ class Draft:
         if isinstance(amount, bool) or not isinstance(amount, Real):
             raise Invalid(f"variable {name}: only a number can be added, not {type(amount).__name__}")
         codec, written = self._scope.codec, self._written.get(name, _NOTHING)
+        label = f"variable {name}"
+        operation = None if self.observer is None else Written(amount=codec.encode(amount, name=label)[0])
         if written.value is not None:
-            self.set(name, _as_number(name, codec.decode(*written.value)) + amount)
+            total = _as_number(name, codec.decode(*written.value)) + amount
+            self._write(name, Written(value=codec.encode(total, name=label)), operation)
         elif written.items or written.keep is not None:
             raise Invalid(f"variable {name} is a list, so you cannot add a number to it")
         else:
             before = 0 if written.amount is None else codec.decode(written.amount)
-            self._write(name, Written(amount=codec.encode(before + amount, name=f"variable {name}")[0]))
+            self._write(name, Written(amount=codec.encode(before + amount, name=label)[0]), operation)
 
     def extend(self, name: str, items: Iterable[Any], keep_last: int | None = None) -> None:
         """Add items to the end of a list, and drop all but the last `keep_last`, without a read.
@@ -259,31 +285,62 @@ class Draft:
         """
         keep = None if keep_last is None else _count(name, keep_last)
         encoded = [_encode_item(self._scope, name, item) for item in items]
+        self._extend(name, Written(items=encoded, keep=keep))
+
+    def _extend(self, name: str, operation: Written) -> None:
+        encoded, keep = operation.items, operation.keep
         written = self._written.get(name, _NOTHING)
         if written.value is not None:
             value = _as_list(name, self._scope.codec.decode(*written.value))
-            self.set(name, self._with_items(value, Written(items=encoded, keep=keep)))
+            whole = self._scope.codec.encode(self._with_items(value, operation), name=f"variable {name}")
+            self._write(name, Written(value=whole), operation)
         elif written.amount is not None:
             raise Invalid(f"variable {name} is a number, so you cannot append to it")
         elif encoded or keep is not None:
             if written.keep is not None:
                 # The earlier limit does not count the new items.
                 keep = min(written.keep + len(encoded), _KEEP_MAX if keep is None else keep)
-            self._write(name, Written(items=[*written.items, *encoded], keep=keep))
+            self._write(name, Written(items=[*written.items, *encoded], keep=keep), operation)
 
-    def _write(self, name: str, change: Written) -> None:
-        """Keep a change, which replaces the earlier ones of the variable, except its deletion."""
+    def apply(self, operation: Operation) -> None:
+        """Repeat an operation of an earlier attempt. To delete a variable, the draft must have read it."""
+        if isinstance(operation, sessions.Submit):
+            self._submit(operation)
+            return
+        name, change = operation
+        if change.value is not None:
+            self._write(name, Written(value=change.value))
+        elif change.amount is not None:
+            self.add(name, self._scope.codec.decode(change.amount))
+        elif change.deleted:
+            self._delete(name)
+        else:
+            self._extend(name, change)
+
+    def pending(self, name: str) -> Written:
+        """The uncommitted changes of a variable."""
+        return self._written.get(name, _NOTHING)
+
+    def revert(self, name: str) -> None:
+        """Drop the uncommitted changes of a variable."""
+        self._written.pop(name, None)
+
+    def _write(self, name: str, change: Written, operation: Written | None = None) -> None:
+        """Keep a change, which replaces the earlier ones of the variable, except its deletion.
+
+        If `change` includes earlier ones, `operation` is its new part.
+        """
         self._scope.id  # noqa: B018
         if self._has_ended:
             raise Refused(
                 f"variable {name} was not changed, because the transaction has ended",
                 hint=_WAIT_FOR_THREADS,
             )
+        if self.observer is not None:
+            self.observer.note_operation((name, operation or change))
         change.at = _place()
         change.deleted |= self._written.get(name, _NOTHING).deleted
         self._written[name] = change
-        if self.on_write is not None:
-            self.on_write()
         if self._copies is not None:
             self._copies.forget(name)
 
@@ -298,14 +355,17 @@ class Draft:
                 hint="begin the transaction with session.with_options(principal=…)",
             )
         job = submits.message(scope.session_id, tool, arguments, options)
+        self._submit(job)
+        return jobs.Address(scope, job.name)
+
+    def _submit(self, job: sessions.Submit) -> None:
         if self._has_ended:
             raise Refused(
-                f"{tool} was not submitted, because the transaction has ended", hint=_WAIT_FOR_THREADS
+                f"{job.tool} was not submitted, because the transaction has ended", hint=_WAIT_FOR_THREADS
             )
+        if self.observer is not None:
+            self.observer.note_operation(job)
         self._submits.append(job)
-        if self.on_write is not None:
-            self.on_write()
-        return jobs.Address(scope, job.name)
 
     @property
     def has_jobs(self) -> bool:

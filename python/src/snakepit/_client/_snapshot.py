@@ -56,6 +56,10 @@ class Snapshot:
         """Whether a variable exists, after `load` or `names`."""
         return self._seen.get(name) is not None
 
+    def has_read(self, name: str) -> bool:
+        """Whether the commit depends on a variable, or on its absence."""
+        return self._whole or name in self._seen
+
     def found(self, name: str) -> pb.Variable | None:
         """A variable, after `variable` or `is_at_hand`."""
         return self._seen.get(name)
@@ -169,6 +173,18 @@ class Snapshot:
             else:
                 add(name=name, version=variable.version, chained_value=variable.value)
         return request
+
+    def matches(self, earlier: sessions.CommitRequest) -> Steps[bool]:
+        """Repeat the reads in the `request` of an earlier attempt. Returns whether nothing has changed."""
+        if earlier.whole:
+            yield from self._load_all()
+            return self._state == earlier.state
+        yield from self.load(seen.name for seen in earlier.seen if seen.name not in self._seen)
+        return all(
+            _identity(self._seen.get(seen.name)) == (seen.variable_id, seen.version)
+            and not seen.HasField("chained_value")
+            for seen in earlier.seen
+        )
 
     def before_request(self) -> None:
         """Note that the call needs its node. Raises Conflict if it has seen changes that the node lacks."""

@@ -95,19 +95,42 @@ def with_text(encode: Callable[[Any], T], value: Any) -> T:
 
 def python_form(model: Any) -> Any:
     """The result of `model_dump`, or the fields that a provider's SDK would send."""
-    if _is_api_model(model.__class__):
-        return _api_form(model)
-    dumped, kind = model.model_dump(), model.__class__
+    kind = model.__class__
+    if _is_from_provider(kind):
+        return api_form(model)
+    dumped = model.model_dump()
+    if is_api_model(kind):
+        dumped = _without_unset_nulls(dumped, model)
     has_text = _as_text.get() and "encoded" in traits(kind)
     return _with_leaves(kind, dumped, model, lambda leaf: leaf) if has_text else dumped
 
 
+def _is_from_provider(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] in ("openai", "anthropic")
+
+
 @functools.lru_cache(maxsize=1024)
-def _is_api_model(kind: type) -> bool:
-    return any(base.__module__.partition(".")[0] in ("openai", "anthropic") for base in kind.__mro__)
+def is_api_model(kind: type) -> bool:
+    """Whether a class is a model of a provider's SDK, or extends one."""
+    return hasattr(kind, "__pydantic_root_model__") and any(map(_is_from_provider, kind.__mro__))
 
 
-def _api_form(model: Any) -> dict[str, Any]:
+def _without_unset_nulls(dumped: Any, value: Any) -> Any:
+    """The dump of a value without the nulls that `api_form` omits. A subclass's own fields all stay."""
+    if isinstance(dumped, list) and isinstance(value, list) and len(dumped) == len(value):
+        return list(map(_without_unset_nulls, dumped, value))
+    if isinstance(dumped, dict) and isinstance(value, dict):
+        return {key: _without_unset_nulls(item, value.get(key)) for key, item in dumped.items()}
+    if not isinstance(dumped, dict) or not is_api_model(value.__class__):
+        return dumped
+    base: Any = next(filter(_is_from_provider, type(value).__mro__))
+    sent = api_form(value)
+    unset = {name for name, field in base.model_fields.items() if (field.alias or name) not in sent}
+    kept = {key: item for key, item in dumped.items() if item is not None or key not in unset}
+    return _without_unset_nulls(kept, vars(value))
+
+
+def api_form(model: Any) -> dict[str, Any]:
     """Providers reject nulls for fields that they never sent, so their SDKs leave these out of requests."""
     sent = model.model_fields_set.difference(getattr(model, "__api_exclude__", ()))
     form = {

@@ -19,6 +19,7 @@ from snakepit.telemetry import Sink
 from snakepit.worker._calls import _waits
 from snakepit.worker._calls._callbacks import Callbacks
 from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._calls._write_guard import AsyncWriteGuard, WriteGuard
 from snakepit.worker._host._entries import Entry
 from snakepit.worker._runtime._output import CallOutput
 from snakepit.worker._runtime._tool_loop import ToolLoop
@@ -139,7 +140,7 @@ class Invocation:
         """The caller's session, created at first use."""
         if self._session is None:
             session = self.callbacks.session(self)
-            session._sender.transport = self._beside_transaction(session._sender.transport)
+            session._sender.transport = self._for_tool(session._sender.transport, WriteGuard)
             self._session = session
         return self._session
 
@@ -147,15 +148,17 @@ class Invocation:
     def async_session(self) -> AsyncSession:
         """The caller's session for asyncio."""
         session = self.callbacks.async_session(self)
-        session._sender.transport = self._beside_transaction(session._sender.transport)
+        session._sender.transport = self._for_tool(session._sender.transport, AsyncWriteGuard)
         return session
 
     @property
     def transport(self) -> Transport:
         """The transport for requests of the tool."""
-        return self._beside_transaction(self.callbacks.transport(self))
+        return self._for_tool(self.callbacks.transport(self), WriteGuard)
 
-    def _beside_transaction(self, transport: T) -> T:
+    def _for_tool(self, transport: T, guard: type[WriteGuard]) -> T:
+        if self.job is not None:
+            transport = cast(T, guard(transport, self.steps))
         return transport if self.sent is None else cast(T, _BesideTransaction(transport, self))
 
     def before_request(self) -> None:
@@ -172,7 +175,7 @@ class Invocation:
         """Record the result of a generator."""
         self.stated_result = (value,)
         if self.job is not None:
-            self.steps.note_write()
+            self.steps.note_result()
 
     def wait_for(self, scope: Scope, name: str, by: str, timeout_ms: int, default: object) -> Steps[Any]:
         """The requests of `Session.wait_for`. Only for jobs."""

@@ -1,4 +1,4 @@
-"""The step calls of one attempt: their keys, which are running, and which have changed the transaction."""
+"""The step calls of one attempt: their keys, which are running, and what they do to the transaction."""
 
 from __future__ import annotations
 
@@ -8,18 +8,24 @@ import hashlib
 import itertools
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
+from snakepit._client._draft import Operation
+from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._running import current
 from snakepit.errors import Refused
+from snakepit.worker._calls._step_writes import StepWrites
+from snakepit.worker._calls._suspension import Suspended, causes, is_unwinding, suspension
 
-# How long a failed attempt waits for its running steps.
-_WAIT_MAX_S: Final = 300
+# How long a failed attempt or task group waits for its running steps.
+WAIT_MAX_S: Final = 300
 _POLL_S: Final = 0.01
+_ERRORS_MAX: Final = 1000
 
 
 @dataclass(eq=False, slots=True)
@@ -29,9 +35,9 @@ class StepRun:
     key: bytes
     parent: StepRun | None
     is_repeat: bool = False
-    has_written: bool = False
-    # Whether another step has raised meanwhile. A task group then cancels this one, but it should finish.
-    saw_failure: bool = False
+    writes: StepWrites = field(default_factory=StepWrites)
+    # What it has done that a replay would lose, as part of a sentence.
+    unstorable: str = ""
     # Whether `wait_for` has suspended it. Anything that it returns after that lacks the answer.
     is_suspended: bool = False
     # Whether it runs an agent's tool, which has nothing to stream however healthy it is.
@@ -39,6 +45,14 @@ class StepRun:
 
 
 _innermost: Final[ContextVar[StepRun | None]] = ContextVar("snakepit_step", default=None)
+
+
+def enclosing_steps() -> Iterator[StepRun]:
+    """The steps that the caller runs in, innermost first."""
+    run = _innermost.get()
+    while run is not None:
+        yield run
+        run = run.parent
 
 
 def mark_tool() -> None:
@@ -55,6 +69,14 @@ class StepRuns:
         self._keys: set[bytes] = set()
         self._lock = threading.Lock()
         self._has_failed = False
+        self._errors: deque[Exception] = deque(maxlen=_ERRORS_MAX)
+        self.transaction: Transaction | AsyncTransaction | None = None
+        # The keys of the steps whose operations are in the transaction.
+        self.applied: set[bytes] = set()
+        # The ids and versions of the variables that the transaction has deleted since its last wait,
+        # and of those that it deleted before. Only a newer version answers a wait.
+        self.deleted: dict[str, tuple[str, int]] = {}
+        self.consumed: dict[str, tuple[str, int]] = {}
         # The attempt's outcome once `wait_for` has suspended it, even if the tool catches the exception.
         self.wait: ToolError | None = None
         # Set by `chat_turn`. A wait would block the chat, and take the answer so far off the page.
@@ -66,7 +88,9 @@ class StepRuns:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
         parent = _innermost.get()
         if self._has_failed and (parent is None or parent.is_suspended):
-            raise Refused("the step did not run, because its attempt has already failed or is suspended")
+            if self.wait is not None:
+                raise suspension(self.wait.message)
+            raise Refused("the step did not run, because its attempt has already failed")
         if each_call and parent is not None:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
             digest = hashlib.sha256(parent.key + digest).digest()
@@ -87,8 +111,8 @@ class StepRuns:
         except BaseException as error:
             # If the tool tries again, that call takes this one's place, and a later attempt replays it here.
             self._keys.discard(run.key)
-            for other in self.running.copy():
-                other.saw_failure |= isinstance(error, Exception)
+            if isinstance(error, Exception):
+                self._errors.append(error)
             raise
         finally:
             if run.is_tool:
@@ -100,25 +124,66 @@ class StepRuns:
         """For how long the job has neither yielded an item nor run an agent's tool."""
         return 0.0 if any(run.is_tool for run in self.running.copy()) else time.monotonic() - self.active_at
 
-    def note_write(self) -> None:
-        """Note a change that ends with the attempt. A replay of the step that makes it would lose it."""
-        # A thread without the job's context could belong to any step.
-        for run in self.running.copy() if current.get() is None else ():
-            run.has_written = True
-        writer = _innermost.get()
-        while writer is not None:
-            writer.has_written, writer = True, writer.parent
+    def has_caused(self, error: BaseException | None) -> bool:
+        """Whether an exception goes back to a failed step or to a wait."""
+        raised = set(map(id, self._errors.copy()))
+        return any(isinstance(cause, Suspended) or id(cause) in raised for cause in causes(error))
+
+    def observe(self, transaction: Transaction | AsyncTransaction) -> None:
+        """Follow the reads and operations of the tool's transaction."""
+        self.transaction = transaction
+        transaction.draft.observer = self
+
+    def note_read(self, name: str) -> None:
+        """Attribute a read of the transaction to the calling steps."""
+        for run in enclosing_steps():
+            run.writes.reads.add(name)
+
+    def note_operation(self, operation: Operation) -> None:
+        """Attribute an operation of the transaction to the calling steps."""
+        self.check_write()
+        assert self.transaction is not None  # noqa: S101
+        draft = self.transaction.draft
+        if current.get() is None:
+            for run in self.running.copy():
+                run.unstorable = "may change its tool's transaction from a thread without the job's context"
+        for run in enclosing_steps():
+            run.writes.add(operation, draft)
+        if isinstance(operation, tuple):
+            name, change = operation
+            if change.deleted and (variable := draft.snapshot.found(name)) is not None:
+                self.deleted[name] = (variable.id, variable.version)
+
+    def note_applied(self, keys: list[bytes]) -> None:
+        """Note that the operations of these steps are in the transaction, so equal calls must skip them."""
+        self.applied.update(keys)
+        for run in enclosing_steps():
+            run.writes.authors.update(keys)
+
+    def note_result(self) -> None:
+        """Note a call of `set_result`."""
+        for run in enclosing_steps():
+            run.unstorable = "sets its job's result"
 
     def suspend(self, wait: ToolError) -> None:
         """End the attempt with a wait. As after a failure, running steps may finish, but no others start."""
         self.wait, self._has_failed = self.wait or wait, True
-        waiter = _innermost.get()
-        while waiter is not None:
-            waiter.is_suspended, waiter = True, waiter.parent
+        for run in enclosing_steps():
+            run.is_suspended = True
+
+    def check_write(self) -> None:
+        """Raise the suspension again if the tool has swallowed it. Cleanup and running steps may write."""
+        if self.wait is None or is_unwinding():
+            return
+        run = _innermost.get()
+        # A thread without the job's context could belong to any step.
+        writers = self.running.copy() if current.get() is None else self.running & {run}
+        if all(writer.is_suspended for writer in writers):
+            raise suspension(self.wait.message)
 
     async def finish(self, is_over: Callable[[], object]) -> None:
         """After a failure, let the running steps store their results, and start no others."""
-        self._has_failed, deadline = True, time.monotonic() + _WAIT_MAX_S
+        self._has_failed, deadline = True, time.monotonic() + WAIT_MAX_S
         # Steps also run on other threads and loops, and an attempt can end without a cancellation.
         while self.running and not is_over() and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)

@@ -1,6 +1,9 @@
 """`wait_for`: suspends a job until somebody writes a variable.
 
 A wait stores two steps, its deadline and its outcome, so that all attempts of the job agree on both.
+
+A transaction's deletions aren't committed while its job waits, and each attempt repeats them on newer values.
+So the first step also stores which versions were deleted originally, and those answer no later wait.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ import hashlib
 import json
 import time
 from fnmatch import fnmatchcase
-from typing import Any, Protocol
+from typing import Any, NoReturn, Protocol
 
 from snakepit._client._ops.variables import HISTORY_PAGE, NO_DEFAULT
 from snakepit._client._scope import CLUSTER_SCOPE, Scope, Steps
@@ -27,6 +30,7 @@ from snakepit._transport import _methods
 from snakepit._values import _encoding
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
 from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._calls._suspension import Suspended, suspension
 
 
 class Attempt(Protocol):
@@ -36,13 +40,8 @@ class Attempt(Protocol):
     steps: StepRuns
     received: float
 
-
-class Suspended(BaseException):
-    """Unwinds a tool whose job has to wait. It is not an `Exception`, so that ordinary handlers miss it."""
-
-    def __bool__(self) -> bool:
-        """False, so that it is no approval among the results of `gather(..., return_exceptions=True)`."""
-        return False
+    def before_request(self) -> None:
+        """Stop the transaction from using the values that came with the call."""
 
 
 def wait_for(
@@ -61,33 +60,26 @@ def wait_for(
     identity = json.dumps(["snakepit.wait_for", name, by]).encode()
     key = call.steps.begin(hashlib.sha256(identity).digest(), each_call=True).key
     outcome_key = hashlib.sha256(key).digest()
-    if (outcome := (yield from _get(outcome_key))) is None:
-        now_ms = job.now_ms + int((time.monotonic() - call.received) * 1000)
+    deleted = call.steps.deleted.copy()
+    outcome = yield from _get(outcome_key)
+    if outcome is None or deleted:
         if (begun := (yield from _get(key))) is None:
-            summary = {"variable": name, "by": by, "timeout_s": timeout_ms / 1000}
-            begun = yield from _put(key, "wait_for", summary, b"%d" % (now_ms + timeout_ms))
-        until_ms = int(begun.binary_value)
-        answer, seen = yield from _find_answer(job, scope, name, by, until_ms)
-        if answer is not None:
-            author = {"variable": name, "by": answer.cause.principal, "version": answer.version}
-            outcome = yield from _put(outcome_key, "wait_for answered", author, answer.SerializeToString())
-        elif now_ms >= until_ms:
-            outcome = yield from _put(outcome_key, "wait_for timed out", {"variable": name}, b"")
-        elif job.is_replay:
-            raise mark_final(
-                Refused(f"a replay can't wait for variable {name}, which has no answer in its fork")
+            summary: dict[str, Any] = {"variable": name, "by": by, "timeout_s": timeout_ms / 1000}
+            if deleted:
+                summary["deleted"] = deleted
+            begun = yield from _put(key, "wait_for", summary, b"%d" % (_now_ms(call) + timeout_ms))
+        call.steps.consumed |= _encoding.decode(begun.value).get("deleted", {})
+        for each in deleted:
+            call.steps.deleted.pop(each, None)
+        if outcome is None:
+            outcome = yield from _decide(
+                call, scope, name, by, key=outcome_key, until_ms=int(begun.binary_value)
             )
-        else:
-            error = ToolError(
-                type=Suspended.__name__,
-                message=f"the job waits for variable {name}",
-                postpone=True,
-                retry_after_ms=until_ms - now_ms,
-                wait=VariableWait(variable=name, by=by, seen=seen),
-            )
-            call.steps.suspend(error)
-            raise Suspended(error.message)
     if outcome.binary_value:
+        transaction = call.steps.transaction
+        if transaction is not None and transaction.draft.pending(name).deleted:
+            # The answer came after the deletion, so the variable exists again.
+            transaction.draft.revert(name)
         answer = VariableHistoryEntry.FromString(outcome.binary_value)
         return scope.decode(answer.value, answer.binary_value)
     if default is NO_DEFAULT:
@@ -101,11 +93,72 @@ def matches(glob: str, principal: str) -> bool:
     return fnmatchcase(principal, glob.replace("[", "[[]"))
 
 
+def _decide(
+    call: Attempt, scope: Scope, name: str, by: str, *, key: bytes, until_ms: int
+) -> Steps[StepResult]:
+    """Store the outcome of a wait under `key`, or suspend the job if there is none yet."""
+    now_ms = _now_ms(call)
+    answer, seen = yield from _find_answer(call, scope, name, by, until_ms)
+    if answer is not None:
+        author = {"variable": name, "by": answer.cause.principal, "version": answer.version}
+        outcome = yield from _put(key, "wait_for answered", author, answer.SerializeToString())
+        if (yield from _is_behind(call, scope, name, answer)):
+            # It could neither delete this answer nor commit. A new attempt starts at once, and uses no retry.
+            _suspend(call, VariableWait(variable=name, by=by), 0)
+        return outcome
+    if now_ms >= until_ms:
+        return (yield from _put(key, "wait_for timed out", {"variable": name}, b""))
+    if call.call.job.is_replay:
+        raise mark_final(Refused(f"a replay can't wait for variable {name}, which has no answer in its fork"))
+    _suspend(call, VariableWait(variable=name, by=by, seen=seen), until_ms - now_ms)
+
+
+def _suspend(call: Attempt, wait: VariableWait, timeout_ms: int) -> NoReturn:
+    message = f"the job waits for variable {wait.variable}"
+    call.steps.suspend(
+        ToolError(
+            type=Suspended.__name__, message=message, postpone=True, retry_after_ms=timeout_ms, wait=wait
+        )
+    )
+    raise suspension(message)
+
+
+def _now_ms(call: Attempt) -> int:
+    return call.call.job.now_ms + int((time.monotonic() - call.received) * 1000)
+
+
+def _is_behind(call: Attempt, scope: Scope, name: str, answer: VariableHistoryEntry) -> Steps[bool]:
+    """Whether the tool's transaction read a variable before this answer arrived."""
+    if call.steps.transaction is None:
+        return False
+    call.before_request()
+    snapshot = call.steps.transaction.draft.snapshot
+    if not snapshot.has_read(name):
+        return False
+    read = snapshot.found(name)
+    return read is None or (yield from _position(scope, read.id, read.version)) < answer.position
+
+
+def _position(scope: Scope, variable_id: str, version: int) -> Steps[int]:
+    """The log position of a version, or 0 if its variable no longer exists."""
+    request = GetVariableHistoryRequest(
+        session_id=scope.id, variable_identifier=variable_id, limit=1, before_version=version + 1
+    )
+    try:
+        entries = yield scope.call(_methods.GET_VARIABLE_HISTORY, request, lambda page: page.entries)
+    except VariableNotFoundError:
+        return 0
+    return int(entries[0].position) if entries else 0
+
+
 def _find_answer(
-    job: JobAttempt, scope: Scope, name: str, by: str, until_ms: int
+    call: Attempt, scope: Scope, name: str, by: str, until_ms: int
 ) -> Steps[tuple[VariableHistoryEntry | None, int]]:
     """The oldest version that answers a wait, and the log position of the newest version."""
-    answer, seen, before = None, 0, 0
+    consumed = call.steps.consumed.get(name)
+    after = 0 if consumed is None else (yield from _position(scope, *consumed))
+    answer: VariableHistoryEntry | None = None
+    seen = before = 0
     while True:
         request = GetVariableHistoryRequest(
             session_id=scope.id, variable_identifier=name, limit=HISTORY_PAGE, before_version=before
@@ -116,11 +169,25 @@ def _find_answer(
             return None, seen
         for entry in page.entries:
             seen = max(seen, entry.position)
-            is_eligible = entry.timestamp.ToMilliseconds() <= until_ms and _is_by(by, entry, job)
+            if answer is not None and entry.version == answer.version - 1:
+                _restore_boolean(scope, answer, entry)
+            is_in_time = entry.position > after and entry.timestamp.ToMilliseconds() <= until_ms
+            is_eligible = is_in_time and _is_by(by, entry, call.call.job)
             if is_eligible and scope.decode(entry.value, entry.binary_value) is not None:
                 answer = entry
         if not (before := page.next_before_version):
             return answer, seen
+
+
+def _restore_boolean(scope: Scope, answer: VariableHistoryEntry, previous: VariableHistoryEntry) -> None:
+    """Nodes store a boolean that replaces a string as text, so a denial would become the truthy "false".
+
+    The log doesn't say whether the author sent that text itself, but it would mean the same.
+    """
+    value = scope.decode(answer.value, answer.binary_value)
+    is_ambiguous = isinstance(value, str) and value in ("true", "false")
+    if is_ambiguous and isinstance(scope.decode(previous.value, previous.binary_value), str):
+        answer.value.CopyFrom(_encoding.encode(value == "true")[0])
 
 
 def _is_by(by: str, entry: VariableHistoryEntry, job: JobAttempt) -> bool:

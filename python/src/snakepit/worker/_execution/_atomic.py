@@ -30,7 +30,7 @@ def begin(invocation: Invocation) -> Transaction | AsyncTransaction:
     invocation.draft = transaction.draft
     invocation.draft.may_submit = invocation.call.may_submit
     if invocation.job is not None:
-        invocation.draft.on_write = invocation.steps.note_write
+        invocation.steps.observe(transaction)
     return transaction
 
 

@@ -14,15 +14,17 @@ from typing import Any, Final
 from google.protobuf.any_pb2 import Any as WireAny
 
 from snakepit._proto.session_v1_pb2 import StepResult
+from snakepit._running import warn_once
 from snakepit._tools import _ambiguity, _results
 from snakepit._tools._annotations import signature_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._durable import mark_final
 from snakepit._tools._readers import strict_reader
-from snakepit._tools._types import Signature
-from snakepit._values import _encoding, _forms, _snapshots, _tool_values
+from snakepit._tools._types import Signature, Type
+from snakepit._values import _encoding, _forms, _models, _snapshots, _tool_values
 from snakepit._values._misfit import MisfitError, name_of
 from snakepit.errors import Invalid
+from snakepit.worker._jobs._step_constraints import find_violation
 
 # The types of stored results that are snapshots: of one value, or of the items and the result of a stream.
 SNAPSHOT, STREAM, ASYNC_STREAM = (_encoding.URL_PREFIX + it for it in ("snapshot", "stream", "async_stream"))
@@ -44,6 +46,8 @@ class StepValues:
     def __init__(self, function: Callable[..., Any], name: str, *, converts: bool) -> None:
         self._function, self._name, self._converts = function, name, converts
         self._parameters = signature_of(function)
+        # The return type, once `_reader` has found that it can be checked.
+        self._type: Type | None = None
 
     @functools.cached_property
     def _reader(self) -> Reader:
@@ -51,15 +55,34 @@ class StepValues:
         try:
             parsed = _results.awaited(Signature(self._function).result)
             _ambiguity.refuse(parsed)
-            return strict_reader(parsed)
+            reader = strict_reader(parsed)
         except MisfitError as error:
             return functools.partial(_refuse, error.reason)
+        self._type = parsed
+        return reader
 
-    def digest(self, positional: tuple[Any, ...], named: dict[str, Any], *, is_exact: bool = False) -> bytes:
-        """Identifies a call. Arguments may come by position, name or default, and maps in any order.
+    def digest(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Identifies a call. Arguments may come by position, name or default, and maps in any order."""
+        if self._converts:
+            return self._digest(positional, named, _key_form, None)
+        # `each_call` numbers its keys, so it couldn't look up a second form.
+        return self._digest(positional, named, _key_form_0_5, _default_form_0_5)
 
-        With `is_exact`, the ids and timestamps of messages count too, as they did in 0.4.0.
-        """
+    def earlier_digests(self, positional: tuple[Any, ...], named: dict[str, Any]) -> set[bytes]:
+        """The keys that 0.4.0 and 0.5.0 gave a call. They differ only if it has objects of an SDK."""
+        digests = set()
+        for hooks in ((_key_form_0_4, _key_form_0_4), (_key_form_0_5, _default_form_0_5)):
+            with contextlib.suppress(Invalid):
+                digests.add(self._digest(positional, named, *hooks))
+        return digests
+
+    def _digest(
+        self,
+        positional: tuple[Any, ...],
+        named: dict[str, Any],
+        form: _encoding.Hook,
+        default_form: _encoding.Hook,
+    ) -> bytes:
         parts = {}
         bound = self._parameters.bind(*positional, **named)
         bound.apply_defaults()
@@ -68,7 +91,7 @@ class StepValues:
             is_default = value is self._parameters.parameters[name].default
             with contextlib.suppress(Invalid) if is_default else self.final_errors():
                 label = f"argument {name} of the step {self._name}"
-                hook = None if is_default else functools.partial(_key_form, is_exact=is_exact)
+                hook = default_form if is_default else form
                 parts[name] = json.loads(_encoding.encode_json(value, name=label, hook=hook))
         return hashlib.sha256(json.dumps([self._name, parts], sort_keys=True).encode()).digest()
 
@@ -77,20 +100,51 @@ class StepValues:
 
         Plain JSON is preferred to a snapshot, because it survives changes of the classes that it came from.
         """
-        classes: set[type] = set()
-        own_classes: set[type] = set()
-        with contextlib.suppress(Invalid):
+        try:
             with self.final_errors():
                 plain = _plain(value)
             converted = self.read(plain)
-            snapshot = self._json(converted, classes)
-            is_wanted = self._converts and not any(map(_snapshots.is_from_sdk, classes))
-            if is_wanted or snapshot == self._json(value, own_classes):
-                return plain, converted
-            # Workers of 0.4.0 can't read snapshots, so it is enough if the classes and fields survive.
-            if self._converts and classes == own_classes and _plain(converted) == plain:
-                return plain, converted
+        except Invalid:
+            if self._converts:
+                self._check_misfit(value)
+        else:
+            with contextlib.suppress(Invalid):
+                if self._may_replace(value, converted, plain):
+                    return plain, converted
         return pack(SNAPSHOT, self.snapshot(value)), value
+
+    def _may_replace(self, value: Any, converted: Any, plain: StepResult) -> bool:
+        """Whether the caller may get `converted`, which was read from `plain`, in place of `value`."""
+        classes: set[type] = set()
+        own_classes: set[type] = set()
+        if not self._converts:
+            return self._json(converted, classes) == self._json(value, own_classes)
+        with self.final_errors():
+            _snapshots.take(converted, classes)
+            if not any(map(_snapshots.is_from_sdk, classes)):
+                return True
+            _snapshots.take(value, own_classes)
+        # Validation can alter an SDK's objects, so they are recreated only as part of a real conversion.
+        has_sdk_objects = any(map(_snapshots.is_from_sdk, own_classes))
+        if not has_sdk_objects or not all(map(_snapshots.is_from_sdk, classes - own_classes)):
+            return True
+        # Workers of 0.4.0 can't read snapshots, so it is enough if the classes and fields survive.
+        return classes == own_classes and _plain(converted) == plain
+
+    def _check_misfit(self, value: Any) -> None:
+        """Raise Invalid or warn, because a result can't be converted to the return type."""
+        if self._type is None:
+            return
+        classes: set[type] = set()
+        with self.final_errors():
+            if (violation := find_violation(self._type, value)) is not None:
+                raise violation
+            _snapshots.take(value, classes)
+        if not any(map(_snapshots.is_from_sdk, classes)):
+            warn_once(
+                f"the result of the step {self._name} doesn't match its return type, so it is not converted; "
+                "hint: correct the annotation"
+            )
 
     def snapshot(self, value: Any) -> bytes:
         """The JSON of a snapshot that can be restored."""
@@ -144,7 +198,7 @@ def _refuse(reason: str, _value: object) -> None:
     raise MisfitError(reason)
 
 
-def _key_form(value: Any, *, is_exact: bool) -> Any:
+def _key_form(value: Any, inner: _encoding.Hook = None) -> Any:
     """What stands for an argument of an SDK in a key; None if it has its usual form."""
     kind = type(value)
     if isinstance(value, type) or (inspect.isfunction(value) and "<" not in value.__qualname__):
@@ -159,6 +213,35 @@ def _key_form(value: Any, *, is_exact: bool) -> Any:
     # A model keeps all its null fields, as in the keys that earlier releases have stored.
     form = dict(value) if hasattr(kind, "model_dump") else _forms.form(value)
     for package, names in _UNSTABLE_FIELDS.items():
-        if not is_exact and kind.__module__.startswith(package) and isinstance(form, dict):
+        if kind.__module__.startswith(package) and isinstance(form, dict):
             form |= dict.fromkeys(names & form.keys())
-    return json.loads(_encoding.encode_json(form, hook=functools.partial(_key_form, is_exact=is_exact)))
+    return _to_json(form, inner or _key_form)
+
+
+def _key_form_0_4(value: Any) -> Any:
+    """0.4.0 kept the null fields, ids and timestamps of messages."""
+    if not _models.is_api_model(value.__class__):
+        return None
+    # If this fails, so did 0.4.0, and no result is stored.
+    with contextlib.suppress(Exception):
+        return _to_json(value.model_dump(warnings=False), None)
+    return None
+
+
+def _key_form_0_5(value: Any) -> Any:
+    """0.5.0 read the attributes of a program's own subclasses of API models."""
+    if _models.is_api_model(value.__class__) and not _snapshots.is_from_sdk(type(value)):
+        return _to_json(_models.api_form(value), _key_form_0_5)
+    return _key_form(value, _key_form_0_5)
+
+
+def _default_form_0_5(value: Any) -> Any:
+    return (
+        _to_json(_models.api_form(value), _default_form_0_5)
+        if _models.is_api_model(value.__class__)
+        else None
+    )
+
+
+def _to_json(form: Any, hook: _encoding.Hook) -> Any:
+    return json.loads(_encoding.encode_json(form, hook=hook))

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import functools
+import hashlib
 import inspect
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
 
-from snakepit._client._scope import CLUSTER_SCOPE, Call
+from snakepit._client._draft import Draft, Operation
+from snakepit._client._scope import CLUSTER_SCOPE, Apply, Call, Steps
+from snakepit._client._transaction import Transaction
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current, runs_jobs, warn_once
 from snakepit._tools._annotations import signature_of
@@ -18,8 +20,10 @@ from snakepit._tools._callables import BOUND
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import close, close_async
 from snakepit._transport import _methods
-from snakepit.errors import Invalid
+from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._calls._step_writes import StoredWrites
+from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
 if TYPE_CHECKING:
@@ -46,12 +50,15 @@ def step(function: Any = None, /, *, name: str = "", each_call: bool | None = No
     False, it gets the first call's result. The default is like False, but logs a warning when that happens.
 
     A replay returns an equal value, including the objects of model SDKs, dataclasses and pydantic models. If
-    you omit `each_call`, the result is converted to the function's return type where possible, even on the
-    first run. Without an annotation, you then get plain lists and dicts.
+    you omit `each_call`, the result is converted to the function's return type, even on the first run, and a
+    violated constraint raises Invalid. Without an annotation, you then get plain lists and dicts.
 
     The items of a generator, or of a stream that the function returns, are passed on as they come, and stored
-    after the last one. Nothing is stored if the function raises an exception, changes the tool's transaction,
-    or if the tool has noticed a stop meanwhile.
+    after the last one. Nothing is stored if the function raises an exception, or if the tool has noticed a
+    stop meanwhile.
+
+    A replay repeats the step's changes to the tool's transaction. If a variable that the transaction had read
+    has changed since, the step runs again instead.
     """
     if function is None:
         return functools.partial(step, name=name, each_call=each_call)
@@ -115,58 +122,50 @@ class _Call:
         self._runs = StepRuns() if self._job is None else self._job.steps
         self._run = self._runs.begin(self._digest, each_call=bool(step.each_call))
         self._cuts = self._count_cuts()
+        # A result with operations has its own keys, where older workers can't replay it without them.
+        self._writes_key = _next_key(self._run.key)
+        # The stored operations that the replay has yet to apply.
+        self._batches: Iterator[list[Operation]] = iter(())
 
     def run(self) -> Any:
         with self._runs.inside(self._run):
-            if (stored := self._send(self._get()) or self._send(self._get_old())) is not None:
+            if (stored := self._send(self._find(is_async=False))) is not None:
                 return self._replay(stored)
             value = self._step.function(*self._positional, **self._named)
             if isinstance(value, Iterator | AsyncIterator):
                 return self._record(value) if isinstance(value, Iterator) else self._record_async(value)
             result, value = self._values.encode(value)
-            if self._send(self._put(result)):
-                return self._replay(self._send(self._get()) or result)
-            return value
+            earlier = self._send(self._store(result))
+            return value if earlier is None else self._replay(earlier)
 
     async def run_async(self) -> Any:
-        job = self._job
-        if job is None or asyncio.current_task() is job.task:
+        if self._job is None:
             return await self._run_async()
-        # It may be one of several in a task group, which cancels all of them when one fails.
-        task = asyncio.create_task(self._run_async())
-        # Otherwise asyncio could log the exception, which may quote a sealed session.
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())
-        try:
-            await asyncio.wait([task])
-        except asyncio.CancelledError:
-            is_stopped = job.stop_reason or (job.stop_request and job.stop_request.is_set)
-            if ((self._run.saw_failure or self._runs.wait) and not is_stopped) or not task.cancel():
-                raise
-        return await task
+        async with survive_siblings(self._runs, self._run):
+            return await self._run_async()
 
     async def _run_async(self) -> Any:
         with self._runs.inside(self._run):
-            stored = await self._send_async(self._get()) or await self._send_async(self._get_old())
-            if stored is not None:
+            if (stored := await self._send_async(self._find(is_async=True))) is not None:
                 return self._replay(stored)
             value = self._step.function(*self._positional, **self._named)
             value = await value if inspect.isawaitable(value) else value
             if isinstance(value, Iterator | AsyncIterator):
                 return self._record_async(value) if isinstance(value, AsyncIterator) else self._record(value)
             result, value = self._values.encode(value)
-            if await self._send_async(self._put(result)):
-                return self._replay(await self._send_async(self._get()) or result)
-            return value
+            earlier = await self._send_async(self._store(result))
+            return value if earlier is None else self._replay(earlier)
 
     def _record(self, items: Iterator[Any]) -> Generator[Any, None, Any]:
         snapshots: list[bytes] = []
         try:
             while True:
+                self._run.writes.batches.append([])
                 with self._runs.inside(self._run):
                     try:
                         item = next(items)
                     except StopIteration as end:
-                        self._send(self._put(self._stream(STREAM, snapshots, end.value)))
+                        self._send(self._store(self._stream(STREAM, snapshots, end.value)))
                         return end.value
                     snapshots.append(self._values.snapshot(item))
                 yield item
@@ -177,9 +176,10 @@ class _Call:
         snapshots: list[bytes] = []
         try:
             while True:
+                self._run.writes.batches.append([])
                 with self._runs.inside(self._run):
                     if (item := await anext(items, _END)) is _END:
-                        await self._send_async(self._put(self._stream(ASYNC_STREAM, snapshots, None)))
+                        await self._send_async(self._store(self._stream(ASYNC_STREAM, snapshots, None)))
                         return
                     snapshots.append(self._values.snapshot(item))
                 yield item
@@ -189,6 +189,49 @@ class _Call:
     def _stream(self, kind: str, items: list[bytes], returned: object) -> pb.StepResult:
         return pack(kind, b"[[%s],%s]" % (b",".join(items), self._values.snapshot(returned)))
 
+    # --- replaying ---
+
+    def _find(self, *, is_async: bool) -> Steps[pb.StepResult | None]:
+        """The stored result that stands for this call, if there is one."""
+        stored: pb.StepResult | None = yield _get(self._run.key)
+        if stored is None and self._runs.transaction is not None:
+            stored = yield from self._find_with_writes(is_async=is_async)
+        if stored is None and self._step.each_call is None:
+            for key in self._values.earlier_digests(self._positional, self._named) - {self._digest}:
+                stored = stored or (yield _get(key))
+        return stored
+
+    def _find_with_writes(self, *, is_async: bool) -> Steps[pb.StepResult | None]:
+        """Results can't be replaced, so each rerun of a step has added its own under the next key."""
+        runs: list[StoredWrites] = []
+        while (stored := (yield _get(self._writes_key))) is not None:
+            runs.append(StoredWrites(stored))
+            self._writes_key = _next_key(self._writes_key)
+        for writes in reversed(runs):
+            is_current = yield from self._is_current(writes, is_async=is_async)
+            if self._run.key in self._runs.applied:
+                return writes.result
+            if is_current and writes.fits(self._draft) and self._runs.applied.isdisjoint(writes.authors):
+                self._runs.note_applied(writes.authors)
+                for name in writes.bases:
+                    self._runs.note_read(name)
+                self._batches = iter(writes.batches)
+                return writes.result
+        if runs:
+            self._warn(
+                "changes its tool's transaction and runs again, because what that had read has changed"
+            )
+        return None
+
+    def _is_current(self, writes: StoredWrites, *, is_async: bool) -> Steps[bool]:
+        """Repeat the transaction's reads, so that its commit also fails if they change from now on."""
+        transaction = self._runs.transaction
+        reads = self._draft.snapshot.matches(writes.versions)
+        if transaction is not None and (is_async or isinstance(transaction, Transaction)):
+            return bool((yield Apply(transaction._read, reads)))
+        # A sync step can't await the lock of an async transaction.
+        return (yield from reads)
+
     def _replay(self, stored: pb.StepResult) -> Any:
         if self._run.is_repeat and self._step.each_call is None:
             warn_once(
@@ -196,60 +239,95 @@ class _Call:
                 "arguments; hint: pass each_call=True to run every call, or each_call=False to reuse results"
             )
         value, kind = self._values.read(stored), stored.value.type_url
-        return _items(*value) if kind == STREAM else _async_items(value[0]) if kind == ASYNC_STREAM else value
+        self._apply_batch()
+        if kind == ASYNC_STREAM:
+            return _async_items(self._replay_items(*value))
+        return self._replay_items(*value) if kind == STREAM else value
 
-    def _get_old(self) -> Call[pb.StepResult | None] | None:
-        """Look for a result from a worker of 0.4.0, if its key differs."""
-        if self._job is None or self._step.each_call is not None:
-            return None
-        key = self._values.digest(self._positional, self._named, is_exact=True)
-        return None if key == self._digest else self._get(key)
+    def _replay_items(self, items: list[Any], returned: object) -> Generator[Any, None, Any]:
+        for item in items:
+            self._apply_batch()
+            yield item
+        self._apply_batch()
+        return returned
 
-    def _get(self, key: bytes = b"") -> Call[pb.StepResult | None]:
-        request = pb.GetStepRequest(digest=key or self._run.key)
-        return CLUSTER_SCOPE.call(
-            _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
-        )
+    def _apply_batch(self) -> None:
+        for operation in next(self._batches, ()):
+            self._draft.apply(operation)
 
-    def _put(self, result: pb.StepResult) -> Call[bool] | None:
-        """Store a result, if a replay can stand for this run. Returns whether a concurrent call was first."""
-        name = self._step.name
+    # --- storing ---
+
+    def _store(self, result: pb.StepResult) -> Steps[pb.StepResult | None] | None:
+        """The requests that store a result, if a replay can stand for this run."""
         if self._values.digest(self._positional, self._named) != self._digest:
-            message = f"an argument of the step {name} changed while it ran, which a replay would skip"
-            raise mark_final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
-        if self._run.has_written:
-            warn_once(
-                f"the step {name} changes its tool's transaction, so it is not stored and runs in every "
-                "attempt; hint: move side effects that must not be repeated into a step of their own"
+            message = (
+                f"an argument of the step {self._step.name} changed while it ran, which a replay would skip"
             )
-        if self._run.has_written or self._run.is_suspended or self._count_cuts() != self._cuts:
+            raise mark_final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
+        if self._run.unstorable:
+            self._warn(f"{self._run.unstorable}, so it is not stored and runs in every attempt")
+        if self._run.unstorable or self._run.is_suspended or self._count_cuts() != self._cuts:
             return None
-        request = pb.PutStepRequest(digest=self._run.key, step=name, result=result)
-        return CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda response: response.existed)
+        return self._put_with_writes(result) if any(self._run.writes.batches) else self._put(result)
 
-    def _send(self, request: Call[Any] | None) -> Any:
-        if self._job is None or request is None:
+    def _put(self, result: pb.StepResult) -> Steps[pb.StepResult | None]:
+        """Returns the result of a concurrent call, if that was first."""
+        existed = yield _put(self._run.key, self._step.name, result)
+        return (yield _get(self._run.key)) if existed else None
+
+    def _put_with_writes(self, result: pb.StepResult) -> Steps[None]:
+        self._runs.note_applied([self._run.key])
+        try:
+            yield _put(self._writes_key, self._step.name, self._run.writes.pack(result, self._draft))
+        except (Invalid, Exhausted):
+            # The commit may still fit, so this is no reason to fail the job.
+            self._warn(
+                "exceeds a limit for steps with its changes, so it is not stored and runs in every attempt"
+            )
+
+    def _warn(self, problem: str) -> None:
+        hint = "move side effects that must not be repeated into a step of their own"
+        warn_once(f"the step {self._step.name} {problem}; hint: {hint}")
+
+    @property
+    def _draft(self) -> Draft:
+        assert self._runs.transaction is not None  # noqa: S101
+        return self._runs.transaction.draft
+
+    def _send(self, requests: Steps[Any] | None) -> Any:
+        if self._job is None or requests is None:
             return None
         with self._values.final_errors():
-            return self._job.callbacks.session(self._job)._sender.send(request)
+            return self._job.callbacks.session(self._job)._sender.run(requests)
 
-    async def _send_async(self, request: Call[Any] | None) -> Any:
-        if self._job is None or request is None:
+    async def _send_async(self, requests: Steps[Any] | None) -> Any:
+        if self._job is None or requests is None:
             return None
         with self._values.final_errors():
-            return await self._job.callbacks.async_session(self._job)._sender.send(request)
+            return await self._job.callbacks.async_session(self._job)._sender.run(requests)
 
     def _count_cuts(self) -> int:
         """If this grows during a step, a stop may have cut its result short."""
         return 0 if self._job is None or self._job.stop_request is None else self._job.stop_request.cuts
 
 
-def _items(items: list[Any], returned: object) -> Generator[Any, None, Any]:
-    yield from items
-    return returned
+def _get(key: bytes) -> Call[pb.StepResult | None]:
+    request = pb.GetStepRequest(digest=key)
+    return CLUSTER_SCOPE.call(
+        _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
+    )
 
 
-async def _async_items(items: list[Any]) -> AsyncGenerator[Any, None]:
+def _put(key: bytes, name: str, result: pb.StepResult) -> Call[bool]:
+    request = pb.PutStepRequest(digest=key, step=name, result=result)
+    return CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda response: response.existed)
+
+
+def _next_key(key: bytes) -> bytes:
+    return hashlib.sha256(key + b"writes").digest()
+
+
+async def _async_items(items: Iterator[Any]) -> AsyncGenerator[Any, None]:
     for item in items:
         yield item
 

@@ -79,6 +79,7 @@ nav:
       - Backup and restore: docs/operations/backup.md
       - Continuous backup: docs/operations/backup-continuous.md
       - Upgrades: docs/operations/upgrade.md
+      - Upgrades from older releases: docs/operations/upgrade-older.md
       - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
       - Auditing: docs/operations/evidence.md

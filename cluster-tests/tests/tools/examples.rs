@@ -58,7 +58,7 @@ async fn check_steps(client: &Client, session: &str) {
     // The best rate comes first, so that a later call can undo it.
     let steps = (1..=CALLERS).rev().map(|rate| {
         let arguments = json!({"rate": f64::from(rate)});
-        run(client, session, "my_tools", "step", arguments)
+        run(client, session, "my_tools", "trial", arguments)
     });
     join_all(steps).await;
     let best = client.get_variable(session, "best").await.unwrap();

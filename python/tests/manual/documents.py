@@ -37,6 +37,11 @@ def runnable() -> list[str]:
     return [page for page in manual if page not in (*FIRST_PAGES, MODELS) and runnable_blocks(page)]
 
 
+def creates_project(page: str) -> bool:
+    """Whether a page creates a project, and so starts whatever cluster it needs."""
+    return any("snakepit init " in block.text for block in runnable_blocks(page))
+
+
 def _is_runnable(block: examples.Block) -> bool:
     return block.language in (*_SHELLS, "python")
 
@@ -64,7 +69,7 @@ class Page:
         self._enter = enter
         # The output of `snakepit dev`, once it runs.
         self._dev_output: Path | None = None
-        self._shell = self._start("bash", "-e", "-o", "pipefail")
+        self._shell = self._start(folder, "bash", "-e", "-o", "pipefail")
         # Started by the first block that needs it, because an earlier block may install it.
         self._interpreter: subprocess.Popen[str] | None = None
 
@@ -85,6 +90,10 @@ class Page:
             if process is not None:
                 process.communicate()
 
+    @property
+    def _shell_folder(self) -> Path:
+        return Path(f"/proc/{self._shell.pid}/cwd")
+
     def _kill(self) -> None:
         for process in (self._shell, self._interpreter):
             if process is not None:
@@ -97,9 +106,8 @@ class Page:
             block, line = example.text, example.line
             file = _FILE.match(block)
             if file is not None:
-                # The shell may have changed its directory.
                 with self._until_served():
-                    Path(f"/proc/{self._shell.pid}/cwd", file[1]).write_text(block)
+                    (self._shell_folder / file[1]).write_text(block)
             elif example.language in _SHELLS and _DEV.search(block):
                 self._dev_output = self._folder / "second-terminal"
                 self._dev_output.touch()
@@ -132,13 +140,15 @@ class Page:
 
     def _interpret(self) -> subprocess.Popen[str]:
         if self._interpreter is None:
-            self._interpreter = self._start(str(self._python), "-u", page_interpreter.__file__)
+            self._interpreter = self._start(
+                self._shell_folder, str(self._python), "-u", page_interpreter.__file__
+            )
         return self._interpreter
 
-    def _start(self, *command: str) -> subprocess.Popen[str]:
+    def _start(self, folder: Path, *command: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [*self._enter, *command],
-            cwd=self._folder,
+            cwd=folder,
             env=self._environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

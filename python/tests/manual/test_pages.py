@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import snakepit
-from tests.manual.documents import INSTALL, README, TUTORIAL, Page, runnable
+from tests.manual.documents import INSTALL, README, TUTORIAL, Page, creates_project, runnable
 from tests.mcp.clients.packages import LOCKS
 from tests.support.machines import own_loopback
 
@@ -26,16 +26,7 @@ ROOT = Path(__file__).parents[3]
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 ASSUMED = ("pip", "numpy", "cryptography")
 INSTALLED_BY_PAGES = ("fastapi", "python-multipart", "uvicorn", "httpx", "pytest")
-# These pages start their own cluster, or need none.
-SELF_CONTAINED = (
-    "docs/guides/deploy.md",
-    "docs/guides/http.md",
-    "docs/guides/projects.md",
-    "docs/guides/testing.md",
-    "docs/guides/tools.md",
-    "python/README.md",
-)
-# Prerequisites of the other pages.
+# Prerequisites of the pages that don't create a project.
 MY_TOOLS = """
 from snakepit import tool
 
@@ -98,8 +89,9 @@ def user(tmp_path: Path, downloads: Path) -> Iterator[User]:
     with own_loopback() as enter:
         user = User(tmp_path, variables, enter)
         yield user
-        # The tutorial keeps its clusters in folders of their own.
-        for options in ([], *(["--dir", str(tmp_path / name)] for name in ("my_tools/.snakepit", "cluster"))):
+        # Projects and the tutorial keep their clusters in folders of their own.
+        folders = [*tmp_path.glob("*/.snakepit"), tmp_path / "cluster"]
+        for options in ([], *(["--dir", str(folder)] for folder in folders)):
             user.run(os.environ["SNAKEPIT_BIN"], "cluster", "down", *options, check=False)
 
 
@@ -151,7 +143,7 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
 @pytest.mark.parametrize("name", runnable())
 def test_page(user: User, tmp_path: Path, installed: Path, name: str) -> None:
     user.environment["PATH"] = f"{installed}/bin{os.pathsep}{user.environment['PATH']}"
-    if name not in SELF_CONTAINED:
+    if name.startswith("docs/") and not creates_project(name):
         user.environment["PYTHONPATH"] = str(tmp_path)
         (tmp_path / "my_tools.py").write_text(MY_TOOLS)
         user.run("bash", "-ec", BEFORE)

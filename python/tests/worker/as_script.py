@@ -51,7 +51,7 @@ def facts() -> dict[str, Any]:
         ).stdout.split(),
         "child's signals": _status_of_child(),
         "collector": gc.isenabled(),
-        "hooks": [sys.excepthook is sys.__excepthook__, threading.excepthook is threading.__excepthook__],
+        "hooks": [sys.excepthook is sys.__excepthook__],
         "recursion limit": sys.getrecursionlimit(),
         "switch interval": sys.getswitchinterval(),
         "umask": _umask(),

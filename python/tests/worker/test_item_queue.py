@@ -33,14 +33,16 @@ def test_large_frames_neither_displace_nor_delay_other_calls() -> None:
         for number in range(1, 41):
             outbox.send_item(token(FRAMES, number), 1 << 20)
         outbox.send_item(token(CHAT, 2), 5)
+        assert outbox.is_congested(FRAMES)
+        assert not outbox.is_congested(OTHER)
         for sequence in (FRAMES, CHAT, OTHER):
             outbox.post(Result(sequence=sequence))
         outbox.finish(FromWorker())
         await outbox.write_all(write)
 
     asyncio.run(run())
-    assert written[:5] == [(CHAT, 1), (CHAT, 2), (FRAMES, 26), (CHAT, 0), (OTHER, 0)]
-    assert written[5:] == [(FRAMES, number) for number in (*range(27, 41), 0)]
+    assert written[:5] == [(CHAT, 1), (CHAT, 2), (FRAMES, 1), (CHAT, 0), (OTHER, 0)]
+    assert written[5:] == [(FRAMES, number) for number in (*range(2, 41), 0)]
 
 
 @pytest.mark.parametrize("trigger", ["timer", "first item", "full message", "result"])

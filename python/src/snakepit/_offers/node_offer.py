@@ -25,7 +25,6 @@ from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._dispatcher import Dispatcher
 from snakepit.worker._scheduling._shared_slots import SharedSlots
-from snakepit.worker._wire._outbox import Outbox
 
 logger: Final = logging.getLogger("snakepit.serve")
 DELAY_MIN_S: Final = 0.1
@@ -106,23 +105,23 @@ class Offer:
     async def _transfer(self, connection: Connection, welcome: Welcome, credits: int) -> None:
         """Use one stream. Its calls end with it, because no other stream can answer them."""
         settings = self._settings
+        telemetry = Telemetry()
         dispatcher = Dispatcher(
             settings.host,
             settings.tools,
+            telemetry,
             slots=settings.slots,
             credits=credits,
             shared_slots=settings.shared_slots,
         )
-        telemetry = Telemetry()
-        outbox = Outbox(asyncio.get_running_loop(), dispatcher.finished, next_extra=telemetry.message)
-        telemetry.wake_with(outbox.wake)
+        outbox = dispatcher.outbox
         bytes_max = MESSAGE_BYTES_MAX
         if 0 < welcome.message_bytes_max < bytes_max:
             bytes_max = welcome.message_bytes_max
         callbacks = Callbacks(self.target, bytes_max, settings.tls)
         runner = Runner(settings.instances, callbacks, outbox, settings.tools, bytes_max, telemetry=telemetry)
         outbox.limit_messages(bytes_max)
-        dispatcher.start(runner, outbox, chunk_credits=welcome.chunk_credits)
+        dispatcher.start(runner, chunk_credits=welcome.chunk_credits)
         draining = asyncio.create_task(self._drain_on_stop(dispatcher), name="drain")
         process_hooks.add(telemetry)
         try:

@@ -64,7 +64,7 @@ class Offers:
         self._tasks: list[asyncio.Task[None]] = []
         self._is_installed = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._on_replaced: Callable[[], None] = lambda: None
+        self._on_replaced: Callable[[], object] = lambda: None
 
     @property
     def nodes(self) -> list[int]:
@@ -100,7 +100,7 @@ class Offers:
             # Without running calls, nodes stop using the earlier service at once.
             await asyncio.wait(replaced, timeout=_REPLACED_S)
 
-    def when_replaced(self, stop: Callable[[], None]) -> None:
+    def when_replaced(self, stop: Callable[[], object]) -> None:
         """Set what to call on the loop when this service was replaced and its last call has ended."""
         self._on_replaced = stop
 

@@ -11,6 +11,7 @@ from collections.abc import Coroutine, Iterator, Sequence
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
+from snakepit import _threads
 from snakepit._client._traces import short_trace
 from snakepit._transport._targets import find_cluster
 from snakepit.errors import Refused
@@ -35,10 +36,9 @@ class Service:
         self._loop = asyncio.new_event_loop()
         # gRPC's event queue reports harmless errors if several loops share it.
         self._loop.set_exception_handler(lambda _loop, _context: None)
-        self._thread = threading.Thread(target=self._run, name="snakepit-serve", daemon=True)
-        self._thread.start()
+        self._thread = _threads.start("serve", self._run)
         # Only another thread can end the loop and wait for it.
-        offers.when_replaced(lambda: threading.Thread(target=self.stop, daemon=True).start())
+        offers.when_replaced(lambda: _threads.start("stop", self.stop))
         try:
             self._do(offers.start(timeout_s))
         except BaseException:
@@ -80,10 +80,12 @@ class Service:
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
-        try:
-            self._loop.run_forever()
-        finally:
-            self._loop.close()
+        with contextlib.closing(self._loop):
+            while True:
+                # If a lifecycle hook exits, the loop must still deliver that exception to the caller.
+                with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                    self._loop.run_forever()
+                    return
 
     def _do(self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()

@@ -90,7 +90,8 @@ def durable(
       units are `s`, `m` and `h`. Runs are spread evenly over that time.
     - `retries`, `retry_delay_s`, `timeout_s`, `idempotent`: defaults for the `JobOptions` of the same names.
     - `idle_timeout_s`: fail an attempt of a generator with `TimeoutError` if it yields nothing for this long.
-      Unlike `timeout_s`, it doesn't limit a long answer. A sync generator then runs on a separate thread.
+      Unlike `timeout_s`, it doesn't limit a long answer. A sync generator then runs on a separate thread,
+      unless it is `thread_sensitive`.
 
     To fail the job without further retries, raise an exception with the attribute ``retry = False``. To
     override the delay before the next retry, give the exception a `retry_after_s` attribute. To wait without

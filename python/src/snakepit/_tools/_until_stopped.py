@@ -7,14 +7,16 @@ import contextlib
 import contextvars
 import functools
 import inspect
-import threading
 from collections import abc
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, overload
 
+from snakepit import _threads
 from snakepit._running import StopRequest, current
+from snakepit._tools import _django
+from snakepit._tools._interruptible import InterruptibleReader
 
 T = TypeVar("T")
 
@@ -46,7 +48,8 @@ def until_stopped(stream: Any, /) -> Any:
       streams. If it interrupts the entry or a method of the value, the rest of the block is skipped.
     - A function without arguments is called: after a stop, the result is None.
 
-    In a job, sync code runs on a separate thread, which a stop abandons.
+    In a job, sync code runs on a separate thread, which a stop abandons, unless the tool is
+    `thread_sensitive`.
     """
     is_async = isinstance(stream, AsyncIterable | AbstractAsyncContextManager) or inspect.isawaitable(stream)
     if is_async and isinstance(stream, Iterable | AbstractContextManager):
@@ -61,7 +64,7 @@ def until_stopped(stream: Any, /) -> Any:
     if is_async and not isinstance(stream, Iterable):
         return _enter_async(stream)
     if isinstance(stream, Iterable) or not (callable(stream) or isinstance(stream, AbstractContextManager)):
-        return _read(stream) if request is None else read_on_thread(stream, request)
+        return _read(stream) if request is None else read_until(stream, request)
     return _enter(stream) if isinstance(stream, AbstractContextManager) else _call(stream, None)
 
 
@@ -243,11 +246,22 @@ def _read(stream: Iterable[T]) -> Iterator[T]:
         close(stream)
 
 
-def read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float | None = None) -> Iterator[T]:
-    """Nothing can interrupt a blocking read, so another thread does it, one item at a time.
+def read_until(stream: Iterable[T], request: StopRequest, timeout_s: float | None = None) -> Iterator[T]:
+    """Read a blocking stream until the request is set. An item that takes longer than `timeout_s` sets it."""
+    is_thread_sensitive = getattr(current.get(), "thread_sensitive", False)
+    read = _read_in_place if is_thread_sensitive else _read_on_thread
+    return read(stream, request, timeout_s)
 
-    An item that takes longer than `timeout_s` sets the request.
-    """
+
+def _read_in_place(stream: Iterable[T], request: StopRequest, timeout_s: float | None) -> Iterator[T]:
+    try:
+        yield from InterruptibleReader(request, timeout_s).read(_read(stream))
+    finally:
+        close(stream)
+
+
+def _read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float | None) -> Iterator[T]:
+    """Read one item at a time on another thread, which can be abandoned wherever it blocks."""
     items = _read(stream)
     wanted: SimpleQueue[bool] = SimpleQueue()
     # None stands for the stop.
@@ -259,13 +273,12 @@ def read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float |
                 received.put((next(items),))
         except BaseException as error:
             received.put(error)
-        close(items)
+        _close_on_thread(items)
 
     def listener() -> None:
         received.put(None)
 
-    reader = threading.Thread(target=contextvars.copy_context().run, args=(serve,), daemon=True)
-    reader.start()
+    reader = _threads.start("reader", contextvars.copy_context().run, serve)
     request.listeners.append(listener)
     result: tuple[T] | BaseException | None = None
     try:
@@ -288,9 +301,16 @@ def read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float |
         wanted.put(False)
         if result is None:
             # The reader may be blocked. Closing its connection can end that, but can also block.
-            threading.Thread(target=close, args=(stream,), daemon=True).start()
+            _threads.start("closer", contextvars.copy_context().run, _close_on_thread, stream)
         else:
             reader.join()
+
+
+def _close_on_thread(stream: Any) -> None:
+    """Close a stream as the last act of a helper thread. No caller is left to receive an exception."""
+    with contextlib.suppress(BaseException):
+        stream.close()
+    _django.close_connections(keep_reusable=False)
 
 
 def close(stream: Any) -> None:

@@ -7,6 +7,7 @@ import inspect
 import threading
 import time
 from collections.abc import Callable
+from contextvars import Context
 from typing import Any
 
 from snakepit._client._sent_values import Sent
@@ -26,9 +27,11 @@ from snakepit.worker._execution import _atomic, _children
 from snakepit.worker._execution._chains import Chain, Chains
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._execution._interface import interface_of
+from snakepit.worker._execution._request_scope import request_scope
 from snakepit.worker._execution._streams import Streams
 from snakepit.worker._host._constructor import Creations
 from snakepit.worker._jobs import _attempts, _items
+from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._wire._outbox import Outbox
 
@@ -64,6 +67,10 @@ class Runner:
         self._streams.bytes_max = bytes_max
         self._bytes_max = bytes_max
 
+    def new_context(self) -> Context:
+        """Create the context in which `run` or `run_async` must run one call."""
+        return self._instances.contexts.new()
+
     # --- on a thread ---
 
     def run(self, invocation: Invocation) -> Result:
@@ -74,11 +81,13 @@ class Runner:
             return _returned_link(invocation)
         self._begin(invocation, chain)
         try:
-            value = self._run_with_instance(invocation, self._interface.context(invocation))
-            if invocation.stop_reason is not None:
-                result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
-            else:
-                result = self._value_result(invocation, value, start_ns)
+            # Encoding the result can still run queries, so it is part of the request.
+            with request_scope(is_async=False):
+                value = self._run_with_instance(invocation, self._interface.context(invocation))
+                if invocation.stop_reason is not None:
+                    result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
+                else:
+                    result = self._value_result(invocation, value, start_ns)
             _children.end_if_child()
         except BaseException as error:
             _children.end_if_child(error)
@@ -92,7 +101,7 @@ class Runner:
         try:
             self._instances.run_hook(self._interface.prepare(instance, context))
             if is_new:
-                self._instances.run_hook(getattr(instance, "initialize", None))
+                self._instances.run_hook(self._host.hook(instance, "initialize"))
                 ready_ns = time.perf_counter_ns()
             return self._streams.resolve(invocation, self._call(invocation, instance, context))
         except BaseException as error:
@@ -102,7 +111,7 @@ class Runner:
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
-                self._instances.run_hook(getattr(instance, "cleanup", None))
+                self._instances.run_hook(self._host.hook(instance, "cleanup"))
 
     # --- on the tools' loop ---
 
@@ -114,12 +123,13 @@ class Runner:
             return _returned_link(invocation)
         self._begin(invocation, chain)
         try:
-            value = await self._run_with_instance_async(invocation, self._interface.context(invocation))
-            if invocation.job is not None and invocation.stop_reason is not None:
-                # The tool has caught its cancellation, so its value may be incomplete.
-                result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
-            else:
-                result = self._value_result(invocation, value, start_ns)
+            with request_scope(is_async=True):
+                value = await self._run_with_instance_async(invocation, self._interface.context(invocation))
+                if invocation.job is not None and invocation.stop_reason is not None:
+                    # The tool has caught its cancellation, so its value may be incomplete.
+                    result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
+                else:
+                    result = self._value_result(invocation, value, start_ns)
         except asyncio.CancelledError as error:
             _children.end_if_child(error)
             if invocation.stop_reason is None:
@@ -139,7 +149,7 @@ class Runner:
         try:
             await self._instances.run_hook_async(self._interface.prepare(instance, context))
             if is_new:
-                await self._instances.run_hook_async(getattr(instance, "initialize", None))
+                await self._instances.run_hook_async(self._host.hook(instance, "initialize"))
                 ready_ns = time.perf_counter_ns()
             return await self._streams.resolve_async(invocation, self._call(invocation, instance, context))
         except BaseException as error:
@@ -149,13 +159,14 @@ class Runner:
         finally:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
-                await self._instances.run_hook_async(getattr(instance, "cleanup", None))
+                await self._instances.run_hook_async(self._host.hook(instance, "cleanup"))
 
     # --- threads and the loop ---
 
     def _begin(self, invocation: Invocation, chain: Chain | None) -> None:
         if invocation.entry.is_atomic and invocation.call.atomic:
             invocation.sent = Sent(invocation.call, {} if chain is None else chain.changes)
+        _stray_errors.note_session(invocation.call.session_id)
         invocation.thread = threading.get_ident()
         invocation.callbacks = self._callbacks
         invocation.telemetry = self._telemetry
@@ -171,7 +182,7 @@ class Runner:
         if value is None and invocation.stated_result:
             value = invocation.stated_result[0]
         encode: Callable[[Any], Any] = (
-            tuple if type(value) is _items.Encoded else self._interface.encoder(invocation)
+            tuple if isinstance(value, _items.Encoded) else self._interface.encoder(invocation)
         )
         if value is None and invocation.call.stream:
             # The formats of earlier Snakepit releases have no null, and would end each stream with a text.
@@ -183,6 +194,8 @@ class Runner:
         except (Invalid, Exhausted) as error:
             mark_final(error)
             raise
+        if type(value) is _items.LargeLastItem:
+            result.metadata[_items.LAST_ITEM] = "1"
         if not result.success and invocation.job is not None:
             # It is too large.
             result.error.no_retry = True

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import threading
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from snakepit import _threads
 from snakepit import telemetry as events
 from snakepit._proto.worker_v1_pb2 import Hello, Welcome
 from snakepit.errors import Refused, Unavailable
@@ -48,12 +48,10 @@ def run(settings: Settings) -> int:
         concurrency=settings.concurrency,
         typed_results=settings.typed_results,
     )
-    main = MainThread(runs_loop=settings.concurrency == "asyncio" or (settings.slots == 1 and host.is_async))
+    runs_loop = settings.concurrency == "asyncio" or (settings.slots == 1 and host.is_async)
+    main = MainThread(runs_loop=runs_loop, slots=settings.slots)
     _children.watch()
-    connecting = threading.Thread(
-        target=_connect, args=(Worker(settings, host, main), main), name="snakepit-connection", daemon=True
-    )
-    connecting.start()
+    _threads.start("connection", _connect, Worker(settings, host, main), main)
     return main.run()
 
 
@@ -62,6 +60,9 @@ def _connect(worker: Worker, main: MainThread) -> None:
     try:
         code = _run(worker.run())
     except BaseException as error:
+        if worker.is_serving:
+            # The main thread may be running calls, and would never see the exit code.
+            raise
         _failure.report(error)
         code = _life.EXIT_WRONG
     main.end(code)
@@ -90,10 +91,12 @@ class Worker:
         self._instances: Instances
         self._runner: Runner
         self._telemetry = Telemetry()
+        self.is_serving = False
 
     async def run(self) -> int:
         """Initialise the adapter, connect to the node and serve until drained. Returns the exit code."""
         await self._prepare()
+        asyncio.get_running_loop().set_exception_handler(_on_loop_error)
         # Loaded objects stay in memory, so the garbage collector need not check them again.
         gc.freeze()
 
@@ -105,7 +108,8 @@ class Worker:
             logger.error("%s", error)
             return _life.EXIT_BROKEN
         self._apply_limits(welcome)
-        self._dispatcher.start(self._runner, self._outbox, chunk_credits=welcome.chunk_credits)
+        self.is_serving = True
+        self._dispatcher.start(self._runner, chunk_credits=welcome.chunk_credits)
         if self._settings.slots > 1 and (warning := gil_warning()):
             logger.warning("%s", warning)
         logger.info("serving %s for node %d", self._settings.adapter, welcome.node_id)
@@ -119,6 +123,7 @@ class Worker:
             start = time.monotonic()
         # The main thread is now free for the adapter's cleanup.
         self._dispatcher.close()
+        self.is_serving = False
         try:
             await self._instances.stop()
         except Exception as error:
@@ -134,6 +139,7 @@ class Worker:
         self._dispatcher = Dispatcher(
             self._host,
             tools,
+            self._telemetry,
             slots=settings.slots,
             credits=settings.credits,
             thread_sensitive=settings.thread_sensitive,
@@ -142,10 +148,7 @@ class Worker:
             inline_calls=settings.inline_calls,
             on_overdue=_exit_overdue,
         )
-        self._outbox = Outbox(
-            asyncio.get_running_loop(), self._dispatcher.finished, next_extra=self._telemetry.message
-        )
-        self._telemetry.wake_with(self._outbox.wake)
+        self._outbox = self._dispatcher.outbox
         events.send_to(self._telemetry)
         callbacks = Callbacks(settings.target, settings.message_bytes_max)
         self._runner = Runner(
@@ -234,6 +237,14 @@ class Worker:
             bytes_max = welcome.message_bytes_max
         self._runner.limit_messages(bytes_max)
         self._outbox.limit_messages(bytes_max)
+
+
+def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Only the runtime uses the connection's loop, so a failed callback may have lost a call."""
+    error = context.get("exception")
+    if "handle" in context and error is not None:
+        _threads.fail(error)
+    loop.default_exception_handler(context)
 
 
 def _exit_overdue() -> None:

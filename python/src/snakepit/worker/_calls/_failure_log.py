@@ -14,12 +14,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from snakepit import _threads
 from snakepit._proto.worker_v1_pb2 import Chunk, Result
 from snakepit._running import current
 from snakepit.errors import SnakepitError
 from snakepit.worker._calls import _outcome, _stacks
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._runtime import _tracebacks
+from snakepit.worker._runtime._output import SEALED_PREFIX
 
 # The logger is created at the first failure, because `logging.config` disables those that exist already.
 LOGGER: Final = "snakepit.tool"
@@ -29,7 +31,6 @@ PERIOD_S: Final = 60.0
 # A catch-all adapter has any number of tools. Beyond this, they share one limit.
 _KINDS_MAX: Final = 1024
 _OTHER_KINDS: Final = "other tools failed"
-_SEALED_PREFIX: Final = "sealed:"
 # The node splits lines of more than 8 KiB. A long message must not displace the stack.
 _TRACE_CHARS_MAX: Final = 6000
 # This fits into the smallest limit for messages.
@@ -51,7 +52,8 @@ class RateLimit:
         self._lock = threading.Lock()
         self._counts: dict[str, _Count] = {}
         self._ends_at = 0.0
-        self._timer: threading.Timer | None = None
+        # Cancels the timer that ends the period, if there is one.
+        self._flushed: threading.Event | None = None
 
     def admit(self, kind: str, subject: str) -> bool:
         """Count the failure of a call. Returns whether to log it."""
@@ -68,19 +70,24 @@ class RateLimit:
             count.latest = subject
             if count.failures <= RECORDS_MAX:
                 return True
-            if self._timer is None:
-                self._timer = threading.Timer(self._ends_at - now, self.flush)
-                self._timer.daemon = True
-                self._timer.start()
+            if self._flushed is None:
+                self._flushed = threading.Event()
+                _threads.start("log", self._flush_after, self._ends_at - now, self._flushed)
             return False
+
+    def _flush_after(self, delay_s: float, flushed: threading.Event) -> None:
+        if not flushed.wait(delay_s):
+            # The adapter's log handlers may raise.
+            with contextlib.suppress(BaseException):
+                self.flush()
 
     def flush(self) -> None:
         """End the period."""
         with self._lock:
             counts, self._counts = self._counts, {}
-            if self._timer is not None:
-                self._timer.cancel()
-                self._timer = None
+            if self._flushed is not None:
+                self._flushed.set()
+                self._flushed = None
         for kind, count in counts.items():
             if count.failures > RECORDS_MAX:
                 logging.getLogger(LOGGER).warning(
@@ -107,7 +114,7 @@ def failed(invocation: Invocation, result: Result, error: BaseException | None) 
     # The adapter's handlers may write to `sys.stderr`, and the caller must not get that.
     token = current.set(None)
     # Logging must not cost the call its result.
-    with contextlib.suppress(Exception):
+    with contextlib.suppress(BaseException):
         what = f"raised {result.error.type}"
         # Without an exception, the result was too large.
         record = _record(invocation, what, error or SnakepitError(result.error.message))
@@ -153,7 +160,7 @@ def _record(invocation: Invocation, what: str, error: BaseException) -> logging.
     # Error trackers group records without an exception by this template.
     template = kind.replace("%", "%%") + " in %s"
     extra = {"tool": call.tool, "call_id": call.call_id, "job_id": call.job.id}
-    if call.session_id.startswith(_SEALED_PREFIX):
+    if call.session_id.startswith(SEALED_PREFIX):
         locations = _tracebacks.format_locations(error)[-_TRACE_CHARS_MAX:]
         arguments = (subject, locations)
         return logger.makeRecord(
@@ -172,10 +179,10 @@ def _log_on_thread(record: logging.LogRecord) -> None:
 
     Also, a stuck tool may hold the lock of a handler, and the connection's loop must not wait for that.
     """
-    threading.Thread(target=_handle, args=(record,), name="snakepit-log", daemon=True).start()
+    _threads.start("log", _handle, record)
 
 
 def _handle(record: logging.LogRecord) -> None:
-    # Free-threaded Python gives a new thread the context of its parent.
-    current.set(None)
-    logging.getLogger(LOGGER).handle(record)
+    # The adapter's log handlers may raise.
+    with contextlib.suppress(BaseException):
+        logging.getLogger(LOGGER).handle(record)

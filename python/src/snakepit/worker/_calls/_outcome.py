@@ -56,7 +56,7 @@ def exception_result(sequence: int, error: BaseException, start_ns: int) -> Resu
         shorten(error)
     lines = format_error(error)
     # The exception's attributes are the user's code, and must not cost the call its result.
-    with contextlib.suppress(Exception):
+    with contextlib.suppress(BaseException):
         # The hint of an error of this package is a note, but the result has a field for it.
         hint_note = f"hint: {getattr(error, 'hint', '')}\n"
         lines = [line for line in lines if line != hint_note]
@@ -66,7 +66,7 @@ def exception_result(sequence: int, error: BaseException, start_ns: int) -> Resu
     # A single part contains only the message.
     trace = "".join(lines) if len(lines) > 1 else ""
     result = error_result(sequence, type(error).__qualname__, _text(error), start_ns, trace)
-    with contextlib.suppress(Exception):
+    with contextlib.suppress(BaseException):
         _tool_errors.explain(result.error, error)
     return result
 
@@ -109,7 +109,7 @@ def too_large_message(subject: str, size: int, limit: int) -> str:
 def _text(error: BaseException) -> str:
     try:
         return str(error)
-    except Exception as text_error:
+    except BaseException as text_error:
         return f"(the exception's text could not be created: {type(text_error).__name__})"
 
 

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 import grpc
 
+from snakepit import _threads
 from snakepit._proto.worker_v1_pb2 import FromWorker, Heartbeat, Hello, ToWorker, Welcome
 from snakepit._transport._status import from_status, is_untrusted
 from snakepit.errors import Refused, SnakepitError, Unavailable
@@ -107,8 +108,12 @@ class Connection:
         heartbeats = asyncio.create_task(
             _send_heartbeats(outbox, dispatcher, telemetry, interval_s), name="beat"
         )
-        await asyncio.wait((reading, writing), return_when=asyncio.FIRST_COMPLETED)
+        ended, _ = await asyncio.wait((reading, writing, heartbeats), return_when=asyncio.FIRST_COMPLETED)
         heartbeats.cancel()
+        for task in ended:
+            error = None if task.cancelled() else task.exception()
+            if error is not None and not isinstance(error, OSError):
+                _threads.fail(error)
         if outbox.finishing:
             # The node may have closed the stream after the goodbye, before its write has returned.
             await asyncio.wait((writing,), timeout=GOODBYE_TIMEOUT_S)

@@ -9,9 +9,11 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
+from snakepit._tools import _django
 from snakepit.errors import Refused
+from snakepit.worker._execution._call_context import CallContexts
 from snakepit.worker._host import Host
-from snakepit.worker._runtime import _stop_iteration
+from snakepit.worker._runtime import _executor
 from snakepit.worker._runtime._main_thread import MainThread
 from snakepit.worker._runtime._tool_loop import ToolLoop
 
@@ -23,13 +25,14 @@ class Instances:
         self.host = host
         # The instance that serves every call; None if each call creates its own.
         self.shared: Any = None
+        # Set by `start`, so that it includes what the import and `initialize` have set.
+        self.contexts: CallContexts
         self._tools = tools
         self._main = main
 
     async def start(self) -> None:
         """Create and initialise the instance that lives as long as the worker, if the adapter has one."""
-        if self.host.per_worker:
-            await self._run_on_main(self._create_shared)
+        await self._run_on_main(self.start_here)
 
     async def check_constructor(self) -> None:
         """If each call creates an instance, try one now, so that a broken one fails the start."""
@@ -52,28 +55,31 @@ class Instances:
         # The hooks of such an adapter may rely on the context, which only a call has.
         with contextlib.suppress(Exception if self.host.expects_context else Refused):
             try:
-                self.run_hook(getattr(instance, "initialize", None))
+                self.run_hook(self.host.hook(instance, "initialize"))
             finally:
-                self.run_hook(getattr(instance, "cleanup", None))
+                self.run_hook(self.host.hook(instance, "cleanup"))
 
     def start_here(self) -> None:
         """Like `start`, on this thread, for callers without an event loop."""
         if self.host.per_worker:
             self._create_shared()
+        self.contexts = CallContexts()
+        _django.close_connections()
+        _django.HEALTH_CHECKS.request()
 
     def stop_here(self) -> None:
         """Like `stop`, on this thread."""
-        self.run_hook(getattr(self.shared, "cleanup", None))
+        self.run_hook(self.host.hook(self.shared, "cleanup"))
 
     async def stop(self) -> None:
         """Clean up the instance that lives as long as the worker."""
-        cleanup = getattr(self.shared, "cleanup", None)
+        cleanup = self.host.hook(self.shared, "cleanup")
         if cleanup is not None:
             await self._run_on_main(lambda: self.run_hook(cleanup))
 
     async def _run_on_main(self, function: Callable[[], None]) -> None:
         """Run a function on the main thread, or on any thread if the main thread is not ours."""
-        call = functools.partial(_stop_iteration.call, function)
+        call = functools.partial(_executor.call, function)
         if self._main is None:
             await asyncio.to_thread(call)
         else:
@@ -81,7 +87,7 @@ class Instances:
 
     def _create_shared(self) -> None:
         instance = self.host.new_instance()
-        self.run_hook(getattr(instance, "initialize", None))
+        self.run_hook(self.host.hook(instance, "initialize"))
         self.shared = instance
 
     def run_hook(self, hook: Callable[[], Any] | None) -> None:

@@ -9,17 +9,19 @@ import importlib
 import inspect
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from types import ModuleType
 from typing import Any, Final
 
 from snakepit._client._adapter import Adapter
 from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_USE_REQUIRED
+from snakepit._tools import _django
 from snakepit._tools._importing import importing
 from snakepit.errors import Invalid, NotFound
 from snakepit.worker._host._constructor import refuse_arguments
 from snakepit.worker._host._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, name_of_source
+from snakepit.worker._host._hooks import HOOKS, find_non_hooks
 from snakepit.worker._runtime import _code
 from snakepit.worker._runtime._settings import Concurrency, Instance
 
@@ -52,6 +54,7 @@ class Host:
             raise Invalid(f"{self.name} has no tools", hint=_suggest_tools(source))
         if isinstance(source, type):
             refuse_arguments(source)
+        self._non_hooks = find_non_hooks(source)
         # A module exists once per process.
         self.per_worker = not isinstance(source, type) or _is_per_worker(source, instance)
         self.expects_context = self._dispatcher is not None or _expects_context(source, self.entries)
@@ -93,7 +96,7 @@ class Host:
     @property
     def is_async(self) -> bool:
         """Whether a tool or hook is a coroutine function, and so needs a running event loop."""
-        hooks = (getattr(self.source, name, None) for name in ("initialize", "cleanup"))
+        hooks = (self.hook(self.source, name) for name in HOOKS)
         return any(entry.is_async for entry in self.entries.values()) or any(
             inspect.iscoroutinefunction(hook) for hook in hooks
         )
@@ -122,6 +125,11 @@ class Host:
             raise NotFound(f"tool not found: {tool}", hint=f"{name_of_source(self.source)} has {known}")
         return entry
 
+    def hook(self, instance: object, name: str) -> Callable[[], Any] | None:
+        """An instance's `initialize` or `cleanup` hook, if it has one."""
+        hook = None if name in self._non_hooks else getattr(instance, name, None)
+        return hook if callable(hook) else None
+
     def new_instance(self) -> Any:
         """Create an instance. If the adapter is a module, return the module itself."""
         return self.source() if isinstance(self.source, type) else self.source
@@ -145,6 +153,8 @@ def load(
 def preload(path: str) -> None:
     """Import an adapter without using it. Raises Invalid if it does not exist."""
     _import(path)
+    # Forked workers must not share a socket to the database.
+    _django.close_connections(keep_reusable=False)
 
 
 def _import(path: str) -> type | ModuleType:

@@ -12,7 +12,7 @@ from google.protobuf.any_pb2 import Any as WireAny
 from snakepit._proto.worker_v1_pb2 import Progress, Result
 from snakepit._running import StopRequest
 from snakepit._tools._durable import mark_final
-from snakepit._tools._until_stopped import read_on_thread
+from snakepit._tools._until_stopped import read_until
 from snakepit._values import _chunks, _encoding
 from snakepit.errors import Invalid
 from snakepit.worker._calls import _failure_log
@@ -25,6 +25,10 @@ from snakepit.worker._wire._outbox import Outbox
 PROGRESS_BYTES_MAX: Final = 64 << 10
 # The key of the number of items in the metadata of a result.
 ITEM_COUNT: Final = "items"
+# Marks a result that only repeats a large last item. The node omits it if it is too large to store.
+LAST_ITEM: Final = "last_item"
+_LARGE_ITEM_BYTES: Final = 1024
+_CONGESTION_PAUSE_S: Final = 0.002
 
 
 class Encoded(NamedTuple):
@@ -32,6 +36,10 @@ class Encoded(NamedTuple):
 
     value: WireAny
     payload: bytes | None
+
+
+class LargeLastItem(Encoded):
+    """A result that gets the mark `LAST_ITEM`."""
 
 
 def is_other_iterator(value: object) -> bool:
@@ -49,10 +57,10 @@ def keep_result(items: Iterator[Any], results: list[Any]) -> Iterator[Any]:
 
 
 def with_idle_timeout(items: Iterator[Any], invocation: Invocation) -> Generator[Any, None, Any]:
-    """The same items and result. A generator that stays silent for too long is abandoned on its thread."""
+    """The same items and result. Raises TimeoutError if the generator stays silent for too long."""
     results: list[Any] = []
     silence = StopRequest()
-    yield from read_on_thread(keep_result(items, results), silence, invocation.entry.idle_timeout_s)
+    yield from read_until(keep_result(items, results), silence, invocation.entry.idle_timeout_s)
     if silence.is_set:
         raise _idle_error(invocation)
     return results[0] if results else None
@@ -85,6 +93,7 @@ class Items:
         self._outbox = outbox
         self._encode = encode
         self._last: Item | None = None
+        self._is_congested = False
         self._sends_all = invocation.call.job.wants_items
         entry = invocation.entry
         # Whether strings need no check and no conversion. Models yield thousands of them.
@@ -102,6 +111,8 @@ class Items:
                 except StopIteration as end:
                     return self._result() if end.value is None else end.value
                 self._show(item)
+                while self._is_congested and self._must_wait(items):
+                    time.sleep(_CONGESTION_PAUSE_S)
         finally:
             self._outbox.end_progress(self._invocation.sequence)
         return None
@@ -124,6 +135,9 @@ class Items:
                         await asyncio.sleep(0)
                         raise asyncio.CancelledError
                     self._show(item)
+                    while self._is_congested and self._must_wait(items):
+                        self._invocation.steps.active_at = time.monotonic()
+                        await asyncio.sleep(_CONGESTION_PAUSE_S)
                     if watchdog is not None:
                         self._invocation.steps.active_at = time.monotonic()
         except TimeoutError as error:
@@ -153,7 +167,12 @@ class Items:
         if self._last is None:
             return None
         _, _, type_url, value, payload = self._last
-        return Encoded(WireAny(type_url=type_url, value=value), payload)
+        kind = LargeLastItem if len(value) + len(payload or b"") > _LARGE_ITEM_BYTES else Encoded
+        return kind(WireAny(type_url=type_url, value=value), payload)
+
+    def _must_wait(self, items: object) -> bool:
+        """Whether the generator is still ahead of the connection. Slow readers never cause that."""
+        return self._outbox.is_congested(self._invocation.sequence) and not self._must_stop(items)
 
     def _must_stop(self, items: object) -> bool:
         invocation = self._invocation
@@ -189,7 +208,7 @@ class Items:
         self._last = invocation.sequence, number, type_url, value, payload
         size = len(value) + len(payload) if payload else len(value)
         if self._sends_all:
-            self._outbox.send_item(self._last, size)
+            self._is_congested = self._outbox.send_item(self._last, size)
         elif size <= PROGRESS_BYTES_MAX:
             self._outbox.show_progress(fill_progress(Progress(), self._last))
 

@@ -7,11 +7,13 @@ import faulthandler
 import os
 import signal
 import sys
+import threading
 from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
+from snakepit import _threads
 from snakepit.errors import Invalid, Refused, SnakepitError
-from snakepit.worker._runtime import _failure, _life, _output, _settings
+from snakepit.worker._runtime import _failure, _life, _output, _settings, _stray_errors
 
 # Processes that tools start inherit this variable, so that the node can find them.
 WORKER_PID: Final = "SNAKEPIT_WORKER_PID"
@@ -21,8 +23,8 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
     """Run a worker, and end the process with it.
 
     `forked`: this process was forked twice from a zygote, and is only now becoming the node's child. Exit
-    codes: 0 drained, 1 the stream broke or the node refused, 2 the settings or the adapter are wrong, 3 the
-    node has ended.
+    codes: 0 drained, 1 the stream or the runtime broke or the node refused, 2 the settings or the adapter are
+    wrong, 3 the node has ended.
     """
     # The inherited handler may differ from that of a script.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -39,6 +41,8 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
         _failure.report(error)
         _life.exit_now(_life.EXIT_ORPHAN)
     _output.set_up(settings.log_level)
+    _stray_errors.install()
+    _threads.on_failure(_exit_broken)
     # The node reads the stack of a crash from the output. Those of many other threads would displace it.
     faulthandler.enable(2, all_threads=settings.slots == 1)
     if sys.breakpointhook is sys.__breakpointhook__:
@@ -60,6 +64,16 @@ def run(arguments: Sequence[str], *, forked: bool = False) -> NoReturn:
     # As at the end of a script, but without waiting for threads that tools left running.
     atexit._run_exitfuncs()
     _life.exit_now(code)
+
+
+def _exit_broken(error: BaseException) -> NoReturn:
+    """End the worker after an internal error, so that its node fails its calls and replaces it."""
+    try:
+        summary = f"internal error on thread {threading.current_thread().name}"
+        _stray_errors.log(summary, error)
+        _failure.report(SnakepitError(f"{summary}: {type(error).__name__}"))
+    finally:
+        os._exit(_life.EXIT_BROKEN)
 
 
 def _breakpoint(*arguments: Any, **named: Any) -> Any:

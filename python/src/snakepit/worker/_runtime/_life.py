@@ -12,10 +12,10 @@ import ctypes
 import os
 import signal
 import sys
-import threading
 import time
 from typing import Final, NoReturn
 
+from snakepit import _threads
 from snakepit.errors import Refused
 from snakepit.worker._runtime import _descendants
 
@@ -49,7 +49,7 @@ def bind_to_node(node_pid: int | None, *, wait_s: float = 0.0) -> None:
             f"the parent process is {os.getppid()} and not the node, {parent}",
             hint="let the node start the worker directly, without a wrapper",
         )
-    threading.Thread(target=_watch, args=(parent,), name="snakepit-watchdog", daemon=True).start()
+    _threads.start("watchdog", _watch, parent)
 
 
 def die_with_parent() -> None:

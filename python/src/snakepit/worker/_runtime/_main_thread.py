@@ -11,8 +11,8 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
-from snakepit.worker._runtime._output import logger
-from snakepit.worker._runtime._stop_iteration import new_event_loop
+from snakepit.worker._runtime import _stray_errors
+from snakepit.worker._runtime._executor import new_event_loop
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ class Waiting:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
             signal.raise_signal(signal.SIGINT)
         elif error is not None:
-            logger.error("a signal handler or a task of the adapter failed between two calls", exc_info=error)
+            _stray_errors.log("a signal handler or a task of the adapter failed between two calls", error)
         return True
 
 
@@ -44,11 +44,12 @@ class MainThread:
     tools also run here: their event loop runs whenever this thread has no other work.
     """
 
-    def __init__(self, *, runs_loop: bool) -> None:
+    def __init__(self, *, runs_loop: bool, slots: int = 1) -> None:
+        self._slots = slots
         self._functions: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._runs_loop = runs_loop
         # Created here if other threads need it, otherwise at first use on the main thread.
-        self._loop = new_event_loop() if runs_loop else None
+        self._loop = new_event_loop(self._slots) if runs_loop else None
         self._idle = False
         self._exit_code = 0
         # Whether a coroutine may have left tasks here that continue between calls.
@@ -58,7 +59,7 @@ class MainThread:
     def loop(self) -> asyncio.AbstractEventLoop:
         """The event loop of async tools on this thread."""
         if self._loop is None:
-            self._loop = new_event_loop()
+            self._loop = new_event_loop(self._slots)
         return self._loop
 
     # --- on the main thread ---

@@ -28,7 +28,7 @@ _BUFFER_CHARS: Final = 2 * OUTPUT_BYTES_MAX
 _LINE_CHARS_MAX: Final = 4096
 # The node reads the level of a log line from its first word.
 _LEVELS: Final[dict[Stream, str]] = {"stdout": "INFO", "stderr": "WARNING"}
-_SEALED_PREFIX: Final = "sealed:"
+SEALED_PREFIX: Final = "sealed:"
 # `snakepit worker logs` shows the output of calls only after this line; see node/pool/src/process/output.rs.
 _OMITS_SEALED: Final = "DEBUG snakepit.worker: output of sealed sessions is not logged\n"
 
@@ -97,10 +97,13 @@ class CallOutput:
 
     __slots__ = ("_is_sealed", "_lock", "_name", "_streams")
 
-    def __init__(self, tool: str, call_id: str, session_id: str) -> None:
-        self._is_sealed = session_id.startswith(_SEALED_PREFIX)
-        self._lock = threading.Lock()
-        self._name = f"tool.{_clean_name(tool)} [{_clean_name(call_id)}]"
+    def __init__(self, tool: str, call_id: str, session_id: str, job_id: str = "") -> None:
+        self._is_sealed = session_id.startswith(SEALED_PREFIX)
+        # Reentrant, because a finalizer or a signal handler can print in the middle of a write.
+        self._lock = threading.RLock()
+        job = f" [job {_clean_name(job_id)}]" if job_id else ""
+        # The call's id comes last, where the node looks for it after a crash.
+        self._name = f"tool.{_clean_name(tool)}{job} [{_clean_name(call_id)}]"
         self._streams: dict[Stream, _StreamBuffer] = {}
 
     def write(self, stream: Stream, text: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -10,8 +11,10 @@ from concurrent.futures import Future
 from contextvars import Context
 from typing import Any, TypeVar
 
+from snakepit import _threads
+from snakepit.worker._runtime import _stray_errors
+from snakepit.worker._runtime._executor import new_event_loop
 from snakepit.worker._runtime._main_thread import MainThread, is_main_thread
-from snakepit.worker._runtime._stop_iteration import new_event_loop
 
 T = TypeVar("T")
 
@@ -30,6 +33,7 @@ class ToolLoop:
         self._own_loop: asyncio.AbstractEventLoop | None = None
         self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self._woken = False
+        self._is_closed = False
         # A new context, because the caller's context would keep its call in memory.
         self._context = Context()
 
@@ -67,8 +71,8 @@ class ToolLoop:
 
     def close(self) -> None:
         """Stop the loop's own thread, if there is one, without waiting for running work."""
-        if self._own_loop is not None:
-            self._own_loop.call_soon_threadsafe(self._own_loop.stop)
+        if self._own_loop is not None and not self._is_closed:
+            self._own_loop.call_soon_threadsafe(self._stop)
 
     def _run_posted(self) -> None:
         self._woken = False
@@ -79,19 +83,26 @@ class ToolLoop:
     def _start(self) -> asyncio.AbstractEventLoop:
         with self._lock:
             if self._own_loop is None:
-                loop = new_event_loop()
-                threading.Thread(target=_serve, args=(loop,), name="snakepit-async", daemon=True).start()
+                loop = new_event_loop(self._slots)
+                _threads.start("async", self._serve, loop)
                 self._own_loop = loop
             return self._own_loop
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Run the loop until `close`, even if a tool stops it."""
+        asyncio.set_event_loop(loop)
+        with contextlib.closing(loop):
+            while not self._is_closed:
+                try:
+                    loop.run_forever()
+                except (SystemExit, KeyboardInterrupt) as error:
+                    # asyncio lets these escape from any task. Whoever awaits the task still gets them.
+                    _stray_errors.log("a task or a callback of the adapter tried to exit", error)
+
+    def _stop(self) -> None:
+        self._is_closed = True
+        self.loop.stop()
 
 
 async def _await(work: Awaitable[T]) -> T:
     return await work
-
-
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    asyncio.set_event_loop(loop)
-    try:
-        loop.run_forever()
-    finally:
-        loop.close()

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine
-from typing import Any, Final, Literal
+from collections.abc import Callable
+from typing import Final, Literal
 
+from snakepit import _threads
 from snakepit._proto.worker_v1_pb2 import Result
-from snakepit.worker._calls import _outcome
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._runner import Runner
+from snakepit.worker._runtime._executor import size_anyio_pool
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._scheduling._shared_slots import SharedSlots
 from snakepit.worker._wire._outbox import BATCH_MAX, Outbox
@@ -29,10 +32,10 @@ class AsyncSlots:
         self,
         tools: ToolLoop,
         outbox: Outbox,
+        runner: Runner,
         *,
         slots: int,
         claim: Callable[[Invocation], bool],
-        run: Callable[[Invocation], Coroutine[Any, Any, Result]],
         shared_slots: SharedSlots | None = None,
     ) -> None:
         self._shared_slots = shared_slots
@@ -40,7 +43,8 @@ class AsyncSlots:
         self._outbox = outbox
         self._slots = slots
         self._claim = claim
-        self._run = run
+        self._runner = runner
+        self._is_anyio_sized = False
         self._waiting: deque[Invocation] = deque()
         self._running = 0
         self._unsent = 0
@@ -50,10 +54,6 @@ class AsyncSlots:
     def put(self, invocation: Invocation) -> None:
         """Run a call when a slot is free. Can be called from any thread."""
         self._tools.post(self._add, invocation)
-
-    def cancel(self, invocation: Invocation) -> None:
-        """Cancel a running call. Its `stop_reason` must be set before. Can be called from any thread."""
-        self._tools.post(_cancel, invocation)
 
     def blocker(self, invocations: list[Invocation]) -> Literal["cancelled", "unknown"] | None:
         """What has blocked the loop since the last check, while a cancellation is pending.
@@ -82,38 +82,34 @@ class AsyncSlots:
     def _start_waiting(self) -> None:
         while self._waiting and self._running < self._slots:
             invocation = self._waiting.popleft()
-            if self._shared_slots is not None and not self._shared_slots.try_acquire():
-                self._running += 1
-                asyncio.get_running_loop().create_task(
-                    self._wait(invocation, self._shared_slots), name=invocation.call.tool
-                )
-            elif self._claim(invocation):
-                self._running += 1
-                asyncio.get_running_loop().create_task(self._serve(invocation), name=invocation.call.tool)
-            elif self._shared_slots is not None:
-                self._shared_slots.release()
-
-    async def _wait(self, invocation: Invocation, shared_slots: SharedSlots) -> None:
-        """Wait for a shared slot. A waiting call can be cancelled, because it is claimed only afterwards."""
-        await shared_slots.acquire_async()
-        if self._claim(invocation):
-            await self._serve(invocation)
-            return
-        shared_slots.release()
-        self._running -= 1
-        self._start_waiting()
+            self._running += 1
+            # The task copies this context. An adapter's task factory may not accept `context=`.
+            context = self._runner.new_context()
+            task = context.run(asyncio.create_task, self._serve(invocation), name=invocation.call.tool)
+            task.add_done_callback(functools.partial(self._free_slot, invocation))
 
     async def _serve(self, invocation: Invocation) -> None:
-        if invocation.stop_reason is not None:
-            result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason)
-        else:
-            # From now on, a cancelled call still returns a result.
-            invocation.task = asyncio.current_task()
-            result = await self._run(invocation)
-        if self._shared_slots is not None:
-            self._shared_slots.release()
+        if not self._is_anyio_sized:
+            self._is_anyio_sized = size_anyio_pool(self._slots)
+        if self._shared_slots is not None and not self._shared_slots.try_acquire():
+            await self._shared_slots.acquire_async()
+        try:
+            # Until it is claimed, the node can still cancel or recall the call.
+            if self._claim(invocation):
+                invocation.task = asyncio.current_task()
+                self._send(await self._runner.run_async(invocation))
+        finally:
+            if self._shared_slots is not None:
+                self._shared_slots.release()
+
+    def _free_slot(self, invocation: Invocation, task: asyncio.Task[None]) -> None:
         self._running -= 1
-        self._send(result)
+        if task.cancelled():
+            if invocation.task is None:
+                # Another tool has cancelled every task on the loop, before this call had started.
+                self._waiting.appendleft(invocation)
+        elif (error := task.exception()) is not None:
+            _threads.fail(error)
         self._start_waiting()
 
     def _send(self, result: Result) -> None:
@@ -130,9 +126,3 @@ class AsyncSlots:
             self._wake_timer = None
         self._unsent = 0
         self._outbox.wake()
-
-
-def _cancel(invocation: Invocation) -> None:
-    # A call without a task has not started, and will check `stop_reason` when it does.
-    if invocation.task is not None:
-        invocation.task.cancel()

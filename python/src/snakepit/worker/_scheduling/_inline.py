@@ -1,170 +1,214 @@
-"""Lets the thread that runs the calls also read the stream to the node."""
+"""Inline calls: with one slot and quick tools, the main thread talks to the node itself.
+
+A quick call otherwise spends most of its time on two thread switches. This module alone decides who owns the
+socket. The owner reads it and admits calls, and ownership only changes under the table's lock.
+
+**The connection's loop** owns the socket at first. It hands it over when a call finishes, provided that the
+last four calls were quick, no message is unread, and there is no stream, async work or drain.
+
+**The main thread** then owns it, until one of these happens:
+
+- It reads anything but a heartbeat acknowledgement or calls of quick sync tools. It leaves that message for
+  the loop, and gives the socket back.
+- It finishes no call between two of the loop's progress checks. The loop takes the socket back, so that
+  cancellations still arrive.
+- The connection ends, or the worker drains.
+
+Both may write at any time, because `FrameStream.send` writes whole frames under a lock. The loop sends
+heartbeats, chunks and job items. The main thread sends results while it owns the socket, and otherwise only a
+lone result that has nothing to overtake. It never writes while a stream is open, so chunks stay in order.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import select
-import threading
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Mapping
 from typing import Final
 
-from snakepit._proto.worker_v1_pb2 import Call, ToWorker
-from snakepit.worker._calls._invocation import Invocation
+from snakepit._proto.worker_v1_pb2 import ToWorker
+from snakepit.worker._calls._invocation import (
+    Invocation,
+)
+from snakepit.worker._runtime._main_thread import MainThread, Waiting
+from snakepit.worker._scheduling._placement import Placement
+from snakepit.worker._scheduling._slots import QUICK_NS, Signal
+from snakepit.worker._scheduling._sweep import Sweep
+from snakepit.worker._scheduling._table import CallTable
 from snakepit.worker._wire._frames import FrameStream
 from snakepit.worker._wire._outbox import Outbox
 
-# Tools that usually take longer do not run while the event loop is not reading the stream.
-INLINE_NS_MAX: Final = 1_000_000
+_QUICK_CALLS_MIN: Final = 4
+# A tool that usually takes longer runs only while the loop owns the socket.
+_INLINE_NS_MAX: Final = 1_000_000
+_CHECK_INTERVAL_S: Final = 0.005
 
 
-class InlineReader:
-    """Decides who reads the stream of a worker with one slot: the event loop or the slot's thread.
-
-    For quick calls, most time is spent on switching from the loop's thread to the slot's thread and back. So
-    while tools are quick, the slot's thread reads calls and writes results itself, and the loop only sends
-    heartbeats. The thread gives the stream back for any other message, and before a tool that is not known to
-    be quick. If a tool takes longer than before, the loop takes the stream back (`check`), so that it
-    receives cancellations and drains. Tools always run on the same thread.
-
-    `lock` protects the dispatcher's tables, which the current reader changes. `accept` adds calls to them,
-    while the lock is held. For a single call it can return its state, and the thread then runs it at once.
-    `can_run_inline` returns whether a call can run without the loop. The thread waits for the stream within
-    `waiting`. While the loop reads, the thread still writes a single result, if `can_finish` allows it.
-    """
+class InlineCalls:
+    """Passes the socket between the connection's loop and the main thread."""
 
     def __init__(
-        self,
-        lock: threading.RLock,
-        outbox: Outbox,
-        *,
-        can_run_inline: Callable[[Call], bool],
-        accept: Callable[[ToWorker, bool], Invocation | None],
-        can_finish: Callable[[], bool],
-        start_checks: Callable[[], None],
-        waiting: Callable[[], AbstractContextManager[None]],
+        self, table: CallTable, placement: Placement, sweep: Sweep, outbox: Outbox, main: MainThread
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._lock = lock
+        self._table = table
+        self._placement = placement
+        self._sweep = sweep
         self._outbox = outbox
-        self._can_run_inline = can_run_inline
-        self._accept = accept
-        self._can_finish = can_finish
-        self._start_checks = start_checks
-        self._waiting = waiting
+        self._main = main
         self._stream: FrameStream | None = None
         # Ends the thread's wait. It outlives every stream: a thread that is scheduled only after a reconnect
         # would otherwise miss the wake-up, and wait forever on reused descriptors.
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._poll = select.poll()
-        self._active = False
-        # Set by the thread: the number of calls that it has run, and whether the last ones were quick.
-        self.calls_run = 0
-        self.requested = False
-        # Whether the loop checks the thread's progress, and the results of its last check.
-        self._checks_running = False
-        self._last_calls_run = -1
-        self._last_busy = False
-
-    @property
-    def active(self) -> bool:
-        """Whether the thread reads the stream."""
-        return self._active
+        self.thread_owns_socket = False
+        # Only the main thread changes these three.
+        self._thread_wants_socket = False
+        self._calls_run = 0
+        self._quick_streak = 0
+        self._is_checking = False
+        self._check_timer: asyncio.TimerHandle | None = None
+        # What the last check saw: the number of calls run, and whether any were unanswered.
+        self._last_progress: tuple[int, bool] | None = None
 
     # --- on the loop ---
 
     def attach(self, stream: FrameStream | None) -> None:
         """Set the stream from which calls arrive; None after it has ended."""
-        self.stop()
+        self._reclaim_socket()
         # A new object, because the thread may still be waiting on the old one.
         poll = select.poll()
         poll.register(self._wake_fd, select.POLLIN)
         if stream is not None:
             poll.register(stream, select.POLLIN)
-        with self._lock:
-            self._stream, self._poll = stream, poll
+        with self._table.lock:
+            self._stream = stream
+            self._poll = poll
+        self._collect_results()
 
-    def start(self) -> bool:
-        """Let the thread read the stream, if there is one. The caller must then wake the thread."""
-        if self._active or self._stream is None or not self._stream.is_idle:
-            return False
+    def hand_over_if_wanted(self) -> None:
+        """Give the socket to the main thread, if nothing needs the loop. The caller holds the lock."""
+        # One of these holds whenever the main thread gets here, through `write`.
+        if self.thread_owns_socket or not self._thread_wants_socket:
+            return
+        # An async tool may have left a task behind since the thread asked for the socket.
+        if (
+            self._stream is None
+            or not self._stream.is_idle
+            or self._main.has_async_work
+            or self._needs_loop()
+        ):
+            return
         self._stream.pause_reading()
-        with self._lock:
-            self._active = True
-            self._checks_running = True
-            self._last_calls_run, self._last_busy = -1, False
-        return True
+        self._sweep.cancel()
+        self.thread_owns_socket = True
+        self._is_checking = True
+        self._last_progress = None
+        self._placement.sync_slots.put(Signal.LOOK_AGAIN)
+        self._check_progress()
 
-    def stop(self) -> None:
-        """Let the loop read the stream again, immediately."""
-        with self._lock:
-            was_active, self._active = self._active, False
-        if was_active and self._stream is not None:
-            os.eventfd_write(self._wake_fd, 1)
-            self._stream.resume_reading()
+    def take_back(self) -> None:
+        """Make the loop the owner, and send the results that the thread has held back."""
+        self._reclaim_socket()
+        self._collect_results()
 
-    def check(self, *, busy: bool) -> bool:
-        """Take the stream back if the thread has made no progress. Returns whether to check again soon."""
-        with self._lock:
-            if not self._active:
-                return False
-            unchanged = busy == self._last_busy and self._last_calls_run == self.calls_run
-            self._last_calls_run, self._last_busy = self.calls_run, busy
-            if unchanged and not busy:
-                # The thread is waiting for calls. It restarts the checks when one arrives.
-                self._checks_running = False
-        if unchanged and busy:
-            self.stop()
-        return not unchanged
+    def _reclaim_socket(self) -> None:
+        with self._table.lock:
+            if not self.thread_owns_socket or self._stream is None:
+                return
+            self.thread_owns_socket = False
+        os.eventfd_write(self._wake_fd, 1)
+        self._stream.resume_reading()
 
-    # --- on the thread ---
+    def _collect_results(self) -> None:
+        # In this order, because collecting can hand the socket over again, which cancels the sweep.
+        self._sweep.schedule()
+        self._outbox.collect()
 
-    def read(self, typical_ns: Mapping[str, int]) -> Invocation | bool:
-        """Wait for calls and accept them, if `active`. Returns False if the loop has taken the stream back.
+    def _check_progress(self) -> None:
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+            self._check_timer = None
+        with self._table.lock:
+            is_busy = bool(self._table.unanswered)
+            progress = (self._calls_run, is_busy)
+            if self.thread_owns_socket and progress != self._last_progress:
+                self._last_progress = progress
+                self._check_timer = self._loop.call_later(_CHECK_INTERVAL_S, self._check_progress)
+            elif is_busy:
+                self.take_back()
+            else:
+                # The thread restarts the checks when the next call arrives.
+                self._is_checking = False
 
-        If it returns a call, the thread must run it immediately.
-        """
-        with self._waiting():
+    def _resume(self, stream: FrameStream) -> None:
+        """Continue where the main thread has stopped reading."""
+        if not self.thread_owns_socket:
+            stream.resume_reading()
+            self._check_progress()
+
+    def _needs_loop(self) -> bool:
+        if self._placement.needs_loop or self._table.is_draining:
+            return True
+        return any(invocation.call.stream for invocation in self._table.unanswered.values())
+
+    # --- on the main thread ---
+
+    def record(self, invocation: Invocation, duration_ns: int) -> None:
+        """Note that a call has run."""
+        self._calls_run += 1
+        is_quick = duration_ns <= QUICK_NS and not invocation.call.stream
+        self._quick_streak = self._quick_streak + 1 if is_quick else 0
+        # The thread can't run an event loop while it waits on the socket.
+        self._thread_wants_socket = self._quick_streak >= _QUICK_CALLS_MIN and not self._main.has_async_work
+
+    def read(self, typical_ns: Mapping[str, int]) -> Invocation | None:
+        """Wait for calls and admit them. A lone call is returned to run right away; others are queued."""
+        with Waiting():
             for descriptor, _ in self._poll.poll():
                 if descriptor == self._wake_fd:
                     os.eventfd_read(descriptor)
         invocation: Invocation | None = None
-        with self._lock:
+        with self._table.lock:
             stream = self._stream
-            if stream is None or not self._active:
-                return False
+            if stream is None or not self.thread_owns_socket:
+                return None
             stream.receive()
             messages = stream.messages
             while messages and self._can_handle(messages[0], typical_ns):
-                invocation = self._accept(messages.popleft(), invocation is None) or invocation
+                calls = messages.popleft().calls.calls
+                if invocation is None and len(calls) == 1 and not self._table.unstarted:
+                    invocation = self._placement.add_running(calls[0])
+                else:
+                    self._placement.add(calls)
             if messages or stream.ended:
-                self._active = False
-                self._loop.call_soon_threadsafe(stream.resume_reading)
-                # The results of the accepted calls now need the sweep, and the check starts it.
-                self._loop.call_soon_threadsafe(self._start_checks)
-            elif not self._checks_running:
-                self._checks_running = True
-                self._loop.call_soon_threadsafe(self._start_checks)
-        return invocation or True
+                self.thread_owns_socket = False
+                self._loop.call_soon_threadsafe(self._resume, stream)
+            elif not self._is_checking:
+                self._is_checking = True
+                self._loop.call_soon_threadsafe(self._check_progress)
+        return invocation
 
     def write(self) -> bool:
         """Send the waiting results. Returns False if the loop must send them."""
-        with self._lock:
-            if self._stream is None or not (self._active or self._may_pass_loop()):
+        with self._table.lock:
+            if self._stream is None or not (self.thread_owns_socket or self._may_bypass_loop()):
                 return False
             return self._outbox.write_from_thread(self._stream.send)
 
-    def _may_pass_loop(self) -> bool:
-        # Only the loop can let the thread read, and it does so when it finishes a call.
-        return not self.requested and self._outbox.has_only_one and self._can_finish()
+    def _may_bypass_loop(self) -> bool:
+        # A thread that wants the socket lets the loop finish the call, because that triggers the handover.
+        if self._thread_wants_socket or not self._outbox.has_only_one or self._needs_loop():
+            return False
+        return not any(invocation.call.chain for invocation in self._table.unanswered.values())
 
     def _can_handle(self, message: ToWorker, typical_ns: Mapping[str, int]) -> bool:
         kind = message.WhichOneof("message")
-        if kind == "calls":
-            for call in message.calls.calls:
-                is_quick = typical_ns.get(call.tool, INLINE_NS_MAX) < INLINE_NS_MAX
-                if not is_quick or not self._can_run_inline(call):
-                    return False
-            return True
-        return kind == "heartbeat_ack"
+        if kind != "calls":
+            return kind == "heartbeat_ack"
+        for call in message.calls.calls:
+            # Only sync tools that have already run here have a typical duration.
+            if call.stream or typical_ns.get(call.tool, _INLINE_NS_MAX) >= _INLINE_NS_MAX:
+                return False
+        return True

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import threading
+import functools
 import time
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from queue import Empty, SimpleQueue
-from typing import Final
+from typing import Final, Protocol
 
+from snakepit import _threads
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit.worker._calls._invocation import Invocation
-from snakepit.worker._runtime import _failure, _life
 from snakepit.worker._runtime._main_thread import MainThread, restore_current_loop
-from snakepit.worker._scheduling._call_context import CallContexts
-from snakepit.worker._scheduling._inline import InlineReader
 from snakepit.worker._scheduling._shared_slots import SharedSlots
+from snakepit.worker._scheduling._work_queue import WorkQueue
 from snakepit.worker._wire._outbox import BATCH_MAX, Outbox
 
 # A tool that usually takes less time may run before earlier results are sent. This includes atomic tools that
@@ -25,15 +24,28 @@ _SLOW_NS: Final = 1_000_000
 # How long a result may wait for those of later calls.
 _UNSENT_NS_MAX: Final = 4_000_000
 _TOOLS_MAX: Final = 1024
-# After this number of quick calls in a row, the thread may read the stream itself.
-_QUICK_CALLS_MIN: Final = 4
 
 
-class _Nothing(Enum):
-    NOTHING = 0
+class Signal(Enum):
+    """What a slot thread can get in place of a call."""
+
+    LOOK_AGAIN = 0
+    EXIT = 1
 
 
-_NOTHING: Final = _Nothing.NOTHING
+class Shortcut(Protocol):
+    """Lets a single slot bypass the connection's loop. `_inline` implements it, and has the rules."""
+
+    thread_owns_socket: bool
+
+    def read(self, typical_ns: Mapping[str, int]) -> Invocation | None:
+        """Wait on the socket. A call that it returns is already claimed."""
+
+    def write(self) -> bool:
+        """Send the waiting results. Returns False if the loop must send them."""
+
+    def record(self, invocation: Invocation, duration_ns: int) -> None:
+        """Note that a call has run."""
 
 
 class Slots:
@@ -41,9 +53,8 @@ class Slots:
 
     Waking the event loop costs more than a quick call. So if the next call in the queue is of a tool that is
     known to be quick, results are sent together. If the tool takes longer than expected, the dispatcher's
-    sweep sends them. With an `inline_reader`, the only thread reads calls and writes results itself, without
-    the loop. With `main`, the only thread is the process's main thread. If `take_next_link` returns a call,
-    the thread that has run its predecessor runs it next. Calls that already wait come first.
+    sweep sends them. With `main`, the only thread is the process's main thread. If `take_next_link` returns a
+    call, the thread that has run its predecessor runs it next. Calls that already wait come first.
     """
 
     def __init__(
@@ -55,7 +66,7 @@ class Slots:
         run: Callable[[Invocation], Result],
         take_next_link: Callable[[Invocation], Invocation | None] | None = None,
         shared_slots: SharedSlots | None = None,
-        inline_reader: InlineReader | None = None,
+        shortcut: Shortcut | None = None,
         main: MainThread | None = None,
     ) -> None:
         self._outbox = outbox
@@ -63,20 +74,25 @@ class Slots:
         self._run = run
         self._take_next_link = take_next_link
         self._shared_slots = shared_slots
-        self._inline_reader = inline_reader
+        self._shortcut = shortcut
         self._main = main
         self._count = len(names)
         # Whether the last call was far from quick.
         self.is_slow = False
-        # None ends the thread that takes it. An InlineReader tells it to read the stream.
-        self._queue: SimpleQueue[Invocation | InlineReader | None] = SimpleQueue()
+        self._queue: SimpleQueue[Invocation | Signal] | WorkQueue[Invocation | Signal]
+        self._get: Callable[[], Invocation | Signal]
         if main is not None:
-            main.submit(self._serve_or_exit)
-            return
-        for name in names:
-            threading.Thread(target=self._serve, name=name, daemon=True).start()
+            # Unlike `WorkQueue`, it stays intact if a signal handler raises an exception.
+            self._queue = SimpleQueue()
+            self._get = functools.partial(main.get, self._queue)
+            main.submit(lambda: _threads.supervise(self._serve))
+        else:
+            self._queue = WorkQueue()
+            self._get = self._queue.get
+            for name in names:
+                _threads.start(name, self._serve)
 
-    def put(self, invocation: Invocation | InlineReader) -> None:
+    def put(self, invocation: Invocation | Signal) -> None:
         """Run a call when a thread is free."""
         self._queue.put(invocation)
         if self._main is not None:
@@ -85,36 +101,28 @@ class Slots:
     def close(self) -> None:
         """End each thread after the calls that are already in the queue."""
         for _ in range(self._count):
-            self._queue.put(None)
+            self._queue.put(Signal.EXIT)
         if self._main is not None:
             self._main.wake()
 
-    def _serve_or_exit(self) -> None:
-        """Run `_serve` on the main thread. If it fails, end the process, so that the node replaces it."""
-        try:
-            self._serve()
-        except BaseException as error:
-            _failure.report(error)
-            _life.exit_now(_life.EXIT_BROKEN)
-
     def _serve(self) -> None:
         """Run calls until the end is requested."""
-        contexts = CallContexts()
         typical_ns_by_tool: dict[str, int] = {}
-        inline_reader = self._inline_reader
-        unsent = unsent_since_ns = quick_calls = 0
+        unsent = unsent_since_ns = 0
         next_link: Invocation | None = None
         while True:
-            invocation, is_claimed, next_link = next_link or self._poll(), False, None
-            if invocation is _NOTHING:
+            invocation = next_link or self._poll()
+            is_claimed = False
+            next_link = None
+            if invocation is None:
                 if unsent:
                     self._flush()
                     unsent = 0
                 invocation, is_claimed = self._wait(typical_ns_by_tool)
-            if invocation is None:
+            if invocation is Signal.EXIT:
                 self._outbox.wake()
                 return
-            if isinstance(invocation, InlineReader):
+            if invocation is Signal.LOOK_AGAIN:
                 continue
             if self._shared_slots is not None and not self._shared_slots.try_acquire():
                 self._outbox.wake()
@@ -133,7 +141,7 @@ class Slots:
             ):
                 self._flush()
                 unsent, start_ns = 0, time.perf_counter_ns()
-            next_link = self._finish(invocation, contexts.run(self._run, invocation))
+            next_link = self._finish(invocation, self._run(invocation))
             duration_ns = time.perf_counter_ns() - start_ns
             self._release_slot()
             if not unsent:
@@ -145,12 +153,8 @@ class Slots:
             self.is_slow = duration_ns > _SLOW_NS
             if len(typical_ns_by_tool) > _TOOLS_MAX:
                 typical_ns_by_tool.clear()
-            if inline_reader is not None:
-                inline_reader.calls_run += 1
-                quick_calls = quick_calls + 1 if duration_ns <= QUICK_NS and not invocation.call.stream else 0
-                # While the thread waits for the stream, it cannot run an event loop.
-                busy = self._main is not None and self._main.has_async_work
-                inline_reader.requested = quick_calls >= _QUICK_CALLS_MIN and not busy
+            if self._shortcut is not None:
+                self._shortcut.record(invocation, duration_ns)
 
     def _finish(self, invocation: Invocation, result: Result) -> Invocation | None:
         """Enqueue a result. Returns the next link of its chain, if this thread must run it."""
@@ -161,7 +165,7 @@ class Slots:
         self._outbox.enqueue(result)
         return next_link
 
-    def _poll(self) -> Invocation | InlineReader | _Nothing | None:
+    def _poll(self) -> Invocation | Signal | None:
         """The next item of the queue, without waiting.
 
         The caller must not wait within `except Empty`, because async tools may run in the meantime.
@@ -169,22 +173,18 @@ class Slots:
         try:
             return self._queue.get_nowait()
         except Empty:
-            return _NOTHING
+            return None
 
-    def _wait(self, typical_ns_by_tool: Mapping[str, int]) -> tuple[Invocation | InlineReader | None, bool]:
-        """Wait for an item of the queue or of the stream. Also returns whether it is already claimed."""
-        # In this order, because the loop may queue a call just before it hands the stream over.
-        if self._inline_reader is not None and self._inline_reader.active and self._queue.empty():
-            result = self._inline_reader.read(typical_ns_by_tool)
-            if result is True:
-                return self._inline_reader, False
-            if result is not False:
-                return result, True
-        return (self._queue.get() if self._main is None else self._main.get(self._queue)), False
+    def _wait(self, typical_ns_by_tool: Mapping[str, int]) -> tuple[Invocation | Signal, bool]:
+        """Wait for a call from the queue or the socket. Also returns whether it is already claimed."""
+        # In this order, because the loop may queue a call just before it hands the socket over.
+        if self._shortcut is not None and self._shortcut.thread_owns_socket and self._queue.empty():
+            return self._shortcut.read(typical_ns_by_tool) or Signal.LOOK_AGAIN, True
+        return self._get(), False
 
     def _flush(self) -> None:
         """Send the waiting results."""
-        if self._inline_reader is None or not self._inline_reader.write():
+        if self._shortcut is None or not self._shortcut.write():
             self._outbox.wake()
 
     def _release_slot(self) -> None:

@@ -27,10 +27,7 @@ def fill_progress(progress: Progress, item: Item) -> Progress:
 
 
 class ItemQueue:
-    """Generators never wait for it. If they outrun the connection, the call with most bytes loses its oldest.
-
-    Items have numbers, so their readers are told. Any thread can add items.
-    """
+    """Any thread can add items. Generators pause while `is_full_for` them, which bounds the queue."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -49,9 +46,11 @@ class ItemQueue:
             self._sizes[sequence] = self._sizes.get(sequence, 0) + size
             self.bytes += size
             self.is_busy = True
-            while self.bytes > _BYTES_MAX:
-                self._pop(max(self._sizes, key=self._sizes.__getitem__))
             return self.bytes
+
+    def is_full_for(self, sequence: int) -> bool:
+        """Whether a call has outrun the connection. One that has no items waiting may always add one."""
+        return self.bytes > _BYTES_MAX and sequence in self._items
 
     def has(self, sequence: int) -> bool:
         """Whether items of a call wait. Its result must not overtake them."""

@@ -50,6 +50,7 @@ class Outbox:
         self._has_work = asyncio.Event()
         self._next_extra = next_extra or _nothing
         self._batch_bytes_max = BATCH_BYTES_MAX
+        self._item_bytes_max = BATCH_BYTES_MAX
         # By call, the number of written chunks for which the node has not given a new credit.
         self._unacknowledged: dict[int, int] = {}
         self._discarded: set[int] = set()
@@ -81,13 +82,14 @@ class Outbox:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self.collect, context=self._context)
 
-    def send_item(self, item: Item, value_bytes: int) -> None:
+    def send_item(self, item: Item, value_bytes: int) -> bool:
         """Send an item of a job, unless it is too large. Can be called from any thread.
 
-        A job's first item and a full message leave at once, and other items with the next flush.
+        A job's first item and a full message leave at once, and other items with the next flush. Returns
+        `is_congested` for its job.
         """
-        if value_bytes > self._batch_bytes_max:
-            return
+        if value_bytes > self._item_bytes_max:
+            return False
         is_first = item[1] == 1
         if self._items.add(item, value_bytes) >= self._batch_bytes_max or is_first:
             self._are_items_due = True
@@ -96,6 +98,11 @@ class Outbox:
             self._is_flush_planned = True
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._flush, context=self._context)
+        return self._items.is_full_for(item[0])
+
+    def is_congested(self, sequence: int) -> bool:
+        """Whether a job must wait for the connection before it yields again. For any thread."""
+        return self._items.is_full_for(sequence)
 
     def _flush(self, is_timer: bool = False) -> None:
         """Write the queued items. While they are frequent, a timer repeats this; rare ones need none.
@@ -142,6 +149,7 @@ class Outbox:
     def limit_messages(self, bytes_max: int) -> None:
         """Limit the size of batches with several results. Call it from the loop."""
         self._batch_bytes_max = min(BATCH_BYTES_MAX, bytes_max // 2)
+        self._item_bytes_max = bytes_max // 2
 
     def acknowledge_chunks(self, sequence: int, chunks: int) -> None:
         """Record that the node has received more chunks of a call. Call it from the loop."""

@@ -1,17 +1,13 @@
-"""Separates the context variables of sync calls, which run one after the other on the same thread."""
+"""Gives each call its own context variables."""
 
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable
-from contextvars import copy_context
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from contextvars import Context, copy_context
 
 
 class CallContexts:
-    """Runs each call in a copy of the context that this thread has now.
+    """Hands out copies of the context in which it was created, to any thread.
 
     So a call sees what the adapter has set while it was loaded, but nothing that other calls have set.
     """
@@ -22,9 +18,9 @@ class CallContexts:
         arithmetic = (value for value in self._first.values() if isinstance(value, decimal.Context))
         self._arithmetic = next((context.copy() for context in arithmetic), None)
 
-    def run(self, function: Callable[..., T], /, *arguments: Any) -> T:
-        """Call a function in a new copy of the context."""
+    def new(self) -> Context:
+        """Create the context for one call."""
         context = self._first.copy()
         if self._arithmetic is not None:
             context.run(decimal.setcontext, self._arithmetic.copy())
-        return context.run(function, *arguments)
+        return context

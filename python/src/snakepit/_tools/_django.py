@@ -1,0 +1,86 @@
+"""Gives Django's database connections the life cycle that they have in a web server.
+
+Django opens one connection per thread, and relies on the end of a request to close it. These functions do
+nothing unless the adapter has loaded Django.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import sys
+import threading
+import time
+from types import MethodType
+from typing import Any, Final
+from weakref import WeakSet
+
+# Django imports this module when it first sets up a database.
+_BACKEND: Final = "django.db.backends.base.base"
+# Connections without errors are pinged at most this often.
+_HEALTH_CHECK_INTERVAL_S: Final = 1.0
+
+
+def close_connections(*, keep_reusable: bool = True) -> None:
+    """Close this thread's connections. Reusable ones are healthy, and younger than `CONN_MAX_AGE`."""
+    if _BACKEND not in sys.modules:
+        return
+    # A connection that fails to close must not cost a call its result.
+    with contextlib.suppress(Exception):
+        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+            # An open transaction belongs to the code around the call, such as a Django `TestCase`.
+            if connection.in_atomic_block:
+                continue
+            if keep_reusable:
+                connection.close_if_unusable_or_obsolete()
+            else:
+                connection.close()
+
+
+class _HealthChecks:
+    """Lets connections recover on threads that we don't control, such as that of the async ORM.
+
+    Concurrent calls share those connections, so closing one after a call could break another call's cursor.
+    Instead, Django is told to ping it before its next query, and to reconnect if that fails.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._connections: WeakSet[Any] = WeakSet()
+        self._is_tracking = False
+        self._due_at = 0.0
+
+    def request(self) -> None:
+        """Request a health check of the connections that have had an error, or are due for one."""
+        base = getattr(sys.modules.get(_BACKEND), "BaseDatabaseWrapper", None)
+        if base is None or not hasattr(base, "close_if_health_check_failed"):
+            return
+        with self._lock:
+            if not self._is_tracking:
+                self._start_tracking(base)
+            is_due = time.monotonic() >= self._due_at
+            if is_due:
+                self._due_at = time.monotonic() + _HEALTH_CHECK_INTERVAL_S
+            suspects = [it for it in self._connections if is_due or it.errors_occurred]
+        for connection in suspects:
+            # With a pool, the Postgres backend skips the check, assuming that requests return connections.
+            connection.close_if_health_check_failed = MethodType(
+                base.close_if_health_check_failed, connection
+            )
+            # A ping would fail in a transaction that is about to roll back to a savepoint.
+            if connection.autocommit and not connection.in_atomic_block:
+                connection.health_check_enabled = True
+                connection.health_check_done = False
+
+    def _start_tracking(self, base: type) -> None:
+        self._is_tracking = True
+        sys.modules["django.db.backends.signals"].connection_created.connect(self._track)
+        # Django has no list of the connections that other threads have already opened.
+        self._connections.update(it for it in gc.get_objects() if issubclass(type(it), base))
+
+    def _track(self, connection: object, **_: object) -> None:
+        with self._lock:
+            self._connections.add(connection)
+
+
+HEALTH_CHECKS: Final = _HealthChecks()

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from snakepit._proto.worker_v1_pb2 import JobAttempt
 from tests.support.fake_node import FakeNode, Link, drain
 from tests.support.waiting import WAIT_S
 
@@ -41,7 +42,9 @@ def test_output_is_in_the_result_and_the_log(link_and_log: LinkAndLog) -> None:
     assert (result.stdout, result.stderr) == ("out x", "err x\n")
     silent = link.result(link.call("echo", value=1))
     assert (silent.stdout, silent.stderr) == ("", "")
+    link.result(*link.call_many([("say", {"text": "three"})], fields=[{"job": JobAttempt(id="j@s")}]))
     lines = log()
+    assert "INFO tool.say [job j@s] [c4]: three" in lines
     assert f"INFO tool.say [c{call}]: one" in lines
     assert f"INFO tool.say [c{call}]: two" in lines
     assert "INFO tool.say_both [c2]: out x" in lines

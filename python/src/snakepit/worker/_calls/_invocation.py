@@ -186,7 +186,8 @@ class Invocation:
         if self.output is None:
             with _OUTPUT_LOCK:
                 if self.output is None:
-                    self.output = CallOutput(self.call.tool, self.call.call_id, self.call.session_id)
+                    call = self.call
+                    self.output = CallOutput(call.tool, call.call_id, call.session_id, call.job.id)
         self.output.write(stream, text)
 
     def _read_metadata(self, metadata: Mapping[str, str]) -> None:
@@ -199,7 +200,7 @@ class Invocation:
         self.correlation_id = metadata.get(CORRELATION_ID, "")
 
 
-_OUTPUT_LOCK: Final = threading.Lock()
+_OUTPUT_LOCK: Final = threading.RLock()
 
 
 class _BesideTransaction:

@@ -97,7 +97,7 @@ class CallOutput:
 
     __slots__ = ("_is_sealed", "_lock", "_name", "_streams")
 
-    def __init__(self, tool: str, call_id: str, session_id: str, job_id: str = "") -> None:
+    def __init__(self, tool: str, call_id: str, session_id: str, job_id: str) -> None:
         self._is_sealed = session_id.startswith(SEALED_PREFIX)
         # Reentrant, because a finalizer or a signal handler can print in the middle of a write.
         self._lock = threading.RLock()

@@ -35,14 +35,16 @@ exclude = ["*.txt"]
 env.SHOP_CURRENCY = "EUR"
 """
 TOOLS = """
-import os, sqlite3, uuid
+import contextvars, os, sqlite3, uuid
 from snakepit import Transaction, durable, tool
 
 DATABASE = sqlite3.connect(":memory:")
 CURRENCY = os.environ["SHOP_CURRENCY"]
+APP = contextvars.ContextVar("app")
 
 class Shop:
     def __init__(self):
+        APP.set("shop")
         self.cart = []
 
     @tool
@@ -67,6 +69,10 @@ class Shop:
     def add(self, session: Transaction, amount: int) -> int:
         session["total"] = session.get("total", 0) + amount
         return session["total"]
+
+    @tool
+    def apps(self):
+        yield APP.get()
 
     @durable
     def ticket(self, kind: str) -> str:
@@ -113,6 +119,7 @@ def test_tools_run_with_the_settings_of_the_project(client: Client) -> None:
     assert client.call("careful_query").value == 1
     with pytest.raises(errors.ToolError, match="result"):
         client.call("price")
+    assert list(client.stream("apps")) == ["shop"]
 
 
 def test_only_the_pool_of_the_project_exists(client: Client) -> None:

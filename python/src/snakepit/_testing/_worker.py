@@ -162,11 +162,17 @@ class Worker:
     def _run(self, invocation: Invocation) -> Result:
         """Run a call. The caller's thread stands in for a worker's main thread."""
         with intercepting(self._node.intercept):
-            # The runner leaves the call in its context.
-            context = contextvars.copy_context()
+            context = self._new_context()
             if self._needs_slot_thread(invocation):
                 return self._threads.submit(context.run, self._runner.run, invocation).result()
             return context.run(self._runner.run, invocation)
+
+    def _new_context(self) -> contextvars.Context:
+        """What the adapter set while it was loaded, overlaid with the caller's context, which mocks use."""
+        context = contextvars.Context() if self._pool.project is None else self._runner.new_context()
+        for variable, value in contextvars.copy_context().items():
+            context.run(variable.set, value)
+        return context
 
     def _needs_slot_thread(self, invocation: Invocation) -> bool:
         if self._pool.slots == 1 or invocation.entry.is_async:

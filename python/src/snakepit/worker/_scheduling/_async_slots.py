@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -46,7 +45,8 @@ class AsyncSlots:
         self._runner = runner
         self._is_anyio_sized = False
         self._waiting: deque[Invocation] = deque()
-        self._running = 0
+        # One task per occupied slot.
+        self._tasks: dict[asyncio.Task[None], Invocation] = {}
         self._unsent = 0
         self._probe: threading.Event | None = None
         self._wake_timer: asyncio.TimerHandle | None = None
@@ -80,13 +80,13 @@ class AsyncSlots:
         self._start_waiting()
 
     def _start_waiting(self) -> None:
-        while self._waiting and self._running < self._slots:
+        while self._waiting and len(self._tasks) < self._slots:
             invocation = self._waiting.popleft()
-            self._running += 1
             # The task copies this context. An adapter's task factory may not accept `context=`.
             context = self._runner.new_context()
             task = context.run(asyncio.create_task, self._serve(invocation), name=invocation.call.tool)
-            task.add_done_callback(functools.partial(self._free_slot, invocation))
+            self._tasks[task] = invocation
+            task.add_done_callback(self._free_slot)
 
     async def _serve(self, invocation: Invocation) -> None:
         if not self._is_anyio_sized:
@@ -101,9 +101,13 @@ class AsyncSlots:
         finally:
             if self._shared_slots is not None:
                 self._shared_slots.release()
+        # The callback would cost every call another iteration of the loop.
+        if invocation.task is not None and invocation.task.remove_done_callback(self._free_slot):
+            del self._tasks[invocation.task]
+            self._start_waiting()
 
-    def _free_slot(self, invocation: Invocation, task: asyncio.Task[None]) -> None:
-        self._running -= 1
+    def _free_slot(self, task: asyncio.Task[None]) -> None:
+        invocation = self._tasks.pop(task)
         if task.cancelled():
             if invocation.task is None:
                 # Another tool has cancelled every task on the loop, before this call had started.

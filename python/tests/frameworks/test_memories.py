@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from langgraph.store.base import InvalidNamespaceError, PutOp
@@ -11,7 +12,9 @@ from langgraph.store.base import InvalidNamespaceError, PutOp
 from snakepit import LocalCluster, errors
 from snakepit.integrations import _memories
 from snakepit.integrations.langgraph import SnakepitStore
+from tests.frameworks import memory_tools
 from tests.frameworks.common import new_prefix
+from tests.jobs.nodes import running
 
 
 @pytest.fixture
@@ -65,3 +68,33 @@ def test_odd_values_share_a_variable(store: SnakepitStore, monkeypatch: pytest.M
     values = [{"bytes": b"\xff"}, {"text": "cut \ud83d"}]
     store.batch(PutOp(("a",), str(number), value) for number, value in enumerate(values))
     assert [store.get(("a",), key).value for key in "01"] == values
+
+
+def test_an_erasure_removes_only_its_own_subjects_items(tmp_path: Path) -> None:
+    # The worker must find no login, which would name a cluster.
+    with (
+        running(1, memory_tools, 1, env={"HOME": str(tmp_path)}) as nodes,
+        SnakepitStore(nodes.cluster.endpoints) as store,
+    ):
+
+        def share(user: str, key: str) -> None:
+            session = nodes.client.create_session(f"sealed:{user}", subject=user)
+            session.submit("share", key=key, text=f"{user}'s secret").result()
+
+        def authors() -> dict[str, str]:
+            return {item.key: item.value["text"][:3] for item in store.search(("faq",))}
+
+        for user, key in [("ada", "a"), ("ada", "both"), ("ada", "gone"), ("bob", "b"), ("bob", "both")]:
+            share(user, key)
+        store.put(("faq",), "open", {"text": "all"})
+        store.delete(("faq",), "gone")
+        assert authors() == {"a": "ada", "b": "bob", "both": "bob", "open": "all"}
+        assert nodes.client.session("sealed:langgraph-store/faq").info().subject == "ada", "as in 0.5.0"
+
+        nodes.client.erase_subject("ada")
+        share("eve", "e")
+        assert authors() == {"b": "bob", "both": "bob", "e": "eve", "open": "all"}
+        nodes.client.erase_subject("bob")
+        assert [key for key in ("a", "b", "both", "e", "open") if store.get(("faq",), key)] == ["e", "open"]
+        assert store.list_namespaces() == [("faq",)]
+        assert not any(b"'s secret" in event.data for event in nodes.client.log())

@@ -3,6 +3,9 @@
 A namespace is one session. Its items are spread over `_BUCKETS` variables by the hash of their key, so their
 number is not limited by that of variables. A bucket is a list of texts, or a reference to parts that have
 this list. Each text is the JSON of `[key, created, updated, value]`, so items do not affect each other.
+
+Sealed jobs add a session per subject; see `_memory_shares`. A write moves its item to the writer's share.
+While an item is in several shares, the newest copy counts.
 """
 
 from __future__ import annotations
@@ -30,12 +33,13 @@ from langgraph.store.base import (
 from snakepit._client._scope import Scope, Steps
 from snakepit._values import _encoding
 from snakepit._values._variable import Variable
-from snakepit.errors import Invalid
+from snakepit.errors import Denied, Invalid
 from snakepit.integrations import _parts
-from snakepit.integrations._sealing import locate, locate_for_write
+from snakepit.integrations._memory_shares import namespace_id, own_share, sealed_shares, unless_erased
+from snakepit.integrations._sealing import SEALED, is_erased
 from snakepit.integrations._storage import (
     Commit,
-    all_chats,
+    all_sessions,
     create_session,
     despite_conflicts,
     digest,
@@ -46,6 +50,8 @@ from snakepit.integrations._storage import (
 )
 
 Namespace = tuple[str, ...]
+# Stored items by their key.
+Entries = dict[str, list[Any]]
 
 # With a list of parts for each, they stay below the default limit of variables.
 _BUCKETS: Final = 2048
@@ -87,8 +93,7 @@ class Memories:
 
     def _read(self, op: Op) -> Steps[Result]:
         if isinstance(op, GetOp):
-            scope = yield from locate(self._scope(op.namespace))
-            _, entries = yield from despite_conflicts(lambda: _read_bucket(scope, _bucket_of(op.key)))
+            entries = yield from self._get(op.namespace, op.key)
             return _to_item(Item, op.namespace, entries[op.key]) if op.key in entries else None
         if isinstance(op, SearchOp):
             return (yield from self._search(op))
@@ -100,11 +105,21 @@ class Memories:
             return sorted({each[: op.max_depth] for each in matching})[op.offset : op.offset + op.limit]
         return None
 
+    def _get(self, namespace: Namespace, key: str) -> Steps[Entries]:
+        scope = self._scope(namespace)
+        read = functools.partial(_read_entries, bucket=_bucket_of(key))
+        shares = yield from _read_shares(scope, (yield from sealed_shares(scope)), read)
+        if len(shares) > 1 and not any(key in entries for _, entries in shares):
+            # It may have just moved to a share that was already read.
+            shares = yield from _read_shares(scope, (yield from sealed_shares(scope)), read)
+        return _newest(shares)
+
     def _search(self, op: SearchOp) -> Steps[list[SearchItem]]:
         best: list[SearchItem] = []
         for namespace in (yield from self._namespaces(tuple(op.namespace_prefix))):
-            scope = yield from locate(self._scope(namespace))
-            for entry in (yield from _read_all(scope)):
+            scope = self._scope(namespace)
+            shares = yield from _read_shares(scope, (yield from sealed_shares(scope)), _read_all)
+            for entry in _newest(shares).values():
                 if all(_matches(entry[3].get(key), wanted) for key, wanted in (op.filter or {}).items()):
                     best.append(_to_item(SearchItem, namespace, entry))  # noqa: PERF401
             best.sort(key=lambda item: (item.updated_at, item.namespace, item.key), reverse=True)
@@ -113,40 +128,44 @@ class Memories:
 
     def _namespaces(self, start: Namespace) -> Steps[list[Namespace]]:
         """The namespaces that begin with these labels and have items."""
-        found = []
-        for plain_id, info in (yield from all_chats(f"{self._scope(start[:_LABELS_MAX]).id}*")).items():
+        found = set()
+        pattern = f"{self._scope(start[:_LABELS_MAX]).id}*"
+        for info in [*(yield from all_sessions(pattern)), *(yield from all_sessions(SEALED + pattern))]:
             if info.variables and "namespace" in info.metadata:
                 namespace = tuple(json.loads(info.metadata["namespace"]))
                 # The pattern also matches longer labels, and the sessions of a store with a longer prefix.
-                if namespace[: len(start)] == start and plain_id == self._scope(namespace).id:
-                    found.append(namespace)
-        return found
+                if namespace[: len(start)] != start or namespace_id(info.id) != self._scope(namespace).id:
+                    continue
+                if namespace not in found and not (info.subject and (yield from is_erased(info.id))):
+                    found.add(namespace)
+        return sorted(found)
 
     def _write(self, namespace: Namespace, bucket: str, values: Mapping[str, Any]) -> Steps[None]:
-        scope = yield from locate_for_write(self._scope(namespace))
+        scope = self._scope(namespace)
+        sealed = yield from sealed_shares(scope)
+        is_put = any(value is not None for value, _ in values.values())
+        shares = []
+        if sealed or not is_put:
+            shares = yield from _read_shares(scope, sealed, functools.partial(_read_entries, bucket=bucket))
+        earlier = _newest(shares)
 
-        def write() -> Steps[None]:
-            variable, entries = yield from _read_bucket(scope, bucket)
-            if all(value is None and key not in entries for key, (value, _) in values.items()):
-                return
+        def create(share: Scope) -> Steps[bool]:
+            return create_session(share, None, {"namespace": namespace})
+
+        def put(entries: Entries) -> Entries:
             for key, (value, now) in values.items():
-                created = entries.pop(key, (key, now))[1]
+                created = entries.pop(key, earlier.get(key, (key, now)))[1]
                 if value is not None:
                     entries[key] = [key, created, now, value]
+            return entries
 
-            def build(upload: _parts.Upload) -> Steps[Commit]:
-                commit = Commit(scope, seen(bucket, variable))
-                commit.delete(*_parts.lists_of([variable.value] if variable else []))
-                if not entries:
-                    return commit.delete(bucket)
-                texts = [_parts.pack(entry).value.decode() for entry in entries.values()]
-                return commit.set(bucket, (yield from upload.fit([_parts.pack(texts)]))[0])
-
-            yield from _parts.write(
-                scope, build, lambda: create_session(scope, None, {"namespace": namespace})
-            )
-
-        yield from despite_conflicts(write)
+        if is_put:
+            own = yield from own_share(scope, sealed, create)
+            yield from _change_bucket(own, bucket, put, lambda: create(own))
+            shares = [(share, entries) for share, entries in shares if share.id != own.id]
+        for share, entries in shares:
+            if copies := [entries[key] for key in values if key in entries]:
+                yield from _change_bucket(share, bucket, functools.partial(_without, copies))
 
     def _scope(self, namespace: Namespace) -> Scope:
         names = [name_for(label) for label in namespace[:_LABELS_MAX]]
@@ -179,11 +198,62 @@ def _read_bucket(scope: Scope, bucket: str) -> Steps[tuple[Variable | None, dict
     return variable, {entry[0]: entry for entry in map(_to_entry, texts)}
 
 
+def _read_entries(scope: Scope, bucket: str) -> Steps[Entries]:
+    return (yield from despite_conflicts(lambda: _read_bucket(scope, bucket)))[1]
+
+
+def _read_shares(
+    scope: Scope, sealed: list[Scope], read: Callable[[Scope], Steps[Entries]]
+) -> Steps[list[tuple[Scope, Entries]]]:
+    found: list[tuple[Scope, Entries]] = []
+    for share in (scope, *sealed):
+        try:
+            found.append((share, (yield from unless_erased(share, read(share), {}))))
+        except Denied:
+            # A user's patterns may allow only the sealed ids.
+            if share is not scope or not sealed:
+                raise
+    return found
+
+
+def _newest(shares: list[tuple[Scope, Entries]]) -> Entries:
+    copies = (entry for _, entries in shares for entry in entries.values())
+    return {entry[0]: entry for entry in sorted(copies, key=lambda entry: entry[2])}
+
+
+def _without(copies: list[list[Any]], entries: Entries) -> Entries:
+    """Keeps an item that was updated since its copy was read, because that writer may remove ours."""
+    stamps = {(key, updated) for key, _, updated, _ in copies}
+    return {key: entry for key, entry in entries.items() if (key, entry[2]) not in stamps}
+
+
+def _change_bucket(
+    scope: Scope, bucket: str, change: Callable[[Entries], Entries], create: _parts.Create | None = None
+) -> Steps[None]:
+    def write() -> Steps[None]:
+        variable, before = yield from _read_bucket(scope, bucket)
+        entries = change(before.copy())
+        if entries == before:
+            return
+
+        def build(upload: _parts.Upload) -> Steps[Commit]:
+            commit = Commit(scope, seen(bucket, variable))
+            commit.delete(*_parts.lists_of([variable.value] if variable else []))
+            if not entries:
+                return commit.delete(bucket)
+            texts = [_parts.pack(entry).value.decode() for entry in entries.values()]
+            return commit.set(bucket, (yield from upload.fit([_parts.pack(texts)]))[0])
+
+        yield from _parts.write(scope, build, create)
+
+    return despite_conflicts(write)
+
+
 def _to_entry(text: str) -> Any:
     return _parts.unpack(_encoding.decode_json(text.encode()))
 
 
-def _read_all(scope: Scope) -> Steps[list[list[Any]]]:
+def _read_all(scope: Scope) -> Steps[Entries]:
     entries: list[list[Any]] = []
     for variable in (yield from find_variables(scope, "items/*")):
         if _parts.lists_of([variable.value]):
@@ -191,7 +261,7 @@ def _read_all(scope: Scope) -> Steps[list[list[Any]]]:
             entries += (yield from despite_conflicts(read))[1].values()
         else:
             entries += map(_to_entry, _parts.unpack(variable.value))
-    return entries
+    return {entry[0]: entry for entry in entries}
 
 
 def _fits(namespace: Namespace, condition: MatchCondition) -> bool:

@@ -38,27 +38,32 @@ def sealed_caller() -> str:
     return call.call.session_id if call and call.call.session_id.startswith(SEALED) else ""
 
 
+def calling_subject() -> Steps[str]:
+    """The subject of the running call's session, or empty if it isn't sealed."""
+    caller = sealed_caller()
+    return (yield sessions.info(Scope(caller, metadata=NO_USE))).subject if caller else ""
+
+
 def locate(scope: Scope) -> Steps[Scope]:
     """The sealed form of a session if it exists, or else the session itself."""
-    info = yield from _find(SEALED + scope.id)
+    info = yield from find_session(SEALED + scope.id)
     return scope if info is None else SealedScope(info.id, metadata=scope.metadata, subject=info.subject)
 
 
 def locate_for_write(scope: Scope, subject: str = "") -> Steps[Scope]:
     """Where to write data of `subject`, which defaults to the subject of the running call."""
-    if not subject and (caller := sealed_caller()):
-        subject = (yield sessions.info(Scope(caller, metadata=NO_USE))).subject
+    subject = subject or (yield from calling_subject())
     found = yield from locate(scope)
     if not subject or subject_of(found) == subject:
         return found
     if subject_of(found):
         raise Invalid(
             f"session {found.id} is sealed for another subject, so nothing was written",
-            hint="give each subject its own threads and namespaces, or create shared ones outside a job",
+            hint="give each subject its own threads, or create shared ones outside a job",
         )
-    if (yield from _find(scope.id)) is None:
+    if (yield from find_session(scope.id)) is None:
         return SealedScope(SEALED + scope.id, metadata=scope.metadata, subject=subject)
-    _warn_unsealed(scope.id)
+    warn_unsealed(scope.id)
     return scope
 
 
@@ -72,13 +77,14 @@ def delete(scope: Scope) -> Steps[None]:
 def is_erased(session_id: str) -> Steps[bool]:
     """Whether the subject of a sealed session was erased. Nodes then refuse even to describe it."""
     try:
-        yield from _find(session_id)
+        yield from find_session(session_id)
     except Refused:
         return True
     return False
 
 
-def _find(session_id: str) -> Steps[sessions.SessionInfo | None]:
+def find_session(session_id: str) -> Steps[sessions.SessionInfo | None]:
+    """Describe a session without extending its life. Raises Refused if its subject was erased."""
     try:
         return cast("sessions.SessionInfo", (yield sessions.info(Scope(session_id, metadata=NO_USE))))
     # A user's patterns may allow only one of the two ids, and the prefix can make an id too long.
@@ -87,7 +93,8 @@ def _find(session_id: str) -> Steps[sessions.SessionInfo | None]:
 
 
 @functools.lru_cache(maxsize=1024)
-def _warn_unsealed(session_id: str) -> None:
+def warn_unsealed(session_id: str) -> None:
+    """Warn once that a sealed call writes to an unsealed session."""
     logging.getLogger("snakepit").warning(
         "sealed data is written to session %r, which already exists unsealed, so an erasure won't reach it; "
         "hint: use a new id, and let the sealed job create it",

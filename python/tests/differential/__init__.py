@@ -1,0 +1,1 @@
+"""Runs the same programs with earlier Python packages and with today's."""

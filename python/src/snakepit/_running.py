@@ -92,9 +92,12 @@ class Running(Protocol):
 _warned: Final[dict[str, object]] = {}
 
 
-def warn_once(message: str) -> None:
-    """Log a warning about a tool's code. It must not quote values, which may be sealed."""
-    if len(_warned) < 1024 and _warned.setdefault(message, mine := object()) is mine:
+def warn_once(message: str, *, key: str = "") -> None:
+    """Log a warning about a tool's code. It must not quote values, which may be sealed.
+
+    Messages with the same `key` count as one.
+    """
+    if len(_warned) < 1024 and _warned.setdefault(key or message, mine := object()) is mine:
         logging.getLogger("snakepit.worker").warning("%s", message)
 
 

@@ -372,6 +372,11 @@ class Draft:
         """Whether it submits jobs."""
         return bool(self._submits)
 
+    @property
+    def submitted_tools(self) -> list[str]:
+        """The tool of each job that it submits."""
+        return [job.tool for job in self._submits]
+
     def before_job_request(self, name: str) -> None:
         """Note a request about a job. Raises Refused if it would find no job, or an older one."""
         if not self.is_sent and any(job.name == name for job in self._submits):

@@ -62,6 +62,7 @@ class Stored:
     turn: int = 0
     stop_request: StopRequest = field(default_factory=StopRequest)
     steps: dict[bytes, sessions.StepResult] = field(default_factory=dict)
+    timeline: list[sessions.JobStep] = field(default_factory=list)
     items: Items = field(default_factory=Items)
 
     @property
@@ -82,7 +83,9 @@ class Stored:
         if stored is None and len(self.steps) >= _STEPS_MAX:
             message = f"job {self.id} has stored {_STEPS_MAX} steps, which is the limit"
             raise errors.Invalid(message, hint="use larger steps, or split the job")
-        self.steps.setdefault(request.digest, request.result)
+        if stored is None:
+            self.steps[request.digest] = request.result
+            self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
         return sessions.PutStepResponse(existed=stored is not None)
 
     def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:
@@ -132,7 +135,10 @@ class Jobs:
                     self._check_tools(request)
                     return self.commit(request, cause)
                 case sessions.GetJobRequest():
-                    return self._show(self._find(request.session_id, request.name), request.with_submit)
+                    job = self._find(request.session_id, request.name)
+                    shown = self._show(job, request.with_submit)
+                    shown.steps.extend(job.timeline if request.with_steps else ())
+                    return shown
                 case sessions.ListJobsRequest():
                     return self._list(request)
                 case sessions.CancelJobsRequest():

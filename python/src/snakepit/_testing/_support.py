@@ -69,7 +69,7 @@ FIELDS: Final = {
         "session atomic durable exact_arguments output_schema_json"
     ),
     "ParameterSpec": "name type description required default_value validation_json",
-    "GetJobRequest": "session_id name wait_ms with_submit",
+    "GetJobRequest": "session_id name wait_ms with_submit with_history with_steps",
     "ListJobsRequest": "session_id states tool page_size with_submit",
     "StreamJobRequest": "session_id name offset",
     "CancelJobsRequest": "session_id names",

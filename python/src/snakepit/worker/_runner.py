@@ -30,7 +30,7 @@ from snakepit.worker._execution._interface import interface_of
 from snakepit.worker._execution._request_scope import request_scope
 from snakepit.worker._execution._streams import Streams
 from snakepit.worker._host._constructor import Creations
-from snakepit.worker._jobs import _attempts, _items
+from snakepit.worker._jobs import _attempts, _hazards, _items
 from snakepit.worker._runtime import _stray_errors
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._wire._outbox import Outbox
@@ -218,6 +218,7 @@ class Runner:
         invocation.sent = None
         if invocation.job is not None:
             _items.add_item_count(result, invocation)
+            _hazards.check(invocation, result)
             invocation.has_finished = _attempts.has_finished(result, invocation)
         if invocation.output is not None:
             invocation.output.fill(result, self._bytes_max - _outcome.FRAME_BYTES)

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Literal
 
 from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
@@ -21,6 +21,7 @@ from snakepit._running import current
 from snakepit.errors import Refused
 from snakepit.worker._calls._step_writes import StepWrites
 from snakepit.worker._calls._suspension import Suspended, causes, is_unwinding, suspension
+from snakepit.worker._calls._trail import Effect, Trail
 
 # How long a failed attempt or task group waits for its running steps.
 WAIT_MAX_S: Final = 300
@@ -34,6 +35,7 @@ class StepRun:
 
     key: bytes
     parent: StepRun | None
+    name: str = ""
     is_repeat: bool = False
     writes: StepWrites = field(default_factory=StepWrites)
     # What it has done that a replay would lose, as part of a sentence.
@@ -66,6 +68,7 @@ class StepRuns:
 
     def __init__(self) -> None:
         self.running: set[StepRun] = set()
+        self.trail = Trail()
         self._keys: set[bytes] = set()
         self._lock = threading.Lock()
         self._has_failed = False
@@ -84,7 +87,7 @@ class StepRuns:
         # When the job last yielded an item or finished a tool.
         self.active_at = 0.0
 
-    def begin(self, digest: bytes, *, each_call: bool) -> StepRun:
+    def begin(self, digest: bytes, *, each_call: bool, name: str = "") -> StepRun:
         """Give a call its key. With `each_call`, that is the first one which no equal call has taken."""
         parent = _innermost.get()
         if self._has_failed and (parent is None or parent.is_suspended):
@@ -95,7 +98,7 @@ class StepRuns:
             # A replay of the parent skips this call, which must not renumber the calls outside it.
             digest = hashlib.sha256(parent.key + digest).digest()
         with self._lock:
-            run, numbers = StepRun(digest, parent, is_repeat=digest in self._keys), itertools.count(2)
+            run, numbers = StepRun(digest, parent, name, is_repeat=digest in self._keys), itertools.count(2)
             while each_call and run.key in self._keys:
                 run.key = hashlib.sha256(b"%s%d" % (digest, next(numbers))).digest()
             self._keys.add(run.key)
@@ -113,6 +116,8 @@ class StepRuns:
             self._keys.discard(run.key)
             if isinstance(error, Exception):
                 self._errors.append(error)
+            if self.wait is None:
+                self.note_effect("failure", run.name)
             raise
         finally:
             if run.is_tool:
@@ -159,6 +164,10 @@ class StepRuns:
         self.applied.update(keys)
         for run in enclosing_steps():
             run.writes.authors.update(keys)
+
+    def note_effect(self, kind: Literal["write", "failure"], what: str) -> None:
+        """Note a write outside the transaction, or a step's failure."""
+        self.trail.add(Effect(kind, what, tuple(run.key for run in enclosing_steps())))
 
     def note_result(self) -> None:
         """Note a call of `set_result`."""

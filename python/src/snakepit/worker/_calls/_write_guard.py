@@ -1,15 +1,20 @@
-"""Transports that stop a job's writes once it has swallowed its suspension."""
+"""Transports that note a job's writes, and stop them once it has swallowed its suspension."""
 
 from __future__ import annotations
 
 import asyncio
+import re
+from collections.abc import Iterator
 from typing import Any, Final
 
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._transport._methods import Method
 from snakepit.worker._calls._step_runs import StepRuns
 
 # Every other method counts as a write, including the call of a tool.
 _HARMLESS: Final = ("Export", "Get", "Heartbeat", "List", "Ping", "PutStep", "Read", "Watch")
+_RANDOM_NAME: Final = re.compile("[0-9a-f]{32}")
 
 
 class WriteGuard:
@@ -21,17 +26,19 @@ class WriteGuard:
 
     def unary(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request."""
-        self._check(method)
+        self._check(method, request)
         return self._transport.unary(method, request, **options)
 
     def stream(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request and return its responses."""
-        self._check(method)
+        self._check(method, request)
         return self._transport.stream(method, request, **options)
 
-    def _check(self, method: Method[Any, Any]) -> None:
+    def _check(self, method: Method[Any, Any], request: Any) -> None:
         if not method.name.startswith(_HARMLESS):
             self._runs.check_write()
+            for what in _describe(request):
+                self._runs.note_effect("write", what)
 
 
 class AsyncWriteGuard(WriteGuard):
@@ -43,3 +50,19 @@ class AsyncWriteGuard(WriteGuard):
             # A coroutine that was resumed with an error can't see which exceptions its callers are handling.
             await asyncio.sleep(0)
         return await super().unary(method, request, **options)
+
+
+def _describe(request: Any) -> Iterator[str]:
+    """The variables that a request writes, and the jobs that it would duplicate if it were repeated."""
+    match request:
+        case CommitRequest():
+            yield from (f"variable {change.name}" for change in request.changes)
+            for job in request.submits:
+                if job.replace or _RANDOM_NAME.fullmatch(job.name):
+                    yield f"job {job.tool}"
+        case pb.SetVariableRequest() | pb.DeleteVariableRequest() | pb.RollbackVariableRequest():
+            yield f"variable {request.variable_identifier}"
+        case pb.RegisterVariableRequest():
+            yield f"variable {request.name}"
+        case pb.BatchSetVariablesRequest():
+            yield from (f"variable {name}" for name in request.updates)

@@ -23,6 +23,7 @@ from snakepit._transport import _methods
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._step_writes import StoredWrites
+from snakepit.worker._jobs import _hazards
 from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
@@ -120,7 +121,7 @@ class _Call:
         self._digest = self._values.digest(positional, named)
         self._job = _job_call(step.name)
         self._runs = StepRuns() if self._job is None else self._job.steps
-        self._run = self._runs.begin(self._digest, each_call=bool(step.each_call))
+        self._run = self._runs.begin(self._digest, each_call=bool(step.each_call), name=step.name)
         self._cuts = self._count_cuts()
         # A result with operations has its own keys, where older workers can't replay it without them.
         self._writes_key = _next_key(self._run.key)
@@ -199,6 +200,10 @@ class _Call:
         if stored is None and self._step.each_call is None:
             for key in self._values.earlier_digests(self._positional, self._named) - {self._digest}:
                 stored = stored or (yield _get(key))
+        if stored is not None:
+            self._note_finished(is_replayed=True)
+        elif self._job is not None:
+            yield from _hazards.before_step(self._job)
         return stored
 
     def _find_with_writes(self, *, is_async: bool) -> Steps[pb.StepResult | None]:
@@ -273,17 +278,22 @@ class _Call:
     def _put(self, result: pb.StepResult) -> Steps[pb.StepResult | None]:
         """Returns the result of a concurrent call, if that was first."""
         existed = yield _put(self._run.key, self._step.name, result)
+        self._note_finished(is_replayed=False)
         return (yield _get(self._run.key)) if existed else None
 
     def _put_with_writes(self, result: pb.StepResult) -> Steps[None]:
         self._runs.note_applied([self._run.key])
         try:
             yield _put(self._writes_key, self._step.name, self._run.writes.pack(result, self._draft))
+            self._note_finished(is_replayed=False)
         except (Invalid, Exhausted):
             # The commit may still fit, so this is no reason to fail the job.
             self._warn(
                 "exceeds a limit for steps with its changes, so it is not stored and runs in every attempt"
             )
+
+    def _note_finished(self, *, is_replayed: bool) -> None:
+        self._runs.trail.finished.setdefault(self._run.key, (self._step.name, is_replayed))
 
     def _warn(self, problem: str) -> None:
         hint = "move side effects that must not be repeated into a step of their own"

@@ -1,0 +1,40 @@
+"""What an attempt has done, as far as it shows whether a later one will go wrong. `_hazards` judges it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+
+# A warning needs only examples.
+_EFFECTS_MAX: Final = 1000
+
+
+class Effect(NamedTuple):
+    """Something that happens again in the next attempt, unless one of the steps around it is stored."""
+
+    kind: Literal["write", "failure"]
+    what: str
+    step_keys: tuple[bytes, ...]
+
+
+@dataclass(slots=True)
+class Trail:
+    """The steps and effects of one attempt."""
+
+    # An ordered set.
+    effects: dict[Effect, None] = field(default_factory=dict)
+    # By key, in the order in which steps finished: their name, and whether they were replayed.
+    finished: dict[bytes, tuple[str, bool]] = field(default_factory=dict)
+    has_run_step: bool = False
+    # The names of the steps that earlier attempts stored, in order. Read before the first step runs.
+    earlier: list[str] = field(default_factory=list)
+
+    def add(self, effect: Effect) -> None:
+        """Record an effect."""
+        if len(self.effects) < _EFFECTS_MAX:
+            self.effects[effect] = None
+
+    def repeated(self, kind: str) -> list[str]:
+        """The effects of one kind that the next attempt will repeat."""
+        effects = (it for it in self.effects.copy() if it.kind == kind)
+        return [it.what for it in effects if self.finished.keys().isdisjoint(it.step_keys)]

@@ -1,0 +1,122 @@
+"""Warns when a job relies on a replay that only `@workflow` provides. The job itself is left alone."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from snakepit._client._scope import CLUSTER_SCOPE, Steps
+from snakepit._proto.session_v1_pb2 import GetJobRequest, Job
+from snakepit._proto.worker_v1_pb2 import Result
+from snakepit._running import warn_once
+from snakepit._transport import _methods
+from snakepit.errors import SnakepitError
+from snakepit.worker._calls._trail import Trail
+
+if TYPE_CHECKING:
+    from snakepit.worker._calls._invocation import Invocation
+
+_NAMES_MAX: Final = 5
+_REMEDIES: Final = {
+    "discarded": "commits them before it waits",
+    "write": "makes each write once",
+    "failure": "replays failures too",
+    "divergence": "stops before it repeats an effect",
+    "polling": "runs a step on every call, and can sleep in between",
+}
+
+
+def warn(invocation: Invocation, kind: str, problem: str) -> None:
+    """Report one hazard of an attempt, before its result is sent. `problem` has names, but never values."""
+    tool = invocation.call.tool
+    message = f"a job of the tool {tool} {problem}; hint: use @workflow, which {_REMEDIES[kind]}"
+    warn_once(message, key=f"{kind} in {tool}")
+
+
+def check(invocation: Invocation, result: Result) -> None:
+    """Warn of the hazards of an attempt that ends with this result."""
+    trail = invocation.steps.trail
+    is_suspended = result.error.HasField("wait")
+    if is_suspended:
+        _check_suspension(invocation)
+    elif result.error.postpone and trail.finished and not trail.has_run_step:
+        names = _list(name for name, _ in trail.finished.copy().values())
+        warn(
+            invocation,
+            "polling",
+            f"raised RetryLater after only replaying {names}, whose results never change",
+        )
+    # An attempt that has failed may just not have reached its stored results.
+    if (result.success or is_suspended) and (unused := _run_despite_result(trail)):
+        problem = f"ran {_list(unused)} anew, and left the result of an earlier attempt unused"
+        warn(invocation, "divergence", problem)
+
+
+def before_step(invocation: Invocation) -> Steps[None]:
+    """Note that a step is about to run. The first one of a later attempt reads the job's timeline."""
+    trail, attempt = invocation.steps.trail, invocation.call.job
+    is_first = not trail.has_run_step
+    trail.has_run_step = True
+    if not is_first or attempt.attempt == 1:
+        return
+    name, _, session_id = attempt.id.partition("@")
+    request = GetJobRequest(session_id=session_id, name=name, with_history=True, with_steps=True)
+    with contextlib.suppress(SnakepitError):
+        job: Job = yield CLUSTER_SCOPE.call(_methods.GET_JOB, request, lambda it: it)
+        # The timeline of a cron job includes its earlier runs.
+        since_ms = max((it.started_ms for it in job.history if it.number == 1), default=0)
+        trail.earlier = [
+            it.name for it in job.steps if it.stored_ms >= since_ms and it.attempt < attempt.attempt
+        ]
+
+
+def _check_suspension(invocation: Invocation) -> None:
+    trail, draft = invocation.steps.trail, invocation.draft
+    if draft is not None:
+        discarded = [f"job {tool}" for tool in draft.submitted_tools]
+        discarded += [f"variable {name}" for name, _ in draft.changes()]
+        if discarded:
+            warn(
+                invocation,
+                "discarded",
+                f"is suspended, which discards its uncommitted changes: {_list(discarded)}",
+            )
+    if writes := trail.repeated("write"):
+        warn(invocation, "write", f"will repeat its writes when it wakes: {_list(writes)}")
+    if failures := trail.repeated("failure"):
+        warn(
+            invocation,
+            "failure",
+            f"has caught a failure of {_list(failures)}, which will run again when it wakes",
+        )
+
+
+def _run_despite_result(trail: Trail) -> list[str]:
+    """The steps that ran although an earlier result of the same function was never replayed.
+
+    The timeline has no keys, so this compares names. A replay skips the steps that are nested in it. Those
+    precede it in the timeline, so only the results after the latest replay count.
+    """
+    unused: dict[str, list[int]] = {}
+    for index, name in enumerate(trail.earlier):
+        unused.setdefault(_without_module(name), []).append(index)
+    latest = -1
+    ran: list[tuple[str, int]] = []
+    for name, is_replayed in trail.finished.copy().values():
+        if not is_replayed:
+            ran.append((name, latest))
+        elif indexes := unused.get(_without_module(name)):
+            index = next((it for it in indexes if it > latest), indexes[-1])
+            indexes.remove(index)
+            latest = max(latest, index)
+    return [name for name, after in ran if max(unused.get(_without_module(name), ()), default=-1) > after]
+
+
+def _without_module(name: str) -> str:
+    return name.rpartition(".")[2]
+
+
+def _list(names: Iterable[str]) -> str:
+    distinct = list(dict.fromkeys(names))
+    return ", ".join(distinct[:_NAMES_MAX]) + (" and more" if len(distinct) > _NAMES_MAX else "")

@@ -85,19 +85,23 @@ pub trait StateStorage: Send + Sync + 'static {
     /// Replace the listener. It is called after each write that concerns it, but not after a snapshot was installed.
     fn on_job_rows(&self, listener: JobListener);
 
-    /// The first jobs of a queue whose [`ReadyKey::order`] is at least `from_order`: order, session and name.
+    /// The first jobs in a range of a queue, each as its [`ReadyKey::order`], session and name.
     fn ready_jobs(
         &self,
-        tool: &str,
-        pool: &str,
-        principal: &str,
-        from_order: u64,
+        queue: &JobQueue,
+        range: Range<(u64, String, String)>,
         limit: usize,
     ) -> io::Result<Vec<(u64, String, String)>> {
-        let start = queue_start(tool, pool, principal, from_order);
-        let end = queue_start(tool, pool, &successor(principal), 0);
-        let rows = self.job_index(start..end, limit)?.into_iter();
-        let jobs = rows.filter_map(|(key, _)| match key {
+        let key = |(order, session_id, name)| {
+            RowKey::Ready(Box::new(ReadyKey {
+                queue: queue.clone(),
+                order,
+                session_id,
+                name,
+            }))
+        };
+        let rows = self.job_index(key(range.start)..key(range.end), limit)?;
+        let jobs = rows.into_iter().filter_map(|(key, _)| match key {
             RowKey::Ready(key) => Some((key.order, key.session_id, key.name)),
             _ => None,
         });
@@ -111,8 +115,8 @@ pub trait StateStorage: Send + Sync + 'static {
         pool: &str,
         after: Option<&str>,
     ) -> io::Result<Option<(String, u64)>> {
-        let start = queue_start(tool, pool, &after.map(successor).unwrap_or_default(), 0);
-        let end = queue_start(tool, &successor(pool), "", 0);
+        let start = queue_start(tool, pool, &after.map(successor).unwrap_or_default());
+        let end = queue_start(tool, &successor(pool), "");
         Ok(match self.job_index(start..end, 1)?.pop() {
             Some((RowKey::Ready(key), _)) => Some((key.queue.principal, key.order)),
             _ => None,
@@ -174,15 +178,14 @@ pub trait StateStorage: Send + Sync + 'static {
     fn install_snapshot(&self, staged: &Path) -> io::Result<SnapshotRef>;
 }
 
-/// The lowest key with this order in a queue.
-fn queue_start(tool: &str, pool: &str, principal: &str, order: u64) -> RowKey {
+/// The lowest key of a queue.
+fn queue_start(tool: &str, pool: &str, principal: &str) -> RowKey {
     RowKey::Ready(Box::new(ReadyKey {
         queue: JobQueue {
             tool: tool.to_owned(),
             pool: pool.to_owned(),
             principal: principal.to_owned(),
         },
-        order,
         ..ReadyKey::default()
     }))
 }

@@ -1,8 +1,9 @@
 //! The leader's part in running jobs, and how a runner reaches it, on its own node or another one. `finder` answers
-//! requests for jobs, and `queues` chooses them fairly.
+//! requests for jobs, and `queues` and `rotation` choose them fairly.
 
 pub(crate) mod finder;
 mod queues;
+mod rotation;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -1,18 +1,19 @@
-//! Chooses ready jobs. The tools of a pool take turns, within a tool the users do, and within a user its principals. So a
-//! backlog delays others by one job in each round, however many principals its user declares.
+//! Chooses ready jobs round-robin by tool, then user, then principal, then session. So a backlog delays others by one job
+//! in each round, however many principals and sessions its user has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Bound;
 use std::time::Duration;
 
-use snakepit_machine::{PaceRow, Rate, Row, RowKey};
+use snakepit_machine::{JobQueue, PaceRow, Rate, Row, RowKey};
 use snakepit_proto::peer::{FindJobsRequest, Suggestion};
 use snakepit_storage::StateStorage;
 
 use super::SLOT_SHARES;
+use super::rotation::Rotation;
 use crate::runtime::Instant;
-use crate::store::job_index::{Place, first_place};
+use crate::store::job_index::Place;
 
 /// How long no other node gets a suggested job.
 const RESERVATION: Duration = Duration::from_secs(1);
@@ -22,6 +23,8 @@ const SUGGESTIONS_MAX: usize = 512;
 const LANES_MAX: usize = 16_384;
 /// Maximum number of queues of one lane in memory. If it has more, they are searched on disk.
 const QUEUES_MAX: usize = 1_024;
+/// The memory that the queues of one lane share for indexing their sessions.
+const LANE_BYTES_MAX: usize = 16 << 20;
 
 /// A tool, and the pool that its jobs name.
 type LaneId = (String, String);
@@ -42,9 +45,8 @@ pub(super) struct Queues {
 /// The queues of one tool and pool. There is one for each principal.
 #[derive(Default)]
 struct Lane {
-    /// For each queue that may have jobs, a position before which it has none. Searches begin there, and so skip the
-    /// deleted keys. `None` if there are too many queues.
-    starts: Option<BTreeMap<String, u64>>,
+    /// The index of each queue that may have unreserved jobs, by principal. `None` if there are too many queues.
+    rotations: Option<BTreeMap<String, Rotation>>,
     round: Round,
     /// For each user, the principal that has had its last turn, unless that was the user's own name.
     last_principals: BTreeMap<String, String>,
@@ -89,8 +91,6 @@ struct Source<'a> {
     id: LaneId,
     shares: u32,
     tool: &'a str,
-    /// The jobs that were read and are not reserved, by principal. `None` if the queue has no more.
-    read: BTreeMap<String, Option<VecDeque<Place>>>,
 }
 
 impl Queues {
@@ -109,20 +109,18 @@ impl Queues {
             let Some(lane) = self.lanes.get_mut(&(queue.tool, queue.pool)) else {
                 continue;
             };
+            let job = (queue.principal, (position, key.session_id, key.name));
             if !exists {
-                let place = (position, key.session_id, key.name);
-                lane.reserved.remove(&(queue.principal, place));
-            } else if let Some(starts) = &mut lane.starts {
-                // A lost job returns to its old place.
-                let start = starts.entry(queue.principal).or_insert(position);
-                *start = position.min(*start);
-                if starts.len() > QUEUES_MAX {
-                    lane.starts = None;
-                }
+                lane.remove(&job);
+            } else if !lane.reserved.contains_key(&job) {
+                lane.add(job);
             }
         }
         for lane in self.lanes.values_mut() {
-            lane.reserved.retain(|_, end| *end > now);
+            let expired: Vec<_> = lane.reserved.extract_if(.., |_, end| *end <= now).collect();
+            for (job, _) in expired {
+                lane.add(job);
+            }
         }
     }
 
@@ -155,14 +153,13 @@ impl Queues {
         let mut room = request.room;
         while room > 0
             && jobs.len() < SUGGESTIONS_MAX
-            && let Some(mut source) = sources.pop_front()
+            && let Some(source) = sources.pop_front()
         {
             let allowed = allowed.entry(source.tool).or_insert(u64::MAX);
             let Some(lane) = self.lanes.get_mut(&source.id).filter(|_| *allowed > 0) else {
                 continue;
             };
-            let wanted = (room.div_ceil(source.shares) as usize).min(SUGGESTIONS_MAX);
-            let Some((principal, place)) = lane.next_job(store, &mut source, wanted)? else {
+            let Some((principal, place)) = lane.next_job(store, &source.id)? else {
                 continue;
             };
             jobs.push(Suggestion {
@@ -197,18 +194,17 @@ impl Queues {
                 let id = (tool.name.clone(), pool.to_owned());
                 if !self.lanes.contains_key(&id) {
                     let lane = Lane {
-                        starts: list_queues(store, &id)?,
+                        rotations: list_queues(store, &id)?,
                         ..Lane::default()
                     };
                     self.lanes.insert(id.clone(), lane);
                 }
                 let lane = &self.lanes[&id];
-                if lane.starts.as_ref().is_none_or(|starts| !starts.is_empty()) {
+                if lane.rotations.as_ref().is_none_or(|all| !all.is_empty()) {
                     let source = Source {
                         id,
                         shares: tool.shares.clamp(1, SLOT_SHARES),
                         tool: &tool.name,
-                        read: BTreeMap::new(),
                     };
                     sources.push((lane.last_turn, source));
                 }
@@ -263,23 +259,49 @@ impl Queues {
 }
 
 impl Lane {
-    /// The first job that is not reserved, from the user whose turn it is. The request may take `wanted` more.
+    /// Note that a job is ready and not reserved.
+    fn add(&mut self, (principal, place): (String, Place)) {
+        let Some(rotations) = &mut self.rotations else {
+            return;
+        };
+        let rotation = rotations.entry(principal);
+        rotation
+            .or_insert_with(|| Rotation::starting_at(place.0))
+            .add(place);
+        if rotations.len() > QUEUES_MAX {
+            self.rotations = None;
+        }
+    }
+
+    /// Note that a job is no longer ready.
+    fn remove(&mut self, job: &(String, Place)) {
+        self.reserved.remove(job);
+        let (principal, place) = job;
+        if let Some(rotation) = self
+            .rotations
+            .as_mut()
+            .and_then(|all| all.get_mut(principal))
+        {
+            rotation.remove(place);
+        }
+    }
+
+    /// The first job that is not reserved, from the user whose turn it is.
     fn next_job(
         &mut self,
         store: &impl StateStorage,
-        source: &mut Source<'_>,
-        wanted: usize,
+        id: &LaneId,
     ) -> io::Result<Option<(String, Place)>> {
         let mut round = self.round.clone();
         let mut is_from_start = round.after.is_none();
         loop {
-            let next = self.next_queue(store, &source.id, round.after.as_deref())?;
-            let Some((principal, start)) = next else {
+            let next = self.next_queue(store, id, round.after.as_deref())?;
+            let Some(principal) = next else {
                 if is_from_start {
                     return Ok(None);
                 }
-                if self.starts.is_none() {
-                    self.starts = list_queues(store, &source.id)?;
+                if self.rotations.is_none() {
+                    self.rotations = list_queues(store, id)?;
                 }
                 (round, is_from_start) = (Round::default(), true);
                 continue;
@@ -287,8 +309,7 @@ impl Lane {
             let Some(user) = round.pass(&principal) else {
                 continue;
             };
-            let own_start = (user == principal).then_some(start);
-            if let Some(job) = self.next_of_user(store, source, user, own_start, wanted)? {
+            if let Some(job) = self.next_of_user(store, id, user, user == principal)? {
                 self.round = round;
                 return Ok(Some(job));
             }
@@ -296,23 +317,22 @@ impl Lane {
     }
 
     /// The first job that is not reserved, from the principal of a user whose turn it is. The queue under the user's own
-    /// name comes last, and begins at `own_start` if it exists.
+    /// name comes last.
     fn next_of_user(
         &mut self,
         store: &impl StateStorage,
-        source: &mut Source<'_>,
+        id: &LaneId,
         user: &str,
-        mut own_start: Option<u64>,
-        wanted: usize,
+        mut has_own_queue: bool,
     ) -> io::Result<Option<(String, Place)>> {
         let prefix = format!("{user}/");
         let mut after = self.last_principals.remove(user);
         let mut is_from_start = after.is_none();
         loop {
             let from = after.as_deref().unwrap_or(&prefix);
-            let next = self.next_queue(store, &source.id, Some(from))?;
-            if let Some((principal, start)) = next.filter(|(name, _)| name.starts_with(&prefix)) {
-                if let Some(place) = self.take(store, source, &principal, start, wanted)? {
+            let next = self.next_queue(store, id, Some(from))?;
+            if let Some(principal) = next.filter(|name| name.starts_with(&prefix)) {
+                if let Some(place) = self.take(store, id, &principal)? {
                     if self.last_principals.len() == QUEUES_MAX {
                         self.last_principals.pop_first();
                     }
@@ -323,8 +343,8 @@ impl Lane {
                 after = Some(principal);
                 continue;
             }
-            if let Some(start) = own_start.take()
-                && let Some(place) = self.take(store, source, user, start, wanted)?
+            if std::mem::take(&mut has_own_queue)
+                && let Some(place) = self.take(store, id, user)?
             {
                 return Ok(Some((user.to_owned(), place)));
             }
@@ -335,81 +355,72 @@ impl Lane {
         }
     }
 
-    /// The first job of a queue that is not reserved.
+    /// The next job of a queue that is not reserved.
     fn take(
         &mut self,
         store: &impl StateStorage,
-        source: &mut Source<'_>,
+        (tool, pool): &LaneId,
         principal: &str,
-        start: u64,
-        wanted: usize,
     ) -> io::Result<Option<Place>> {
-        let read = source.read.entry(principal.to_owned());
-        let read = read.or_insert_with(|| Some(VecDeque::new()));
-        if read.as_ref().is_some_and(VecDeque::is_empty) {
-            let jobs = self.read(store, &source.id, principal, start, wanted)?;
-            *read = (!jobs.is_empty()).then_some(jobs);
+        let queue = JobQueue {
+            tool: tool.clone(),
+            pool: pool.clone(),
+            principal: principal.to_owned(),
+        };
+        let read = |range, limit| store.ready_jobs(&queue, range, limit);
+        let bytes_max = self
+            .rotations
+            .as_ref()
+            .map_or(0, |all| LANE_BYTES_MAX / all.len().max(1));
+        let mut temporary = Rotation::starting_at(0);
+        let rotation = match &mut self.rotations {
+            Some(rotations) => rotations.entry(principal.to_owned()).or_default(),
+            None => &mut temporary,
+        };
+        while let Some(place) = rotation.take(&read, bytes_max)? {
+            // An index doesn't know about the reservations that are older than itself.
+            let job = (principal.to_owned(), place);
+            if !self.reserved.contains_key(&job) {
+                return Ok(Some(job.1));
+            }
         }
-        Ok(read.as_mut().and_then(VecDeque::pop_front))
+        if let Some(rotations) = &mut self.rotations {
+            rotations.remove(principal);
+        }
+        Ok(None)
     }
 
-    /// The principal of the next queue, and its start.
+    /// The principal of the next queue.
     fn next_queue(
         &self,
         store: &impl StateStorage,
         (tool, pool): &LaneId,
         after: Option<&str>,
-    ) -> io::Result<Option<(String, u64)>> {
-        let Some(starts) = &self.starts else {
-            return store.next_queue(tool, pool, after);
+    ) -> io::Result<Option<String>> {
+        let Some(rotations) = &self.rotations else {
+            let next = store.next_queue(tool, pool, after)?;
+            return Ok(next.map(|(principal, _)| principal));
         };
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = starts.range::<str, _>((from, Bound::Unbounded)).next();
-        Ok(next.map(|(principal, start)| (principal.clone(), *start)))
-    }
-
-    /// Read a queue's part of the wanted jobs, without reserved ones, and move its start.
-    fn read(
-        &mut self,
-        store: &impl StateStorage,
-        (tool, pool): &LaneId,
-        principal: &str,
-        start: u64,
-        wanted: usize,
-    ) -> io::Result<VecDeque<Place>> {
-        let reserved = self
-            .reserved
-            .range((principal.to_owned(), first_place(0))..);
-        let reserved = reserved.take_while(|((other, _), _)| other == principal);
-        let reserved: Vec<&Place> = reserved.map(|((_, place), _)| place).collect();
-        let queues = self.starts.as_ref().map_or(QUEUES_MAX, BTreeMap::len);
-        let limit = reserved.len() + wanted.div_ceil(queues.max(1));
-        let jobs = store.ready_jobs(tool, pool, principal, start, limit)?;
-        if let Some(starts) = &mut self.starts {
-            match jobs.first() {
-                Some(first) => starts.insert(principal.to_owned(), first.0),
-                None => starts.remove(principal),
-            };
-        }
-        let is_free = |place: &Place| reserved.binary_search(&place).is_err();
-        Ok(jobs.into_iter().filter(is_free).collect())
+        let next = rotations.range::<str, _>((from, Bound::Unbounded)).next();
+        Ok(next.map(|(principal, _)| principal.clone()))
     }
 }
 
-/// The first position of each queue of a lane; `None` if there are too many.
+/// A new index for each queue of a lane; `None` if there are too many.
 fn list_queues(
     store: &impl StateStorage,
     (tool, pool): &LaneId,
-) -> io::Result<Option<BTreeMap<String, u64>>> {
-    let (mut starts, mut after) = (BTreeMap::new(), None);
+) -> io::Result<Option<BTreeMap<String, Rotation>>> {
+    let (mut rotations, mut after) = (BTreeMap::new(), None);
     while let Some((principal, start)) = store.next_queue(tool, pool, after.as_deref())? {
-        if starts.len() == QUEUES_MAX {
+        if rotations.len() == QUEUES_MAX {
             return Ok(None);
         }
-        starts.insert(principal.clone(), start);
+        rotations.insert(principal.clone(), Rotation::starting_at(start));
         after = Some(principal);
     }
-    Ok(Some(starts))
+    Ok(Some(rotations))
 }
 
 fn is_paused(store: &impl StateStorage, node: u64) -> io::Result<bool> {

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use snakepit_machine::{
-    Body, Commit, CommitJobs, EndAttempt, JobRules, Row, RowKey, StartJob, StopJobs, StopOutcome,
-    StoppedJob, SubmitJob, VERSIONS, attempt_id,
+    Body, Commit, CommitJobs, EndAttempt, JobQueue, JobRules, Row, RowKey, StartJob, StopJobs,
+    StopOutcome, StoppedJob, SubmitJob, VERSIONS, attempt_id,
 };
 use snakepit_storage::{ApplyEntry, EntryPayload, StateStorage};
 
@@ -128,7 +128,13 @@ pub fn start(state: &impl StateStorage, session: &str, name: &str, next_ms: u64)
 
 /// The names of the jobs in a queue of the tool `train`.
 pub fn ready(state: &impl StateStorage, principal: &str, from: u64, limit: usize) -> Vec<String> {
-    let jobs = state.ready_jobs("train", "", principal, from, limit);
+    let queue = JobQueue {
+        tool: "train".into(),
+        pool: String::new(),
+        principal: principal.into(),
+    };
+    let place = |order| (order, String::new(), String::new());
+    let jobs = state.ready_jobs(&queue, place(from)..place(u64::MAX), limit);
     jobs.unwrap().into_iter().map(|(.., name)| name).collect()
 }
 

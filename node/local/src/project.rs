@@ -13,9 +13,12 @@ pub const MANIFEST: &str = "pyproject.toml";
 pub const ENV_FILE: &str = ".env";
 /// These decide what a release contains, and are no settings of its pool.
 const RELEASE_SETTINGS: [&str; 3] = ["include", "exclude", "extras"];
+/// Has the pool of an unpacked release whose manifest has no name.
+const UNPACKED_NAME: &str = ".snakepit-release/name";
+const NAME_BYTES_MAX: usize = 64;
 const EXAMPLE: &str = "add the table [tool.snakepit], with a line such as adapter = \"my_tools\"";
 
-/// The pool that a project defines. It doesn't depend on the machine or on the location of the project.
+/// The pool that a project defines. Its settings don't depend on the machine or on the location of the project.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Project {
     /// The name of the pool.
@@ -29,21 +32,31 @@ impl Project {
     pub fn read(dir: &Path) -> Result<Self> {
         let path = dir.join(MANIFEST);
         let text = fs::read_to_string(&path).map_err(Error::file("read", &path))?;
-        Self::parse(&text).map_err(|error| error.context(MANIFEST))
+        Self::parse(&text, dir).map_err(|error| error.context(MANIFEST))
     }
 
-    fn parse(text: &str) -> Result<Self> {
+    /// Make sure that a release that was unpacked into `dir` deploys to its original pool, whatever `dir` is called.
+    pub fn keep_name(dir: &Path, pool: &str) -> Result {
+        let text = fs::read_to_string(dir.join(MANIFEST)).unwrap_or_default();
+        let manifest = toml::from_str(without_byte_order_mark(&text)).unwrap_or_default();
+        if declared_name(&manifest).is_some() {
+            return Ok(());
+        }
+        let path = dir.join(UNPACKED_NAME);
+        fs::write(&path, pool).map_err(Error::file("write", &path))
+    }
+
+    fn parse(text: &str, dir: &Path) -> Result<Self> {
         let manifest: Json = toml::from_str(without_byte_order_mark(text))
             .map_err(|error| Error::failed(error.to_string().trim_end()))?;
         let poetry = &manifest["tool"]["poetry"];
-        let name = manifest["project"]["name"]
-            .as_str()
-            .or(poetry["name"].as_str());
+        let name = declared_name(&manifest).or_else(|| default_name(dir));
         let name = name.ok_or_else(|| {
-            failed!("the project has no name").hint(match poetry.is_object() {
-                true => "set `name` in the table [tool.poetry]",
-                false => "set `name` and `version` in the table [project]",
-            })
+            failed!("the project has no name, and that of its directory can't be used for a pool")
+                .hint(match poetry.is_object() {
+                    true => "set `name` in the table [tool.poetry]",
+                    false => "set `name` and `version` in the table [project]",
+                })
         })?;
         let settings = manifest["tool"]["snakepit"].as_object();
         let settings = settings.filter(|settings| settings.contains_key("adapter"));
@@ -64,6 +77,25 @@ impl Project {
         let path = dir.join("src").join(module);
         path.is_dir() || path.with_extension("py").is_file()
     }
+}
+
+fn declared_name(manifest: &Json) -> Option<String> {
+    let poetry = manifest["tool"]["poetry"]["name"].as_str();
+    let name = manifest["project"]["name"].as_str().or(poetry);
+    name.map(str::to_owned)
+}
+
+/// The name of the project's directory, reduced to what a pool name allows.
+fn default_name(dir: &Path) -> Option<String> {
+    let original = match fs::read_to_string(dir.join(UNPACKED_NAME)) {
+        Ok(name) => name,
+        Err(_) => dir.canonicalize().ok()?.file_name()?.display().to_string(),
+    };
+    let words = original.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    let mut name = words.join("-");
+    name.truncate(NAME_BYTES_MAX);
+    (!name.is_empty()).then(|| name.trim_end_matches('-').to_owned())
 }
 
 fn with_defaults(mut settings: Map<String, Json>) -> Map<String, Json> {
@@ -92,7 +124,7 @@ mod tests {
 
     fn settings(lines: &str) -> Json {
         let text = format!("[project]\nname = 'a.b'\n[tool.snakepit]\nadapter = 'm'\n{lines}");
-        let project = Project::parse(&text).unwrap();
+        let project = Project::parse(&text, Path::new("/")).unwrap();
         assert_eq!(project.name, "a-b");
         project.settings.into()
     }
@@ -119,9 +151,25 @@ mod tests {
     #[test]
     fn poetry_names_a_project_too() {
         let text = "tool.poetry.name = 'a'\ntool.snakepit = {adapter = 'm', extras = ['x']}";
-        let project = Project::parse(text).unwrap();
+        let project = Project::parse(text, Path::new("/")).unwrap();
         assert_eq!(project.name, "a");
         assert!(!project.settings.contains_key("extras"));
+    }
+
+    #[test]
+    fn a_project_without_a_name_takes_that_of_its_directory_or_release() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("my_shop v1.2 (copy)");
+        fs::create_dir_all(dir.join(".snakepit-release")).unwrap();
+        fs::write(dir.join(MANIFEST), "tool.snakepit.adapter = 'm'").unwrap();
+        let name = || {
+            Project::read(&dir.join(".snakepit-release/.."))
+                .unwrap()
+                .name
+        };
+        assert_eq!(name(), "my_shop-v1-2-copy");
+        Project::keep_name(&dir, "shop").unwrap();
+        assert_eq!(name(), "shop");
     }
 
     #[test]
@@ -132,7 +180,9 @@ mod tests {
             ("[project]\nname = 'a'", "[tool.snakepit]"),
             ("[project]\nname = 'a'\n[tool.snakepit]", "no adapter"),
         ] {
-            let error = Project::parse(text).unwrap_err().to_string();
+            let error = Project::parse(text, Path::new("/"))
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

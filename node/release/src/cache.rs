@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! releases/DIGEST/source           the workers' directory
-//! releases/DIGEST/metadata         the name and version of the project, for `importlib.metadata`
+//! releases/DIGEST/metadata         the project's name, version, entry points and scripts
 //! releases/DIGEST/installed.json   written last
 //! environments/KEY.RANDOM          an environment; it cannot move, because its scripts contain its path
 //! environments/KEY                 a link to it, created last
@@ -23,9 +23,9 @@ use snakepit_proto::hex;
 use snakepit_report::{Error, Result};
 use tokio::sync::{Mutex as Claim, RwLock};
 
-use crate::archive::{Archive, File, MANIFEST};
+use crate::archive::{Archive, MANIFEST};
 use crate::environment::{self, Plan};
-use crate::{Digest, Runtime, digest, disk, fingerprint, lock};
+use crate::{Digest, Runtime, digest, disk, fingerprint, lock, metadata};
 
 const RELEASES: &str = "releases";
 const ENVIRONMENTS: &str = "environments";
@@ -49,6 +49,8 @@ pub struct Installed {
     pub venv: PathBuf,
     /// Variables that override those in the pool's settings.
     pub env: BTreeMap<String, String>,
+    /// Where the environment differs from the release's lock.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +64,8 @@ struct Record {
     files: Vec<String>,
     /// Shows whether a tool has changed one of the files.
     stamp: String,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 /// A node's installed releases. Only one `Cache` may use a folder at a time.
@@ -100,20 +104,27 @@ impl Cache {
     pub async fn install(&self, bytes: Vec<u8>, runtime: &Runtime) -> Result<Installed> {
         let (dir, runtime) = (self.dir.clone(), Arc::new(runtime.clone()));
         let (reserve, interpreter) = (self.disk_reserve_bytes, runtime.clone());
-        let (name, archive, plan) = blocking(move || {
+        let (name, archive, locked, fallback) = blocking(move || {
             let archive = Archive::decode(&bytes)?;
             let manifest = lock::table(&archive.source, MANIFEST);
             let required = manifest["project"]["requires-python"].as_str();
             lock::check_python(required.unwrap_or_default(), &interpreter.python_version)?;
-            let plan = Plan::new(&archive, &interpreter, &dir);
-            Ok((hex(&digest(&bytes)), Arc::new(archive), plan))
+            let locked = Plan::new(&archive, &interpreter, &dir, &[]);
+            let fallback = Plan::new(
+                &archive,
+                &interpreter,
+                &dir,
+                &interpreter.indirect_requirements,
+            );
+            Ok((hex(&digest(&bytes)), Arc::new(archive), locked, fallback))
         })
         .await?;
         let release = self.dir.join(RELEASES).join(&name);
-        let claims = (
-            self.claim(&name).lock_owned().await,
-            self.claim(&plan.key).lock_owned().await,
-        );
+        let release_claim = self.claim(&name).lock_owned().await;
+        let plan = self
+            .choose_plan(locked, fallback, &archive, &runtime)
+            .await?;
+        let claims = (release_claim, self.claim(&plan.key).lock_owned().await);
         let venv = self.environment(&plan, &archive, &runtime).await?;
         blocking(move || {
             // This continues if the future is dropped.
@@ -122,14 +133,46 @@ impl Cache {
                 environment::link_runtime(&venv, &runtime).map_err(Error::file("write", &venv))?;
             }
             write_source(&archive, &release, reserve)?;
-            write_metadata(&archive, &release)?;
-            let record = Record::new(&archive, &release, plan.key);
+            for (path, file) in metadata::files(&archive) {
+                file.write(&release, &format!("{METADATA}/{path}"))?;
+            }
+            let record = Record::new(&archive, &release, plan);
             record
                 .write(&release)
                 .map_err(Error::file("write", &release))?;
             Ok(record.installed(&release, venv))
         })
         .await
+    }
+
+    /// Keep the locked versions, unless they break the runtime. A pin that is older than a package asks for often works.
+    async fn choose_plan(
+        &self,
+        locked: Plan,
+        fallback: Plan,
+        archive: &Arc<Archive>,
+        runtime: &Arc<Runtime>,
+    ) -> Result<Plan> {
+        if fallback.key == locked.key {
+            return Ok(locked);
+        }
+        // If this exists, the same pins have already failed the check.
+        let link = self.dir.join(ENVIRONMENTS).join(&fallback.key);
+        if blocking(move || Ok(finished(&link))).await?.is_some() {
+            return Ok(fallback);
+        }
+        let claim = self.claim(&locked.key).lock_owned().await;
+        let venv = self.environment(&locked, archive, runtime).await?;
+        let runtime = runtime.clone();
+        let (venv, _claim) = blocking(move || {
+            environment::link_runtime(&venv, &runtime).map_err(Error::file("write", &venv))?;
+            Ok((venv, claim))
+        })
+        .await?;
+        Ok(match environment::can_import_runtime(&venv).await {
+            true => locked,
+            false => fallback,
+        })
     }
 
     /// Find or build an environment.
@@ -249,7 +292,7 @@ impl Cache {
 }
 
 impl Record {
-    fn new(archive: &Archive, release: &Path, environment: String) -> Self {
+    fn new(archive: &Archive, release: &Path, plan: Plan) -> Self {
         let settings = serde_json::from_str::<Json>(&archive.contents.settings_json);
         let settings = settings.unwrap_or_default();
         let adapter = settings["adapter"].as_str().unwrap_or_default();
@@ -259,7 +302,8 @@ impl Record {
         let python_path = settings["env"]["PYTHONPATH"].as_str();
         let files: Vec<_> = archive.source.keys().cloned().collect();
         Self {
-            environment,
+            environment: plan.key,
+            warnings: plan.warnings,
             has_src: paths.iter().any(is_packed),
             python_path: python_path.unwrap_or_default().to_owned(),
             stamp: stamp(release, &files),
@@ -281,6 +325,7 @@ impl Record {
         let source = release.join(SOURCE);
         let src = self.has_src.then(|| format!("{}/src", source.display()));
         let metadata = release.join(METADATA).display().to_string();
+        let scripts = format!("{metadata}/{}", metadata::SCRIPTS);
         let mut paths = vec![src.unwrap_or_default(), self.python_path, metadata];
         paths.retain(|path| !path.is_empty());
         let env = BTreeMap::from([
@@ -290,8 +335,14 @@ impl Record {
                 "SNAKEPIT_WORKER_SRC".to_owned(),
                 format!("{}/src", source.display()),
             ),
+            ("SNAKEPIT_WORKER_SCRIPTS".to_owned(), scripts),
         ]);
-        Installed { source, venv, env }
+        Installed {
+            source,
+            venv,
+            env,
+            warnings: self.warnings,
+        }
     }
 }
 
@@ -318,35 +369,6 @@ fn write_source(archive: &Archive, parent: &Path, reserve: u64) -> Result {
         }
     }
     Ok(())
-}
-
-/// Describe the project as if it were installed. Releases share environments, and the source must stay exact.
-fn write_metadata(archive: &Archive, release: &Path) -> Result {
-    let normal = |name: &str| {
-        name.to_ascii_lowercase()
-            .replace(|it: char| !it.is_ascii_alphanumeric(), "_")
-    };
-    let manifest = lock::table(&archive.source, MANIFEST);
-    let field = |name: &str| {
-        let poetry = manifest["tool"]["poetry"][name].as_str();
-        manifest["project"][name].as_str().or(poetry)
-    };
-    let (Some(name), Some(version)) = (field("name"), field("version")) else {
-        return Ok(());
-    };
-    // It would hide the metadata of a dependency with the same name.
-    let mut pins = lock::packages(&archive.contents.lock).filter_map(lock::Package::pin);
-    if pins.any(|(other, _)| normal(other) == normal(name)) {
-        return Ok(());
-    }
-    let file = File {
-        bytes: format!("Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n").into_bytes(),
-        is_executable: false,
-    };
-    file.write(
-        release,
-        &format!("{METADATA}/{}.dist-info/METADATA", normal(name)),
-    )
 }
 
 fn stamp(release: &Path, files: &[String]) -> String {

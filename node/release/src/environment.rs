@@ -26,20 +26,33 @@ pub(crate) struct Plan {
     /// Requirements files, by the origin of their packages. Their paths are relative to a copy of the source.
     pub requirements: BTreeMap<String, String>,
     pub needs_source: bool,
+    /// One for each outdated pin that is left out.
+    pub warnings: Vec<String>,
     /// URLs of indexes with variables in them.
     logins: Vec<String>,
 }
 
 impl Plan {
-    pub fn new(archive: &Archive, runtime: &Runtime, cache: &Path) -> Self {
+    /// Pins that violate one of the `minimums` are left out, so that workers get the node's version.
+    pub fn new(archive: &Archive, runtime: &Runtime, cache: &Path, minimums: &[String]) -> Self {
         let paths = [cache, &runtime.executable, &runtime.base_executable];
         let mut parts = Vec::from(paths.map(|path| path.as_os_str().as_encoded_bytes()));
         parts.push(runtime.python_version.as_bytes());
         let (mut requirements, mut needs_source) = (BTreeMap::<_, String>::new(), false);
+        let mut warnings = Vec::new();
         // After an upgrade, the runtime may need a newer version of a package. It then gets the node's.
         let is_usable = |it: &Package<'_>| it.conflict(&runtime.requirements).is_none();
         for package in lock::packages(&archive.contents.lock).filter(is_usable) {
             parts.extend([package.requirement, package.origin].map(str::as_bytes));
+            if let Some(required) = package.conflict(minimums)
+                && let Some((name, version)) = package.pin()
+            {
+                parts.push(required.as_bytes());
+                warnings.push(format!(
+                    "workers can't start with {name} {version}, so they use the node's version instead; hint: require '{required}', and update your lock"
+                ));
+                continue;
+            }
             if let Some(path) = package.path() {
                 needs_source = true;
                 for name in lock::files_in(&archive.source, path) {
@@ -61,6 +74,7 @@ impl Plan {
             key: fingerprint(parts),
             requirements,
             needs_source,
+            warnings,
         }
     }
 
@@ -150,6 +164,13 @@ pub(crate) fn link_runtime(venv: &Path, runtime: &Runtime) -> io::Result<()> {
     files::replace(&path, name.as_bytes(), Readers::Usual)
 }
 
+/// Whether the runtime's dependencies work with the packages of an environment.
+pub(crate) async fn can_import_runtime(venv: &Path) -> bool {
+    let mut python = programs::command(venv.join("bin/python"));
+    python.args(["-Ic", "import google.protobuf.message, grpc.aio, hpack"]);
+    programs::run(python).await.is_ok()
+}
+
 /// A node's interpreter, and its copy of the worker runtime.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Runtime {
@@ -157,6 +178,8 @@ pub struct Runtime {
     pub python_version: String,
     /// What the runtime requires, such as `protobuf<8,>=7.35.1`.
     pub requirements: Vec<String>,
+    /// The minimum versions that those packages require in turn, such as `typing-extensions>=4.12`.
+    pub(crate) indirect_requirements: Vec<String>,
     pub(crate) executable: PathBuf,
     /// The interpreter itself, outside any virtual environment.
     pub(crate) base_executable: PathBuf,

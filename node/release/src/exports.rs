@@ -24,10 +24,10 @@ pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result
     let python = configured
         .filter(|it| Path::new(it).is_file())
         .unwrap_or(required);
-    let export = async |hidden: &[&str]| {
+    let export = async |options: &[&str], hidden: &[&str]| {
         let mut uv = programs::uv(dir).await?;
-        // Offline, an outdated lock fails without asking an index for anything.
-        uv.args(["export", "--locked", "--offline", "--no-default-groups"]);
+        uv.args(["export", "--locked", "--no-default-groups"]);
+        uv.args(options);
         uv.args(["--no-emit-project", "--no-annotate", "--no-header"]);
         uv.args(OWN_NAMES.map(|name| format!("--prune={name}")));
         uv.args(extras.iter().map(|name| format!("--extra={name}")));
@@ -38,9 +38,16 @@ pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result
         }
         programs::run(uv).await
     };
-    // To uv, a lock that was made without this machine's mirror is outdated.
-    let exported = match export(&[]).await {
-        Err(error) => export(&MIRROR_VARIABLES).await.map_err(|_| error),
+    // To uv, a lock that was made without this machine's mirror is outdated. The check without the mirror stays offline.
+    let with_or_without_mirror = async |options: &[&str]| match export(options, &[]).await {
+        Err(error) => export(&["--offline"], &MIRROR_VARIABLES)
+            .await
+            .map_err(|_| error),
+        exported => exported,
+    };
+    // Most locks need no index. For dynamic metadata, uv may have to download a build backend.
+    let exported = match with_or_without_mirror(&["--offline"]).await {
+        Err(_) => with_or_without_mirror(&[]).await,
         exported => exported,
     };
     exported.map_err(|error| {
@@ -48,10 +55,16 @@ pub(crate) async fn uv(dir: &Path, manifest: &Json, extras: &[String]) -> Result
             return failed!("uv needs Python {required} on this machine to check {UV_LOCK}")
                 .hint("run `uv sync` first, which creates a .venv with it");
         }
-        let is_outdated = ["--locked", "network", "No solution"];
-        match is_outdated.iter().any(|it| error.message.contains(it)) {
+        let mentions = |words: &[&str]| words.iter().any(|it| error.message.contains(it));
+        let is_outdated = mentions(&["--locked", "network", "No solution"])
+            && !mentions(&[
+                "Failed to build",
+                "Failed to fetch",
+                "build-system.requires",
+            ]);
+        match is_outdated {
             true => failed!("{UV_LOCK} is out of date").hint("run `uv lock`"),
-            false => error.context(&format!("cannot read {UV_LOCK}")),
+            false => error.context(&format!("cannot check {UV_LOCK}")),
         }
     })
 }

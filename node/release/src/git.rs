@@ -1,4 +1,4 @@
-//! Asks Git about a project. Without Git or a repository, the answers are empty.
+//! Asks Git about a project.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,24 +12,29 @@ pub(crate) fn root(dir: &Path) -> Option<&Path> {
 
 /// The commit that is checked out, and whether `dir` differs from it.
 pub(crate) fn state(dir: &Path) -> Option<(String, bool)> {
-    let status = run(dir, "status --porcelain=v2 --branch -unormal .")?;
+    let status = run(dir, "status --porcelain=v2 --branch -unormal .").ok()?;
     let mut lines = status.lines();
     let commit = lines.next()?.strip_prefix("# branch.oid ")?;
     let is_dirty = lines.any(|line| !line.starts_with('#'));
     (commit != "(initial)").then(|| (commit.to_owned(), is_dirty))
 }
 
-/// The paths that `git ls-files` lists with these options.
-pub(crate) fn files(dir: &Path, options: &str) -> Option<BTreeSet<PathBuf>> {
+/// The paths that `git ls-files` lists with these options, or Git's error.
+pub(crate) fn files(dir: &Path, options: &str) -> Result<BTreeSet<PathBuf>, String> {
     let names = run(dir, &format!("ls-files -z {options}"))?;
     let names = names.split_terminator('\0');
-    Some(names.map(|name| dir.join(name)).collect())
+    Ok(names.map(|name| dir.join(name)).collect())
 }
 
-fn run(dir: &Path, words: &str) -> Option<String> {
+fn run(dir: &Path, words: &str) -> Result<String, String> {
     let mut git = programs::command("git");
     git.current_dir(dir).env("GIT_OPTIONAL_LOCKS", "0");
-    let output = git.args(words.split(' ')).as_std_mut().output().ok()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    output.status.success().then(|| text.into_owned())
+    let output = git.args(words.split(' ')).as_std_mut().output();
+    let output = output.map_err(|error| format!("cannot run git: {error}"))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    // The lines after the first often have the remedy.
+    let error = String::from_utf8_lossy(&output.stderr);
+    Err(error.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -11,6 +11,7 @@ use crate::archive::MANIFEST;
 use crate::credentials::without_users;
 use crate::git;
 use crate::lock::{strings, table_at};
+use crate::source::unignored;
 use crate::workspace::inside;
 
 /// Starts a line of a lock with the URL of an index whose login is in variables. Nodes of 0.4 skip it as a comment.
@@ -81,8 +82,15 @@ impl<'a> Indexes<'a> {
         let [manifest, mut uv_toml] =
             [MANIFEST, "uv.toml"].map(|name| table_at(&folder.join(name)));
         // An ignored file may have a personal mirror or token.
-        let ignored = || git::files(folder, "--others --ignored --exclude-standard uv.toml");
-        if uv_toml.is_object() && ignored().is_some_and(|it| !it.is_empty()) {
+        let is_ignored =
+            || match git::files(folder, "--others --ignored --exclude-standard uv.toml") {
+                Ok(files) => !files.is_empty(),
+                Err(_) => {
+                    git::root(folder).is_some()
+                        && !unignored(folder).contains(&folder.join("uv.toml"))
+                }
+            };
+        if uv_toml.is_object() && is_ignored() {
             uv_toml = Json::Null;
         }
         let settings = [&manifest["tool"]["uv"], &uv_toml];

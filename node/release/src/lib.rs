@@ -11,6 +11,7 @@ mod exports;
 mod git;
 mod indexes;
 mod lock;
+mod metadata;
 mod programs;
 mod resolve;
 mod review;

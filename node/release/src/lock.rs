@@ -47,7 +47,14 @@ pub(crate) fn pins(requirements: &str) -> String {
         let (version, conditions) =
             rest.split_at(rest.find([' ', '\t', ';']).unwrap_or(rest.len()));
         let line = format!("{}=={version} {}", normal_name(name), conditions.trim());
-        (!version.contains(['*', ','])).then(|| format!("{}\n", line.trim_end()))
+        // This rules out ranges and placeholders, and rulers such as `=====`.
+        let is_exact = !name.is_empty()
+            && version
+                .trim_start_matches(['=', 'v'])
+                .starts_with(|it: char| it.is_ascii_digit())
+            && !version.contains(['*', ','])
+            && !version.ends_with(".x");
+        is_exact.then(|| format!("{}\n", line.trim_end()))
     });
     pins.collect()
 }
@@ -140,7 +147,7 @@ mod tests {
 
     #[test]
     fn pins_are_read_as_people_and_tools_write_them() {
-        let text = "\u{feff}A_b[x] == 1.0;os_name=='nt' \\\r\n  --hash=h\r\n  # via c==1\n-e .\nd>=1\ne==1.*\nf==2 # why";
+        let text = "\u{feff}A_b[x] == 1.0;os_name=='nt' \\\r\n  --hash=h\r\n  # via c==1\n-e .\nd>=1\ne==1.*\nf==2 # why\n=====\ng==${G}\nh==1.x";
         let pins = pins(text);
         let pins: Vec<_> = packages(&pins).filter_map(Package::pin).collect();
         assert_eq!(pins, [("a-b", "1.0"), ("f", "2")]);

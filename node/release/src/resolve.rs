@@ -15,11 +15,13 @@ use crate::indexes::{self, INDEX_OPTIONS, Indexes, LINK_OPTIONS, LOGIN, options}
 use crate::lock::{
     self, OWN_NAMES, Package, entries, normal_name, packages, split_conditions, split_name, strings,
 };
+use crate::metadata::SETUP_CFG;
 use crate::selection::Selection;
 use crate::workspace::{self, SIBLINGS, UV_LOCK, inside};
 use crate::{credentials, fingerprint, programs, review};
 
 const REQUIREMENTS: &str = "requirements.txt";
+const SETUP_PY: &str = "setup.py";
 /// Lock files that must be exported first, and the commands for that.
 const UNREAD_LOCKS: [(&str, &str); 3] = [
     ("pdm.lock", "pdm export --prod -o requirements.txt"),
@@ -96,27 +98,14 @@ pub(crate) async fn lock(
         && (input == POETRY_LOCK || !project.is_dynamic());
     let lock = match input {
         _ if is_covered && previous.starts_with(&header) => previous.clone(),
-        _ => match project.export(input, &target, seed).await {
-            Ok(output) => header + &project.normalize(input, &output)?,
-            // Such a file may be left over from another tool, and has never prevented a deploy.
-            Err(error)
-                if [PYLOCK, POETRY_LOCK].contains(&input)
-                    && let Some(list) = project.list()
-                    && (!project.is_poetry_1() || list == REQUIREMENTS || project.is_dynamic()) =>
-            {
-                let hint = error.hint.unwrap_or_default();
-                warnings.push(format!(
-                    "resolved {list} instead: {}; hint: {hint}",
-                    error.message
-                ));
-                let output = project.compile(list, input, &target, seed).await?;
-                // Without fingerprints, the next deploy tries the lock file again.
-                format!(
-                    "# Resolved by Snakepit\n{}",
-                    project.normalize(list, &output)?
-                )
+        _ => match project.locked(input, &target, seed).await {
+            Ok(lock) => header + &lock,
+            Err(error) => {
+                let (lock, warning) = project.fall_back(input, error, &target, seed).await?;
+                warnings.push(warning);
+                // Without fingerprints, the next deploy tries the file again.
+                format!("# Resolved by Snakepit\n{lock}")
             }
-            Err(error) => return Err(error),
         },
     };
     credentials::check("the locked dependencies", &lock)?;
@@ -133,6 +122,11 @@ pub(crate) async fn lock(
         ));
     }
     warnings.extend(review::unverified(&lock));
+    if project.setup_has(SETUP_PY, "entry_points") {
+        warnings.push(format!(
+            "the entry points in {SETUP_PY} are not deployed; hint: declare them in {MANIFEST} or {SETUP_CFG}"
+        ));
+    }
     Ok((lock, warnings))
 }
 
@@ -207,16 +201,39 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// Whether only `[tool.poetry]` has dependencies.
+    /// Whether only `[tool.poetry]` has dependencies that the nodes must install.
     fn is_poetry_1(&self) -> bool {
+        let is_optional = |it: &Json| it["optional"] == true;
+        let is_needed = |(name, constraints): (&String, &Json)| {
+            let is_extra = match constraints {
+                Json::Array(alternatives) => alternatives.iter().all(is_optional),
+                constraint => is_optional(constraint),
+            };
+            let is_provided = name == "python" || OWN_NAMES.contains(&&*normal_name(name));
+            !is_provided && (!is_extra || !self.extras.is_empty())
+        };
         let table = self.manifest["tool"]["poetry"]["dependencies"].as_object();
         self.manifest["project"]["dependencies"].get(0).is_none()
-            && table.is_some_and(|table| table.keys().any(|name| name != "python"))
+            && table.is_some_and(|table| table.iter().any(is_needed))
     }
 
     /// Whether the build backend computes the dependencies.
     fn is_dynamic(&self) -> bool {
+        let is_in_setup = [SETUP_CFG, SETUP_PY]
+            .iter()
+            .any(|file| self.setup_has(file, "install_requires"));
         strings(&self.manifest["project"]["dynamic"]).any(|field| field == "dependencies")
+            || (is_in_setup && !self.lists.contains_key(REQUIREMENTS))
+    }
+
+    /// Whether the manifest leaves the project's metadata to setuptools, and this file mentions a setting.
+    fn setup_has(&self, file: &str, setting: &str) -> bool {
+        self.manifest["project"].is_null()
+            && self.manifest["tool"]["poetry"].is_null()
+            && self
+                .source
+                .get(file)
+                .is_some_and(|it| it.text().contains(setting))
     }
 
     /// Whether a packed `requirements.txt` names packages that nodes lack, or includes a file.
@@ -310,6 +327,64 @@ impl<'a> Project<'a> {
         )
     }
 
+    /// The lines of the lock that the file `input` leads to.
+    async fn locked(&self, input: &str, target: &Target, seed: &str) -> Result<String> {
+        let lock = self.normalize(input, &self.export(input, target, seed).await?)?;
+        review::check_conflicts(&lock, input, &target.requirements)?;
+        Ok(lock)
+    }
+
+    /// After `error`, resolve without a file that may be left over from another tool. Returns the lock and a warning.
+    async fn fall_back(
+        &self,
+        input: &str,
+        error: Error,
+        target: &Target,
+        seed: &str,
+    ) -> Result<(String, String)> {
+        let hint = error.hint.as_ref().map(|hint| format!("; hint: {hint}"));
+        let cause = format!("{}{}", error.message, hint.unwrap_or_default());
+        match (input, self.list()) {
+            (PYLOCK | POETRY_LOCK, Some(list))
+                if !self.is_poetry_1() || list == REQUIREMENTS || self.is_dynamic() =>
+            {
+                let output = self.compile(list, input, "", target, seed).await?;
+                let warning = format!("resolved {list} instead: {cause}");
+                Ok((self.normalize(list, &output)?, warning))
+            }
+            (POETRY_LOCK, None) if !self.is_poetry_1() => {
+                Ok((String::new(), format!("ignored {input}: {cause}")))
+            }
+            (MANIFEST, _) if !self.index_lines().is_empty() => {
+                let error = error.context(&format!("with the indexes in {REQUIREMENTS}"));
+                let Ok(output) = self.compile(input, REQUIREMENTS, "", target, seed).await else {
+                    return Err(error);
+                };
+                let lock = self.normalize(input, &output)?;
+                // An outage of a private index must not replace its packages with public ones of the same name.
+                if review::loses_index(seed, &lock) {
+                    return Err(error);
+                }
+                let warning = format!("ignored the indexes in {REQUIREMENTS}: {cause}");
+                Ok((lock, warning))
+            }
+            _ => Err(error),
+        }
+    }
+
+    /// The lines of the requirements files that say where their pinned packages come from.
+    fn index_lines(&self) -> String {
+        if self.pins(REQUIREMENTS).is_empty() {
+            return String::new();
+        }
+        let is_index = |line: &&str| {
+            let mut options = INDEX_OPTIONS.iter().chain(&LINK_OPTIONS);
+            options.any(|it| line.starts_with(it))
+        };
+        let lines = self.lists.values().flat_map(|text| text.lines());
+        lines.filter(is_index).collect::<Vec<_>>().join("\n")
+    }
+
     /// The dependencies as a requirements file.
     async fn export(&self, input: &str, target: &Target, seed: &str) -> Result<String> {
         match input {
@@ -328,7 +403,11 @@ impl<'a> Project<'a> {
                 )
             }
             "" => Ok(String::new()),
-            _ => self.compile(input, REQUIREMENTS, target, seed).await,
+            MANIFEST => {
+                self.compile(input, REQUIREMENTS, &self.index_lines(), target, seed)
+                    .await
+            }
+            _ => self.compile(input, REQUIREMENTS, "", target, seed).await,
         }
     }
 
@@ -354,24 +433,13 @@ impl<'a> Project<'a> {
         &self,
         input: &str,
         pinned_in: &str,
+        index_lines: &str,
         target: &Target,
         seed: &str,
     ) -> Result<String> {
-        let (mut pins, mut index_lines) = (self.pins(pinned_in), String::new());
+        let mut pins = self.pins(pinned_in);
         if input == REQUIREMENTS {
             review::check_conflicts(&lock::pins(&self.lists[input]), input, &target.requirements)?;
-        } else if pinned_in == REQUIREMENTS && !pins.is_empty() {
-            let is_index = |line: &&str| {
-                INDEX_OPTIONS
-                    .iter()
-                    .chain(&LINK_OPTIONS)
-                    .any(|it| line.starts_with(it))
-            };
-            let lines = self
-                .lists
-                .values()
-                .flat_map(|text| text.lines().filter(is_index));
-            index_lines = lines.collect::<Vec<_>>().join("\n");
         }
         let pinned: BTreeSet<_> = packages(&pins)
             .filter_map(|it| Some(it.pin()?.0.to_owned()))

@@ -101,6 +101,16 @@ pub(crate) fn unverified(lock: &str) -> Option<String> {
     ))
 }
 
+/// Whether a package that came from one of the project's indexes would now come from the default index.
+pub(crate) fn loses_index(before: &str, after: &str) -> bool {
+    let private = packages(before).filter(|it| !it.origin.is_empty());
+    let private: BTreeSet<_> = private.filter_map(|it| Some(it.pin()?.0)).collect();
+    let public = packages(after).filter(|it| it.origin.is_empty());
+    public
+        .filter_map(Package::pin)
+        .any(|(name, _)| private.contains(name))
+}
+
 /// The versions that differ between two locks, such as `a 1 -> 2`, `b 1 added` and `c 1 removed`.
 pub(crate) fn changes(before: &str, after: &str) -> Vec<String> {
     let mut versions = BTreeMap::<_, [Vec<_>; 2]>::new();

@@ -41,6 +41,12 @@ def add(name: str) -> None:
         add(re.split(r"[^\w.-]", requirement)[0])
 
 
+def minimums(name: str) -> list[str]:
+    """The lower bounds in a distribution's requirements, with normalized names."""
+    bounds = [re.match(r"([\w.-]+).*?[>~=]=([\d.]*\d)", it) for it in requirements(name)]
+    return [f"{re.sub(r'[_.]', '-', it[1].lower())}>={it[2]}" for it in bounds if it]
+
+
 spec = util.find_spec("snakepit")
 if not spec or not spec.origin:
     sys.exit("it lacks Snakepit's Python package")
@@ -53,6 +59,7 @@ links.update({it.name: str(it) for it in [source / "snakepit", *source.glob("sna
 description = {
     "python_version": sysconfig.get_python_version(),
     "requirements": sorted(requirements("snakepit-cluster")),
+    "indirect_requirements": sorted(it for name in seen - {"snakepit-cluster"} for it in minimums(name)),
     "executable": sys.executable,
     "base_executable": os.path.realpath(getattr(sys, "_base_executable", sys.executable)),
     "site_packages": sysconfig.get_path("purelib", "venv", {"base": "."}),

@@ -75,6 +75,8 @@ pub struct Listing {
     pub ignored: Vec<String>,
     /// The files that Git doesn't track and `include` doesn't ask for.
     pub untracked: Vec<String>,
+    /// Why Git couldn't list the tracked files, although there is a repository.
+    pub git_error: Option<String>,
     /// Whether `include` adds a file that Git doesn't track.
     pub(crate) includes_untracked: bool,
 }
@@ -89,12 +91,22 @@ impl Listing {
         let groups = groups
             .iter()
             .map(|(reason, paths)| (format!("left out what {reason}"), paths, ""));
-        let by_git = [
-            (
+        let ignored = match &self.git_error {
+            Some(error) => (
+                format!(
+                    "Git failed ({error}), so whatever matches an ignore rule is left out, even if it is tracked"
+                ),
+                &self.ignored,
+                "; hint: make `git status` work here, or list it in `include` or `exclude` in [tool.snakepit]",
+            ),
+            None => (
                 "left out what Git ignores".into(),
                 &self.ignored,
                 "; hint: list it in `include` or `exclude` in [tool.snakepit]",
             ),
+        };
+        let by_git = [
+            ignored,
             (
                 "packed what Git doesn't track".into(),
                 &self.untracked,
@@ -147,7 +159,14 @@ impl Listing {
             self.files.push((prefix.to_owned(), file.len()));
             return Ok(());
         }
-        let mut tracked = git::files(dir, "--recurse-submodules");
+        let tracked = git::files(dir, "--recurse-submodules");
+        if let Err(error) = &tracked
+            && unpacked.is_empty()
+            && git::root(dir).is_some()
+        {
+            self.git_error = Some(error.clone());
+        }
+        let mut tracked = tracked.ok();
         for name in unpacked {
             tracked.get_or_insert_default().insert(dir.join(name));
         }
@@ -281,7 +300,7 @@ impl Walk<'_> {
 }
 
 /// The files and folders that no ignore rule matches.
-fn unignored(dir: &Path) -> BTreeSet<PathBuf> {
+pub(crate) fn unignored(dir: &Path) -> BTreeSet<PathBuf> {
     // The `.gitignore` files of parent folders only count up to the root of a repository.
     let is_in_git = git::root(dir).is_some();
     // Only Git knows all places that can set `core.excludesFile`.

@@ -130,6 +130,25 @@ def test_one_node(deployer: Deployer, tmp_path: Path) -> None:
         assert "rejected bad" not in log
 
 
+def test_simultaneous_deploys_of_a_project_without_a_name(deployer: Deployer) -> None:
+    project = deployer.write(
+        {
+            "pyproject.toml": '[tool.snakepit]\nadapter = "app"\nsize = 1',
+            "setup.cfg": "[metadata]\nname = shop\n"
+            "[options.entry_points]\nconsole_scripts =\n  shop-cli = cli:main",
+            "src/cli.py": "def main():\n    print('hello')",
+            "app.py": "import snakepit, subprocess\n@snakepit.tool\ndef script() -> str:\n"
+            "    return subprocess.check_output('shop-cli', cwd='/', text=True)",
+        }
+    )
+    with running(deployer, 1) as cluster, cluster.connect() as client:
+        deploys = [deployer.start("deploy", str(project)) for _ in range(3)]
+        [release] = {succeeds(deploy)["release"] for deploy in deploys}
+        assert client.call("script").value == "hello\n"
+        copy = deployer.ask("release", "get", release)["dir"]
+        assert deployer.ask("deploy", copy)["pool"] == project.name
+
+
 def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path) -> None:
     with running(deployer, 1) as cluster, cluster.connect() as client:
         client.put_pool("app", {"adapter": "other", "size": 0})
@@ -149,10 +168,15 @@ def test_a_deploy_respects_what_else_is_there(deployer: Deployer, tmp_path: Path
         assert "the rollout was cancelled" in fails(stuck)
         stuck = deployer.begin(V1)
         read_until(stuck, "starting workers")
+        interrupted = deployer.begin(V1)
+        read_until(stuck, "following another deploy")
         again = deployer.begin(V1)
-        assert "the rollout was cancelled" in fails(stuck), "its workers may have old secrets"
+        read_until(interrupted, "following another deploy")
+        assert deployer.states()[1] == (first, "cancelled"), "its workers may have old secrets"
+        interrupted.send_signal(signal.SIGINT)
+        assert "the other deploy of this release continues" in fails(interrupted)
         hold.unlink()
-        assert succeeds(again)["release"] == first
+        assert succeeds(again)["release"] == succeeds(stuck)["release"] == first
 
         client.pause_jobs()
         client.create_session("s").submit("atomic", name="a")

@@ -1,10 +1,9 @@
 //! Begins a rollout, and follows it. The cluster ends it, even if this process does not live that long.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use snakepit_client::{Client, STRICT_ROLLOUT, rollout_warnings};
+use snakepit_client::{Client, ClientError, STRICT_ROLLOUT, rollout_warnings};
 use snakepit_machine::RELEASE_PART_BYTES;
 use snakepit_machine::wording::promises_automatic_start;
 use snakepit_proto::cluster::{PoolReleases, Release, RolloutProgress};
@@ -12,11 +11,13 @@ use snakepit_proto::release_id;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 
 use super::warnings::has_size_0;
-use super::{PastReleases, Warnings, explain};
+use super::{PastRelease, PastReleases, Warnings, explain};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the standby workers of a current release may take to replace the old ones.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long another deploy may take between cancelling this rollout and staging its own.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A rollout that has not begun.
 #[derive(Debug)]
@@ -28,6 +29,8 @@ pub struct Rollout<'a> {
     pub release: Release,
     bundle: Vec<u8>,
     notes: Notes,
+    /// Whether this follows the rollout of another deploy, which has the same release.
+    has_joined: bool,
     /// The last line about each node.
     shown: BTreeMap<u64, String>,
     /// Those about the project, and those that the rollout adds.
@@ -59,6 +62,7 @@ impl<'a> Rollout<'a> {
             release: Release { rollout, ..release },
             bundle,
             notes,
+            has_joined: false,
             shown: BTreeMap::new(),
             warnings: Warnings::new(notes, false),
         }
@@ -67,20 +71,23 @@ impl<'a> Rollout<'a> {
     /// Roll the release out, and wait until the nodes serve it. `interrupted` cancels the rollout.
     pub async fn run(&mut self, interrupted: impl Future<Output = ()>) -> Result<Deployed> {
         self.stage().await?;
-        let (client, pool, rollout) =
-            (self.client, self.pool.clone(), self.release.rollout.clone());
-        let mut follow = pin!(async {
+        let roll_out = async {
             self.upload().await?;
-            self.follow().await
-        });
+            self.follow(SUCCESSOR_TIMEOUT).await
+        };
         tokio::select! {
-            result = &mut follow => result,
-            // If it is too late for that, the result says so.
-            () = interrupted => match client.cancel_rollout(&pool, &rollout).await {
-                Ok(_) => follow.await,
-                Err(error) => Err(error.into()),
-            }
+            result = roll_out => return result,
+            () = interrupted => {}
         }
+        if self.has_joined {
+            return Err(
+                failed!("interrupted, but the other deploy of this release continues")
+                    .hint("`snakepit release ls` shows its outcome"),
+            );
+        }
+        self.cancel(&self.release).await?;
+        // If it was too late to cancel, the result says so.
+        self.follow(Duration::ZERO).await
     }
 
     /// Whether the release starts no workers, so that nothing imports its code.
@@ -124,7 +131,44 @@ impl<'a> Rollout<'a> {
             );
         }
         let release = self.release.clone();
-        Ok(self.client.stage_release(&self.pool, release).await?)
+        let staged = self.client.stage_release(&self.pool, release).await;
+        let current = releases.current.map_or(0, |it| it.staged);
+        if matches!(staged, Err(ClientError::Conflict(_))) && self.join_after(current).await? {
+            return Ok(());
+        }
+        Ok(staged?)
+    }
+
+    /// Switch to a rollout of the same release that was staged after this log position. Returns whether there is one.
+    async fn join_after(&mut self, position: u64) -> Result<bool> {
+        let (releases, _) = self.state("").await?;
+        let mut live = releases.current.into_iter().chain(releases.candidate);
+        let Some(other) = live.find(|it| it.digest == self.release.digest && it.staged > position)
+        else {
+            return Ok(false);
+        };
+        tell!(self.notes, "following another deploy of the same release");
+        self.release.rollout = other.rollout;
+        self.has_joined = true;
+        self.shown.clear();
+        Ok(true)
+    }
+
+    /// After this rollout has ended, switch to one that took its place with the same release, if there is one.
+    async fn join_successor(&mut self, timeout: Duration) -> Result<bool> {
+        let Some(record) = self.record().await.ok().filter(|it| it.state != "failed") else {
+            return Ok(false);
+        };
+        let deadline = Instant::now() + timeout;
+        let mut is_late = timeout.is_zero();
+        while !is_late {
+            is_late = Instant::now() >= deadline;
+            if self.join_after(record.release.staged).await? {
+                return Ok(true);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(false)
     }
 
     async fn cancel(&self, candidate: &Release) -> Result<bool> {
@@ -157,12 +201,13 @@ impl<'a> Rollout<'a> {
         Ok(())
     }
 
-    async fn follow(&mut self) -> Result<Deployed> {
-        let rollout = self.release.rollout.clone();
-        let is_own =
-            |release: &Option<Release>| release.as_ref().is_some_and(|it| it.rollout == rollout);
+    async fn follow(&mut self, successor_timeout: Duration) -> Result<Deployed> {
         let mut deadline = None;
         loop {
+            let rollout = self.release.rollout.clone();
+            let is_own = |release: &Option<Release>| {
+                release.as_ref().is_some_and(|it| it.rollout == rollout)
+            };
             let (releases, nodes) = self.state(&rollout).await.map_err(|error| {
                 error.append_hint(
                     "the rollout continues, and `snakepit release ls` shows its outcome",
@@ -172,7 +217,10 @@ impl<'a> Rollout<'a> {
                 self.show(&nodes);
                 let deadline = *deadline.get_or_insert_with(|| Instant::now() + SWITCH_TIMEOUT);
                 if let Some(result) = after_switch(&nodes, Instant::now() > deadline) {
-                    if self.warnings.check().is_err() {
+                    if self.warnings.check().is_err() && !rollout.ends_with(STRICT_ROLLOUT) {
+                        return Err(failed!("the release is current despite its warnings, because another deploy rolled it out without --strict")
+                            .hint("go back with `snakepit release rollback`"));
+                    } else if self.warnings.check().is_err() {
                         return Err(failed!("the release is current despite --strict, because the leader did not see its warnings")
                             .hint("go back with `snakepit release rollback`, and upgrade any nodes that are older than 0.5"));
                     }
@@ -183,6 +231,8 @@ impl<'a> Rollout<'a> {
                 }
             } else if is_own(&releases.candidate) {
                 self.show(&nodes);
+            } else if self.join_successor(successor_timeout).await? {
+                deadline = None;
             } else {
                 return Err(self.why_ended(&releases, &nodes).await?);
             }
@@ -237,20 +287,26 @@ impl<'a> Rollout<'a> {
         Ok(Error { message, ..error })
     }
 
-    async fn logged_reason(&self) -> Result<Error> {
+    /// What the log says about this rollout.
+    async fn record(&self) -> Result<PastRelease> {
         let mut past = PastReleases::open(self.client, &self.pool).await?;
         while let Some(record) = past.next().await? {
             if record.release.rollout == self.release.rollout {
-                return Ok(match &*record.reason {
-                    _ if record.was_deployed() => {
-                        failed!("the release was deployed, but has already been replaced")
-                    }
-                    "" => failed!("the rollout was {}", record.state),
-                    reason => Error::failed(reason),
-                });
+                return Ok(record);
             }
         }
-        Ok(failed!("the log does not have the rollout"))
+        Err(failed!("the log does not have the rollout"))
+    }
+
+    async fn logged_reason(&self) -> Result<Error> {
+        let record = self.record().await?;
+        Ok(match &*record.reason {
+            _ if record.was_deployed() => {
+                failed!("the release was deployed, but has already been replaced")
+            }
+            "" => failed!("the rollout was {}", record.state),
+            reason => Error::failed(reason),
+        })
     }
 }
 

@@ -62,6 +62,11 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     for warning in about_files.iter().chain(&bundle.warnings) {
         warnings.add(warning);
     }
+    if let Some(error) = &bundle.listing.git_error
+        && bundle.git_commit.is_empty()
+    {
+        note!("the release records no commit, because Git failed: {error}");
+    }
     if !bundle.changes.is_empty() {
         note!(
             "dependencies that differ from the current release: {}",

@@ -131,6 +131,7 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             let to = to.unwrap_or_else(|| format!("{}-{id}", pool.replace('/', "-")).into());
             let (bundle, release) = (past.bundle(&records).await?, &records[0].release);
             snakepit_release::unpack(&bundle, &to, &release.git_commit, release.git_dirty)?;
+            Project::keep_name(&to, pool)?;
             let json = json!({ "pool": pool, "release": id, "digest": hex(digest), "dir": to.to_string_lossy() });
             context.done(
                 &format!("unpacked release {id} of {pool} into {}", to.display()),

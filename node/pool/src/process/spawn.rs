@@ -202,7 +202,9 @@ fn environment(
         let programs = std::path::absolute(&programs).unwrap_or(programs);
         let path = value("PATH").unwrap_or_default();
         let folders = iter::once(programs).chain(std::env::split_paths(&path));
-        if let Ok(path) = std::env::join_paths(folders) {
+        // The scripts of a deployed project come last, so that one named `test` or `env` hides no program.
+        let scripts = settings.env.get("SNAKEPIT_WORKER_SCRIPTS");
+        if let Ok(path) = std::env::join_paths(folders.chain(scripts.map(Into::into))) {
             variables.insert("PATH".to_owned(), path);
         }
     }

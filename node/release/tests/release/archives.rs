@@ -286,3 +286,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_failure_of_git_is_reported() {
+    let project = Project::new();
+    project.write(".gitignore", "*.pkl");
+    project.write("model.pkl", "");
+    assert_eq!(list(&project.dir).unwrap().git_error, None);
+    git(&project.dir, "init");
+    git(&project.dir, "add -f .");
+    project.write(".git/config", "[broken");
+    let warnings = list(&project.dir).unwrap().warnings(10).concat();
+    assert!(
+        warnings.contains(".git/config") && warnings.contains("model.pkl"),
+        "{warnings}"
+    );
+}

@@ -315,3 +315,25 @@ async fn dependencies_outside_the_project_are_noticed() {
     wheel(&mirror, "a 2");
     assert_eq!(pins(&project.pack(None).await.unwrap()), "a==1");
 }
+
+#[tokio::test]
+async fn a_pin_is_replaced_only_if_it_breaks_the_runtime() {
+    let Some(mirror) = mirror() else { return };
+    let project = Project::new();
+    let describe = include_str!("../../src/runtime.py");
+    let description = output(Command::new(python()).args(["-Pc", describe]));
+    let mut description: serde_json::Value = serde_json::from_str(&description).unwrap();
+    let minimums = description["indirect_requirements"].as_array_mut().unwrap();
+    minimums.push("a>=2".into());
+    let runtime = serde_json::from_value(description).unwrap();
+    // grpcio imports the second one.
+    for (name, expected, warnings) in [("a", "1", 0), ("typing_extensions", "of the node", 1)] {
+        wheel(&mirror, &format!("{name} 1"));
+        project.write("requirements.txt", format!("{name}==1"));
+        let bundle = project.pack(None).await.unwrap();
+        let installed = project.install(&bundle, &runtime).await;
+        let code = format!("import {name}; print(getattr({name}, 'VALUE', 'of the node'))");
+        assert_eq!(run(&installed, &code), expected);
+        assert_eq!(installed.warnings.len(), warnings);
+    }
+}

@@ -84,3 +84,31 @@ async fn releases_that_share_an_environment_have_their_own_version() {
     assert_eq!(run(&releases[0], code), "1 pyproject.toml");
     assert_eq!(run(&releases[1], code), "2 pyproject.toml");
 }
+
+#[tokio::test]
+async fn entry_points_are_found_in_every_format() {
+    let runtime = runtime().await;
+    let setup = "[metadata]\r\nname = shop\r\nversion = attr: shop.__version__
+[options.entry_points]\nshop.plugins =\n  # old = gone\n  card = shop:card\nconsole_scripts = buy=shop:main";
+    let standard = "[project]\nname = 'shop'\ndynamic = ['version']
+scripts.buy = 'shop:main'\nentry-points.'shop.plugins'.card = 'shop:card'";
+    let poetry = "[tool.poetry]\nname = 'shop'\nversion = '3'
+scripts.buy = {reference = 'shop:main', type = 'console'}\nplugins.'shop.plugins'.card = 'shop:card'";
+    for (file, text, module, version) in [
+        ("setup.cfg", setup, "__version__ = '2'", "2"),
+        ("pyproject.toml", standard, "", "0+unknown"),
+        ("pyproject.toml", poetry, "", "3"),
+    ] {
+        let project = Project::new();
+        project.write("pyproject.toml", "");
+        project.write(file, text);
+        project.write("shop.py", module);
+        let bundle = project.pack(None).await.unwrap();
+        let code = "import importlib.metadata as m; shop = m.distribution('shop')
+print(shop.version, *(f'{it.group}/{it.name}={it.value}' for it in shop.entry_points))";
+        assert_eq!(
+            run(&project.install(&bundle, &runtime).await, code),
+            format!("{version} console_scripts/buy=shop:main shop.plugins/card=shop:card")
+        );
+    }
+}

@@ -135,6 +135,63 @@ async fn a_leftover_lock_does_not_hide_the_requirements() {
 }
 
 #[tokio::test]
+async fn a_broken_index_is_ignored_unless_the_current_release_uses_it() {
+    let Some(mirror) = mirror() else { return };
+    let project = Project::new();
+    wheel(&mirror, "a 1");
+    wheel(&mirror, "a 2");
+    project.manifest("dependencies = ['a']");
+    project.write("requirements.txt", "--find-links ./gone\na==1");
+    let bundle = project.pack(None).await.unwrap();
+    assert_eq!(pins(&bundle), "a==1");
+    assert_warns(&bundle, "ignored the indexes in requirements.txt");
+
+    let target = Target {
+        previous_lock: "a==1  # --find-links=./gone".into(),
+        ..target(None)
+    };
+    let packed = snakepit_release::pack(&project.dir, SETTINGS, &target).await;
+    assert_fails(packed, "with the indexes in requirements.txt");
+}
+
+#[tokio::test]
+async fn optional_packages_of_poetry_need_a_lock_only_if_selected() {
+    let project = Project::new();
+    let manifest =
+        "[tool.poetry.dependencies]\nsnakepit = '*'\na.optional = true\nb = [{optional = true}]";
+    project.write("pyproject.toml", manifest);
+    assert_eq!(pins(&project.pack(None).await.unwrap()), "");
+    project.write(
+        "pyproject.toml",
+        format!("tool.snakepit.extras = ['x']\n{manifest}"),
+    );
+    assert_fails(project.pack(None).await, "run `poetry lock`");
+}
+
+#[tokio::test]
+async fn checking_uv_lock_may_download_a_build_backend() {
+    if std::env::var_os("RELEASE_TEST_MIRROR").is_none() {
+        let home = tempfile::tempdir().unwrap();
+        let mut test = this_test(home.path());
+        return assert!(output(test.env("UV_NO_CACHE", "1")).contains("1 passed"));
+    }
+    let project = Project::new();
+    let address = private_index(&project, "");
+    project.write(
+        "wheels.py",
+        format!("{WHEELS}\nbuild_editable = build_wheel"),
+    );
+    project.write("value", "");
+    project.write("pyproject.toml", format!(
+        "project = {{name = 'lib', version = '1', requires-python = '>=3.11', dynamic = ['dependencies']}}
+build-system = {{requires = ['private'], build-backend = 'wheels', backend-path = ['.']}}
+tool.uv.index = [{{url = 'http://{address}/', default = true}}]"
+    ));
+    uv_lock(&project);
+    assert_eq!(pins(&project.pack(None).await.unwrap()), "");
+}
+
+#[tokio::test]
 async fn settings_may_not_have_a_password() {
     let settings = r#"{"env": {"URL": "postgresql://app:s3cret@localhost/a"}}"#;
     let packed = snakepit_release::pack(&Project::new().dir, settings, &target(None)).await;

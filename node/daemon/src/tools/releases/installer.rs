@@ -111,6 +111,7 @@ impl Installer {
         let (replica, jobs, tools) = (&self.replica, &self.jobs, standby.tools());
         let mut warnings = open_jobs::warnings(replica, jobs, &self.pools, &pool, tools).await;
         warnings.extend(env_warning);
+        warnings.extend_from_slice(&installed.warnings);
         // Without --strict, the deploying client reports overlaps after the switch, for the whole cluster.
         if release.rollout.ends_with(STRICT_ROLLOUT) {
             warnings.extend(self.overlap_warnings(&pool, &standby));

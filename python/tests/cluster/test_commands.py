@@ -172,11 +172,22 @@ def test_files_may_have_a_byte_order_mark(cli: Commands, session: Session, tmp_p
     subprocess.run(verify, check=True, capture_output=True)
 
 
-def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session) -> None:
+def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session, tmp_path: Path) -> None:
     write = ("var", "set", "x", "--file", "-", "-s", session.id)
     assert "does not parse, so it is stored as text" in cli.run(*write, input=b'{"rate": NaN}')[1]
     assert session["x"] == '{"rate": NaN}'
-    assert not cli.run(*write, input=b"any text")[1]
+    for text in (b"// order\n{}", b"/* two\nlines */ # more\r\n[1]", b"```json\n{}\n```"):
+        assert "stored as text" in cli.run(*write, input=text)[1], text
+    for text in (b"any text", b"# Settings\n[server]"):
+        assert not cli.run(*write, input=text)[1], text
+    (tmp_path / "order.json").write_text("Here is your order: {}")
+    assert (
+        "stored as text" in cli.run("var", "set", "x", "--file", tmp_path / "order.json", "-s", session.id)[1]
+    )
+    assert (
+        "not UTF-8"
+        in cli.run("var", "set", "y", "--file", "-", "-s", session.id, input="{}".encode("utf-16"))[1]
+    )
     assert not cli.run(*write, "--type", "string", input=b"[draft]")[1]
 
 

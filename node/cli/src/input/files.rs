@@ -12,6 +12,16 @@ use snakepit_report::format::without_byte_order_mark;
 use super::arguments;
 use crate::{Error, Result, note};
 
+const JSON_EXTENSIONS: [&str; 3] = ["json", "jsonc", "json5"];
+/// The starts and ends of comments and of opening code fences.
+const PREAMBLES: [(&str, &str); 5] = [
+    ("//", "\n"),
+    ("#", "\n"),
+    ("/*", "*/"),
+    ("```", "\n"),
+    ("~~~", "\n"),
+];
+
 /// The value of a command that creates or changes something.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ValueArg {
@@ -38,22 +48,55 @@ impl ValueArg {
         let value = arguments::value(&bytes, type_name);
         if (self.file.is_some() || given == "-")
             && matches!(type_name, None | Some("any"))
-            && value.is_string()
-            && let Some((text, error)) = json_error(&bytes)
-            && text.trim_start().starts_with(['{', '['])
+            && let Some(warning) = json_warning(&bytes, self.file.as_deref())
         {
-            note!(
-                "warning: the value looks like JSON but does not parse, so it is stored as text: {error}\nhint: fix the file; JSON does not allow NaN, comments or single quotes"
-            );
+            note!("warning: {warning}");
         }
         Ok(value)
     }
 }
 
-/// The text of a file and its first error, if it is text but not JSON.
-fn json_error(bytes: &[u8]) -> Option<(&str, String)> {
+/// The first error in a file, if it is text but not JSON.
+fn json_error(bytes: &[u8]) -> Option<String> {
     let text = without_byte_order_mark(std::str::from_utf8(bytes).ok()?);
-    Some((text, json::read(text).err()?.to_string()))
+    Some(json::read(text).err()?.to_string())
+}
+
+/// The warning for input that was probably meant to be JSON, but isn't.
+fn json_warning(bytes: &[u8], path: Option<&Path>) -> Option<String> {
+    let extension = path.and_then(Path::extension).unwrap_or_default();
+    let has_json_name = JSON_EXTENSIONS
+        .iter()
+        .any(|it| extension.eq_ignore_ascii_case(it));
+    // Without its zeros and its byte order mark, UTF-16 reads as ASCII.
+    let text = String::from_utf8_lossy(bytes).replace(['\0', '\u{fffd}', '\u{feff}'], "");
+    if std::str::from_utf8(bytes).is_err() {
+        let is_json = has_json_name || (looks_like_json(&text) && json::read(&text).is_ok());
+        return is_json.then(|| {
+            "the value looks like JSON but is not UTF-8, so it is stored as bytes\nhint: save the file as UTF-8".into()
+        });
+    }
+    let error = json_error(bytes).filter(|_| has_json_name || looks_like_json(&text))?;
+    Some(format!(
+        "the value looks like JSON but does not parse, so it is stored as text: {error}\nhint: fix the file; JSON does not allow NaN, comments, code fences, trailing commas or single quotes"
+    ))
+}
+
+/// Whether a text starts with an object or an array, possibly after comments or a code fence.
+fn looks_like_json(text: &str) -> bool {
+    let text = text.trim_start();
+    let mut rest = text;
+    while let Some((_, end)) = PREAMBLES.iter().find(|(start, _)| rest.starts_with(start)) {
+        rest = rest
+            .split_once(end)
+            .map_or("", |(_, after)| after.trim_start());
+    }
+    // After a comment or a heading, a word in brackets is a TOML table or a Markdown link.
+    let is_label = rest.len() < text.len()
+        && rest
+            .trim_start_matches(['[', '!'])
+            .starts_with(char::is_alphabetic);
+    rest.starts_with(['{', '[']) && !is_label
 }
 
 /// The bytes of a value on the command line. A dash stands for standard input.

@@ -308,6 +308,7 @@ pub(crate) fn rejected_response(
         error: Some(ToolError {
             r#type: format!("{:?}", rejection.kind),
             message: message.to_owned(),
+            // One early release reads its hint from this field; see `ToolError` in the schema.
             kind: hint.to_owned(),
             hint: hint.to_owned(),
             ..ToolError::default()

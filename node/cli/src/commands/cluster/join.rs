@@ -32,8 +32,8 @@ pub(crate) struct Args {
     /// to them]
     #[arg(long, value_parser = settings::host, value_name = "HOST")]
     address: Option<String>,
-    /// Client port. The peer port is 100 higher, the HTTP port 200 higher, and the web port (MCP clients and browsers)
-    /// 300 higher
+    /// Client port. The peer port is 100 higher, the metrics port 200 higher, and the web port (HTTP API, MCP and
+    /// console) 300 higher
     #[arg(long, default_value_t = BASE_PORT, value_parser = clap::value_parser!(u16).range(1..=65_000), value_name = "PORT")]
     base_port: u16,
     #[command(flatten)]

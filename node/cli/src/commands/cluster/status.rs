@@ -77,7 +77,7 @@ pub(super) const COLUMNS: &[Column<NodeStatus>] = &[
         })
     }),
     ("client", "client", |n| Cell::text(&n.client)),
-    ("http", "http", |n| match n.http.as_str() {
+    ("metrics", "http", |n| match n.http.as_str() {
         "" => Cell::text(""),
         http => Cell::text(format!("http://{http}")).with_json(http),
     }),

@@ -23,7 +23,7 @@ use crate::shared::local_cluster::{ClusterDir, note_addresses, stop_nodes};
 use crate::{Context, Result, note};
 
 /// Titles of the columns that are printed when the nodes are ready.
-const TITLES: [&str; 5] = ["node", "role", "workers", "client", "http"];
+const TITLES: [&str; 5] = ["node", "role", "workers", "client", "web"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -32,8 +32,8 @@ pub(crate) struct Args {
     /// Number of nodes in a new cluster [default: 3; 1 with --address; with --from, as many as the stopped cluster had]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=99), value_name = "N")]
     nodes: Option<u16>,
-    /// Client port of the first node; further nodes use consecutive ports. Peer ports are 100 higher, HTTP ports 200
-    /// higher, and web ports (MCP clients and browsers) 300 higher [default: 7001]
+    /// Client port of the first node; further nodes use consecutive ports. Peer ports are 100 higher, metrics ports 200
+    /// higher, and web ports (HTTP API, MCP and console) 300 higher [default: 7001]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000), value_name = "PORT")]
     base_port: Option<u16>,
     #[command(flatten)]

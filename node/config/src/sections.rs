@@ -281,6 +281,12 @@ settings_struct! {
         /// If the leader hears nothing from this node for this long, it treats the node's running jobs as lost. At 80% of
         /// the timeout, the node itself stops the jobs that can restart elsewhere. See docs/guides/jobs.md.
         node_timeout_ms: u64 = 10_000, 1_000..=24 * 60 * MINUTE_MS;
+        /// Maximum size of the items that are buffered for one job's stream. Readers never pause a job, so one that falls
+        /// further behind sees a gap.
+        stream_bytes_max: usize = 64 << 20, 64 * KIB..=64 * GIB;
+        /// Maximum size of the buffered items of all jobs on this node. Above it, the node drops those of the oldest
+        /// finished jobs, and then trims the largest buffers.
+        stream_total_bytes_max: usize = 256 << 20, 64 * KIB..=64 * GIB;
     }
 }
 

@@ -81,6 +81,11 @@ def blocks(sizes: list[int]) -> Iterator[bytes]:
     yield from map(bytes, sizes)
 
 
+@durable(running_max=1)
+def images(sizes: list[int]) -> Iterator[bytes]:
+    yield from map(bytes, sizes)
+
+
 @tool
 def numbers(to: int) -> Iterator[int]:
     yield from range(to)

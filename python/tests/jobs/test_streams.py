@@ -36,7 +36,8 @@ from tests.support.waiting import WAIT_S, Gate
 def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     key = str(tmp_path_factory.mktemp("streams") / "node.key")
     snakepit("cluster", "keygen", key)
-    with local_cluster(adapter=chat_tools, workers=2, environment={"SNAKEPIT_NODE__KEY": key}) as local:
+    environment = {"SNAKEPIT_NODE__KEY": key, "SNAKEPIT_JOBS__STREAM_BYTES_MAX": str(4 << 20)}
+    with local_cluster(adapter=chat_tools, workers=2, environment=environment) as local:
         yield local
 
 
@@ -272,7 +273,7 @@ def test_a_serial_stream_needs_its_session(client: Any, session: Any) -> None:
 
 @on_a_node
 def test_a_slow_reader_holds_up_nothing_and_is_told_of_gaps(session: Any) -> None:
-    job = session.submit("blocks", sizes=[500_000] * 30 + [2 << 20, 1], delay_s=0.1)
+    job = session.submit("blocks", sizes=[500_000] * 30 + [5 << 20, 1], delay_s=0.1)
     events = job.stream().events()
     assert next(events).kind == "job"
     assert job.result(WAIT_S) == bytes(1)
@@ -350,6 +351,19 @@ def test_the_command_line_and_mcp(local: LocalCluster, session: Any) -> None:
 def nodes() -> Iterator[Nodes]:
     with running(3, chat_tools, 1, {NODE_TIMEOUT: "3000"}) as nodes:
         yield nodes
+
+
+@needs_nodes
+def test_a_slow_caller_of_a_limited_stream_gets_large_items_through_another_node(nodes: Nodes) -> None:
+    nodes.run_jobs_only_on(1)
+    sizes = [100_000] * 300 + [20 << 20]
+    with nodes.connect_without(1) as client:
+        stream = client.stream("images", sizes=sizes)
+        first = next(stream)
+        assert client.job(stream.job_id).result(WAIT_S) is None
+        assert [len(item) for item in (first, *stream)] == sizes
+        with pytest.raises(errors.ToolError, match="value_bytes_max"):
+            client.call("images", sizes=[5 << 20])
 
 
 @needs_nodes

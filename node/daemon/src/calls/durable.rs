@@ -18,7 +18,7 @@ use super::Router;
 use super::idempotency::key_reused_error;
 use crate::dispatch::journal::start_request_id;
 use crate::failure::Failure;
-use crate::jobs::{call_to_submit, stable_hash};
+use crate::jobs::{STREAMED_KEY, call_to_submit, stable_hash};
 use crate::replica::events::event_at;
 use crate::replica::supports_value_digests;
 use crate::request::{JOBS_PREFIX, RequestContext};
@@ -155,7 +155,7 @@ impl Router {
             return Ok(None);
         }
         let mut normalized = submit.clone();
-        let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE];
+        let ids = [CORRELATION_ID, TRACEPARENT, TRACESTATE, STREAMED_KEY];
         normalized
             .metadata
             .retain(|key, _| !ids.contains(&key.as_str()));

@@ -46,7 +46,7 @@ pub(crate) use self::keys::hash as stable_hash;
 pub(crate) use self::past::{job_events, row_after_event};
 pub(crate) use self::read::job_with_reason;
 pub(crate) use self::submit::{
-    REPLAY_METADATA_KEY, ResolvedSubmit, Serial, add_job_id_to_error, call_to_submit,
+    REPLAY_METADATA_KEY, ResolvedSubmit, STREAMED_KEY, Serial, add_job_id_to_error, call_to_submit,
     check_arguments_size,
 };
 pub(crate) use self::wait::job_to_response;

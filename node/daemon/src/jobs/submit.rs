@@ -32,6 +32,8 @@ const SUBMITS_MAX: usize = 2_000;
 const JOBS_SESSION_TTL_MS: u64 = 30 * 24 * 3_600_000;
 /// The metadata key that marks a session as a fork made by `snakepit call replay`.
 pub(crate) const REPLAY_METADATA_KEY: &str = "snakepit.replay";
+/// The metadata key that marks a job as submitted by a streaming call.
+pub(crate) const STREAMED_KEY: &str = "snakepit_streamed";
 
 /// A submit, and whether its tool is serial.
 #[derive(Debug)]
@@ -278,6 +280,7 @@ impl Jobs {
         if serial == Serial::Provisional && self.replica.machine_version() >= ISOLATION_SINCE {
             job.metadata.insert(SERIAL_GUESS.to_owned(), String::new());
         }
+        let streamed = submit.metadata.remove_entry(STREAMED_KEY);
         let mut request = ExecuteToolRequest {
             parameters: take(&mut submit.parameters),
             binary_parameters: take(&mut submit.binary_parameters),
@@ -289,7 +292,7 @@ impl Jobs {
             .reads_json
             .then(|| (READS_JSON.into(), String::new()));
         let undigested_fields = ExecuteToolRequest {
-            metadata: reads_json.into_iter().collect(),
+            metadata: reads_json.into_iter().chain(streamed).collect(),
             parameters_if_declared: take(&mut submit.parameters_if_declared),
             ..ExecuteToolRequest::default()
         };

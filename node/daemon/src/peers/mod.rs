@@ -204,6 +204,7 @@ impl Peers {
             releases: ReleasesClient::new(channel.clone()),
             items: std::array::from_fn(|number| {
                 CallsClient::new(group.stream_channel_to(member.id, &member.address, number))
+                    .max_decoding_message_size(message_bytes_max)
             }),
             client: CallsClient::new(WholeRequests(channel))
                 .max_decoding_message_size(message_bytes_max)

@@ -12,17 +12,18 @@ use snakepit_machine::wording::without_hint;
 use snakepit_machine::{Event, JobRow, Payload, RowsExt as _};
 use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
+use snakepit_proto::values::any_from_json;
 use snakepit_proto::worker;
 use snakepit_raft::{Attempt, Stop};
 use snakepit_storage::StateStore;
 
 use super::JobExecutor;
-use super::items::{ITEM_COUNT_KEY, RUN_KEY};
+use super::items::{ITEM_COUNT_KEY, LAST_ITEM_KEY, RUN_KEY};
 use super::metrics::record_wait;
-use super::outcome::AttemptOutcome;
+use super::outcome::{AttemptOutcome, result_bytes};
 use super::retry::{QUICK_REQUEUES_MAX, lost_attempt};
 use crate::failure::{Failure, invalid_data};
-use crate::jobs::REPLAY_METADATA_KEY;
+use crate::jobs::{REPLAY_METADATA_KEY, STREAMED_KEY};
 use crate::replica::events::{cached_event_at, event_at};
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::{TRACEPARENT, TRACESTATE};
@@ -65,6 +66,7 @@ impl JobExecutor {
         let (mut call, uses_prefetch, yields) =
             call.map_err(|failure| stop_for_unreadable_arguments(self.replica.id(), failure))?;
         let _items = self.items.begin(&call, attempt.runs, yields);
+        let is_streamed = call.request.metadata.remove(STREAMED_KEY).is_some();
         let mut permit = None;
         if uses_prefetch {
             if attempt.job.may_start_late() && self.transactions.queues.is_queued(&call) {
@@ -96,6 +98,14 @@ impl JobExecutor {
                 if response.metadata.contains_key(ITEM_COUNT_KEY) {
                     let run = attempt.runs.to_string();
                     response.metadata.insert(RUN_KEY.into(), run);
+                }
+                // Items may be larger than results. A caller that asked for the items doesn't need the last one twice.
+                let is_last_item = response.metadata.remove(LAST_ITEM_KEY).is_some();
+                let bytes_max = self.replica.settings.limits.value_bytes_max;
+                if is_streamed && is_last_item && result_bytes(&response) > bytes_max {
+                    let (null, payload) = any_from_json(&serde_json::Value::Null, None);
+                    response.result = Some(null);
+                    response.binary_result = payload;
                 }
                 Ok(
                     AttemptOutcome::from_response(call, response)

@@ -88,8 +88,7 @@ impl AttemptOutcome {
 
     pub(super) fn check_size(&mut self, bytes_max: u64) {
         let Ok(response) = &self.result else { return };
-        let value = response.result.as_ref().map_or(0, |any| any.value.len());
-        let bytes = (value + response.binary_result.len()) as u64;
+        let bytes = result_bytes(response);
         if bytes > bytes_max {
             let reason = format!(
                 "the result has {bytes} bytes, the limit value_bytes_max is {bytes_max}; hint: store large results elsewhere, and return their names"
@@ -97,4 +96,10 @@ impl AttemptOutcome {
             self.reject(&Rejection::invalid(reason.clone()), &reason);
         }
     }
+}
+
+/// The size that counts towards `value_bytes_max`.
+pub(super) fn result_bytes(response: &ExecuteToolResponse) -> u64 {
+    let value = response.result.as_ref().map_or(0, |any| any.value.len());
+    (value + response.binary_result.len()) as u64
 }

@@ -99,7 +99,7 @@ impl Node {
         let catalog = Catalog::new(replica.clone(), pools.clone(), peers.clone());
         let dispatcher = Dispatcher::new(catalog.clone());
         let transactions = Transactions::new(dispatcher.clone(), jobs.clone());
-        let job_items = Arc::<ItemBuffers>::default();
+        let job_items = ItemBuffers::new(&replica.settings);
         Arc::new(Self {
             router: Router::new(transactions.clone(), job_items.clone()),
             cluster_pools: ClusterPools::new(catalog.clone(), jobs.clone()),

@@ -20,7 +20,7 @@ from snakepit.errors import SnakepitError, StreamInterrupted
 
 _INTERRUPTIONS: Final = {
     "restart": "is running its function again, so its earlier items are void",
-    "gap": "has items that are no longer buffered, or that exceed the limit of 1 MiB",
+    "gap": "has items that are too large or no longer buffered (see the setting jobs.stream_bytes_max)",
 }
 
 

@@ -25,7 +25,7 @@ use tonic::Status;
 use crate::calls::Router;
 use crate::calls::accept::IDEMPOTENCY_KEY;
 use crate::failure::{Failure, check_length};
-use crate::jobs::{FollowedJob, JobExt as _, job_to_response};
+use crate::jobs::{FollowedJob, JobExt as _, STREAMED_KEY, job_to_response};
 use crate::messages::convert::ResponseStream;
 use crate::messages::outcome::LoggedOutcome;
 use crate::quota::QuotaPermit;
@@ -83,6 +83,9 @@ impl Router {
         }
         context.check_may_wait()?;
         let permit = self.replica.watch_permit(&context)?;
+        call.request
+            .metadata
+            .insert(STREAMED_KEY.into(), String::new());
         let submitted = self.submit_call(&mut call, &mut context).await?;
         let (arrays, deadline) = (context.arrays, call.deadline.map(Instant::from_std));
         let job = FollowedJob::new(self.jobs.clone(), context, submitted.id);

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use snakepit_config::Settings;
 use snakepit_pool::{ItemSink, ToolCall};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
@@ -26,9 +27,9 @@ use crate::locks::Locked as _;
 /// Metadata keys in a generator's result: the number of items, and the run that yielded them.
 pub(super) const ITEM_COUNT_KEY: &str = "items";
 pub(super) const RUN_KEY: &str = "run";
+/// Marks a result that only repeats the last item.
+pub(super) const LAST_ITEM_KEY: &str = "last_item";
 
-const RUN_BYTES_MAX: usize = 4 << 20;
-const NODE_BYTES_MAX: usize = 32 << 20;
 /// How long, and for how many runs, items are kept after their run has finished.
 const RETENTION: Duration = Duration::from_secs(300);
 const FINISHED_MAX: usize = 20_000;
@@ -42,12 +43,16 @@ pub(crate) fn yielded_items(response: &ExecuteToolResponse) -> Option<(u32, u64)
     Some((run.parse().ok()?, count.parse().ok()?))
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ItemBuffers(Mutex<Buffers>);
 
 /// The buffered runs and their readers. Every string in these collections is an attempt id.
 #[derive(Debug, Default)]
 struct Buffers {
+    /// Readers see a gap in place of a larger item.
+    item_bytes_max: usize,
+    run_bytes_max: usize,
+    total_bytes_max: usize,
     /// The latest run of each attempt.
     runs: HashMap<Arc<str>, Run>,
     /// The runs that have items, ordered by size.
@@ -117,9 +122,9 @@ impl Buffers {
     /// Enforces the size limits. Finished runs are evicted first, because running ones are likely to have live readers.
     fn evict(&mut self) {
         while let Some((largest_bytes, id)) = self.sizes.last()
-            && (*largest_bytes > RUN_BYTES_MAX || self.bytes > NODE_BYTES_MAX)
+            && (*largest_bytes > self.run_bytes_max || self.bytes > self.total_bytes_max)
         {
-            if *largest_bytes > RUN_BYTES_MAX || self.finished.is_empty() {
+            if *largest_bytes > self.run_bytes_max || self.finished.is_empty() {
                 let (id, number) = (id.clone(), self.runs[id].number);
                 self.update(&id, number, Run::evict_oldest_page);
             } else {
@@ -136,6 +141,18 @@ impl Buffers {
 }
 
 impl ItemBuffers {
+    pub(crate) fn new(settings: &Settings) -> Arc<Self> {
+        let total_bytes_max = settings.jobs.stream_total_bytes_max;
+        let run_bytes_max = settings.jobs.stream_bytes_max.min(total_bytes_max);
+        Arc::new(Self(Mutex::new(Buffers {
+            // The chunks of a direct stream may also fill half a message.
+            item_bytes_max: run_bytes_max.min(settings.limits.message_bytes_max / 2),
+            run_bytes_max,
+            total_bytes_max,
+            ..Buffers::default()
+        })))
+    }
+
     /// Starts buffering a run's items, replacing those of the attempt's previous run. `yields` means that the tool is a
     /// generator.
     pub(super) fn begin(self: &Arc<Self>, call: &ToolCall, run: u32, yields: bool) -> RunGuard {
@@ -187,10 +204,11 @@ impl ItemBuffers {
 impl ItemSink for RunSink {
     fn push(&self, item: &Progress) {
         let mut buffers = self.buffers.0.locked();
+        let item_bytes_max = buffers.item_bytes_max;
         buffers.update(&self.id, self.run, |run| {
             // A cancelled function may keep yielding for a while.
             if !run.is_finished {
-                run.push(item);
+                run.push(item, item_bytes_max);
             }
         });
         buffers.evict();

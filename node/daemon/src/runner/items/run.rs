@@ -10,8 +10,6 @@ use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
 use snakepit_proto::session::JobItem;
 use snakepit_proto::worker::Progress;
 
-/// The size limit for an item. Readers see a gap in place of a larger one.
-const ITEM_BYTES_MAX: usize = 1 << 20;
 const PAGE_BYTES: usize = 4 << 10;
 /// A batch ends with the item that reaches one of these limits.
 const BATCH_ITEMS: usize = 128;
@@ -59,14 +57,14 @@ impl Run {
         }
     }
 
-    pub(super) fn push(&mut self, item: &Progress) {
+    pub(super) fn push(&mut self, item: &Progress, item_bytes_max: usize) {
         self.is_sampled |= item.number == 0;
         let Some(value) = item.value.as_ref().filter(|_| item.number > self.next) else {
             return;
         };
         self.next = item.number;
         let size = value.value.len() + item.binary_value.len();
-        if size + value.type_url.len() > ITEM_BYTES_MAX {
+        if size + value.type_url.len() > item_bytes_max {
             return;
         }
         let first = item.number - 1;

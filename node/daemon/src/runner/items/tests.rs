@@ -3,6 +3,16 @@ use prost_types::Any;
 
 use super::*;
 
+const RUN_BYTES_MAX: usize = 4 << 20;
+const NODE_BYTES_MAX: usize = 32 << 20;
+
+fn small_buffers() -> Arc<ItemBuffers> {
+    let mut settings = Settings::default();
+    settings.jobs.stream_bytes_max = RUN_BYTES_MAX;
+    settings.jobs.stream_total_bytes_max = NODE_BYTES_MAX;
+    ItemBuffers::new(&settings)
+}
+
 fn begin(buffers: &Arc<ItemBuffers>, id: &str, run: u32) -> RunGuard {
     let call = ToolCall {
         call_id: id.into(),
@@ -42,7 +52,7 @@ fn reader(buffers: &Arc<ItemBuffers>, id: &str) -> impl FnMut() -> Vec<(u32, u64
 
 #[test]
 fn a_reader_sees_missing_numbers_and_new_runs() {
-    let buffers = Arc::<ItemBuffers>::default();
+    let buffers = small_buffers();
     let mut read = reader(&buffers, "a");
     assert_eq!(read(), [(0, 0, String::new())]);
     let first = begin(&buffers, "a", 0);
@@ -50,7 +60,7 @@ fn a_reader_sees_missing_numbers_and_new_runs() {
         push(&first, number, text);
     }
     assert_eq!(read(), [(0, 0, "ab".into()), (0, 3, "d".into())]);
-    push(&first, 5, &"x".repeat(2 << 20));
+    push(&first, 5, &"x".repeat(RUN_BYTES_MAX + 1));
     assert_eq!(read(), [(0, 5, String::new())]);
     let second = begin(&buffers, "a", 1);
     push(&first, 6, "stale");
@@ -62,7 +72,7 @@ fn a_reader_sees_missing_numbers_and_new_runs() {
 
 #[test]
 fn large_runs_lose_their_oldest_items_before_small_ones_are_dropped() {
-    let buffers = Arc::<ItemBuffers>::default();
+    let buffers = small_buffers();
     let small = begin(&buffers, "small", 0);
     push(&small, 1, "kept");
     let text = "x".repeat(512 << 10);
@@ -79,7 +89,7 @@ fn large_runs_lose_their_oldest_items_before_small_ones_are_dropped() {
 
 #[test]
 fn a_full_node_drops_finished_runs_before_it_trims_a_running_one() {
-    let buffers = Arc::<ItemBuffers>::default();
+    let buffers = small_buffers();
     let text = "x".repeat(128 << 10);
     for id in 0..NODE_BYTES_MAX / text.len() {
         push(&begin(&buffers, &id.to_string(), 0), 1, &text);
@@ -93,7 +103,7 @@ fn a_full_node_drops_finished_runs_before_it_trims_a_running_one() {
 
 #[test]
 fn items_expire_after_their_run() {
-    let buffers = Arc::<ItemBuffers>::default();
+    let buffers = small_buffers();
     push(&begin(&buffers, "old", 0), 1, "gone");
     let running = begin(&buffers, "running", 0);
     push(&running, 1, "kept");

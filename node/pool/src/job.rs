@@ -111,7 +111,7 @@ impl JobAttempt {
         self.last_output.get()
     }
 
-    /// Keep the lines of the attempt's call in the log of its dead worker. `worker/_output.py` writes their prefixes.
+    /// Keep the lines of the attempt's call in the log of its dead worker. `worker/_runtime/_output.py` writes their prefixes.
     pub(crate) fn keep_output(&self, call_id: &str, log: &str) {
         let prefix_end = format!(" [{call_id}]: ");
         let output = ["INFO tool.", "WARNING tool."].map(|level| {

@@ -9,7 +9,7 @@ use snakepit_machine::wording::{join_hint, split_hint};
 
 use crate::reasons::{ExitStatus, KillReason};
 
-/// The Python runtime starts the line with the reason for its exit with this text; see `worker/_failure.py`.
+/// The Python runtime starts the line with the reason for its exit with this text; see `worker/_runtime/_failure.py`.
 const REASON_PREFIX: &str = "CRITICAL snakepit.worker: ";
 const TRACEBACK: &str = "Traceback (most recent call last):";
 /// Python's faulthandler writes this line before each stack. The stack of the first thread is the last one.
@@ -138,7 +138,7 @@ fn crash_stack(log: &str) -> Option<String> {
     let frames: Vec<_> = lines
         .take_while(|line| line.starts_with("  ") && !line.contains(RUNNER))
         .map(str::trim)
-        .filter(|line| line.starts_with("File "))
+        .filter(|line| line.starts_with("File ") && !line.contains("/snakepit/worker/"))
         .collect();
     (!frames.is_empty()).then(|| frames.join(", called from "))
 }

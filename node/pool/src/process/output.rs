@@ -17,7 +17,7 @@ const LINE_BYTES_MAX: u64 = 8 * 1024;
 const RECENT_BYTES_MAX: usize = 16 * 1024;
 /// How long to wait for the end of the output. Children of a dead worker may keep it open.
 const END_TIMEOUT: Duration = Duration::from_millis(200);
-/// A worker writes this before the first output of a call; see `python/src/snakepit/worker/_output.py`.
+/// A worker writes this before the first output of a call; see `python/src/snakepit/worker/_runtime/_output.py`.
 const OMITS_SEALED: &str = "DEBUG snakepit.worker: output of sealed sessions is not logged";
 /// Replaces the output of calls from any other worker.
 const HIDDEN: &str = "WARNING the output of this worker's calls is only in the node's log, because it may belong to sealed sessions; hint: upgrade the worker's snakepit package";

@@ -2,7 +2,7 @@
 //! starts in a few milliseconds and shares this memory with the other workers.
 //!
 //! A worker is forked twice. The process in between ends at once, so the worker becomes a child of the node,
-//! like a process that the node started itself. The Python side is `python/src/snakepit/worker/_zygote.py`.
+//! like a process that the node started itself. The Python side is `python/src/snakepit/worker/_process/_zygote.py`.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};

@@ -497,6 +497,10 @@ impl<'a> Project<'a> {
                 REQUIREMENTS,
                 "compile that file again, or run `uv lock` and commit uv.lock",
             ),
+            false if self.manifest["project"].is_null() => (
+                "`install_requires`",
+                "run `uv pip compile pyproject.toml -o requirements.txt`, and commit that file",
+            ),
             false => (MANIFEST, "run `uv lock`, and commit uv.lock"),
         };
         let unpinned = review::unpinned(lock, &pins, file, &target.python_version);

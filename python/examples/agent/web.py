@@ -14,7 +14,9 @@ app, cluster = FastAPI(openapi_url=None), connect_async()
 
 async def conversation(request: Request, chat: str) -> AsyncSession:
     user = request.cookies.get("user", "customer")  # check the login here, and that this chat is theirs
-    return (await cluster.create_session(f"chat-{chat}")).with_options(principal=user)
+    if request.method == "POST":
+        await cluster.create_session(f"chat-{chat}")
+    return cluster.session(f"chat-{chat}").with_options(principal=user)
 
 
 app.mount("/api/chat", chat_app("chat", conversation, ui_messages))

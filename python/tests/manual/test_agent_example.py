@@ -9,6 +9,7 @@ import contextlib
 import json
 import os
 import random
+import shutil
 import signal
 import socket
 import subprocess
@@ -25,7 +26,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
 
-from snakepit import Client, LocalCluster, Session
+from snakepit import Client, LocalCluster, Session, errors
 from tests.console.conftest import browser  # noqa: F401
 from tests.jobs.nodes import FORGIVING, NODE_TIMEOUT, ROUNDS
 from tests.manual.agent_world import BEFORE_COMMIT, POINTS, SHOP, World
@@ -43,6 +44,8 @@ FOLDER = ROOT / "python/examples/agent"
 README, GUIDE = "python/examples/agent/README.md", "docs/guides/agents.md"
 SEED = os.environ.get("SNAKEPIT_SEED", "1")
 STAFF = "staff-eve"
+# Earlier versions duplicate the parts of a resumed answer.
+OLDEST = {"ai": "7.0.138", "@ai-sdk/react": "4.0.141"}
 
 
 @dataclass
@@ -58,13 +61,17 @@ class Site:
         subprocess.run(["snakepit", "deploy"], cwd=self.project, env=self.environment, check=True)
 
 
-def copy_project(project: Path) -> None:
-    """The example as `init` writes it, with its page built. For speed, its workers use our packages."""
-    snakepit("init", str(project), "--template", "agent")
-    packages = json.loads((project / "package.json").read_text())["dependencies"]
+def build_page(project: Path, versions: dict[str, str]) -> None:
+    packages = json.loads((project / "package.json").read_text())["dependencies"] | versions
     modules = npm(*(f"{name}@{version}" for name, version in packages.items())) / "node_modules"
     variables = {"NODE_PATH": str(modules), "PATH": f"{modules / '.bin'}{os.pathsep}{os.environ['PATH']}"}
     subprocess.run(["npm", "run", "build"], cwd=project, env=os.environ | variables, check=True)
+
+
+def copy_project(project: Path) -> None:
+    """The example as `init` writes it, with its page built. For speed, its workers use our packages."""
+    snakepit("init", str(project), "--template", "agent")
+    build_page(project, {})
     agent, manifest = project / "support.py", project / "pyproject.toml"
     find_packages = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})\n"
     agent.write_text(find_packages + agent.read_text() + BEFORE_COMMIT)
@@ -329,6 +336,36 @@ def test_errors_of_the_provider_repeat_no_tool(tab: Tab, world: World) -> None:
     }
 
 
+def test_trying_again_after_a_lost_connection_repeats_no_tool(tab: Tab, world: World) -> None:
+    def lose_the_response(route: Any) -> None:
+        route.fetch()
+        route.abort()
+
+    tab.page.route(tab.api, lose_the_response)
+    tab.page.get_by_label("Message").fill("Please refund A17")
+    tab.page.get_by_role("button", name="Send").click()
+    with tab.page.expect_event("load"):
+        tab.page.get_by_role("button", name="Try again").click()
+    assert (len(tab.settled()), world.passed["find_order"]) == (5, 1)
+
+
+def test_the_oldest_ai_sdk_follows_a_retry_and_a_reload(tab: Tab, world: World, tmp_path: Path) -> None:
+    assert f"version {OLDEST['ai']} or later" in (ROOT / GUIDE).read_text()
+    project = shutil.copytree(FOLDER, tmp_path / "oldest")
+    build_page(project, OLDEST)
+    tab.page.route("**/bundle.js", lambda route: route.fulfill(path=project / "page/bundle.js"))
+    tab.page.reload()
+    world.failures = {"tokens 2": [500]}
+    ask_for_refund(tab)
+    world.hold("tokens 3")
+    tab.click("Approve")
+    world.wait()
+    with tab.page.expect_response("**/stream"):
+        tab.page.reload()
+    world.released.set()
+    assert len(tab.settled()) == 6
+
+
 def test_a_refund_stays_in_the_history_if_its_turn_is_cancelled(tab: Tab, world: World) -> None:
     ask_for_refund(tab)
     world.hold("model 3")
@@ -349,7 +386,9 @@ def test_bad_requests_are_refused(tab: Tab) -> None:
         assert httpx.post(tab.api, json=body).status_code == 400
     assert httpx.post(tab.api, content="{}", headers={"Content-Type": "text/plain"}).status_code == 415
     assert httpx.get(f"{tab.api}{'x' * 500}").status_code == 400
-    assert not list(tab.session.jobs())
+    # Nor has the visit to the page created a session.
+    with pytest.raises(errors.SessionNotFoundError):
+        tab.session.info()
 
 
 def sample(victim: str, count: int) -> list[tuple[str, str]]:

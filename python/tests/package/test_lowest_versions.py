@@ -40,22 +40,20 @@ INTEGRATIONS = [
     "frameworks/test_adk.py::test_create_read_and_delete",
     "frameworks/test_adk.py::test_refused_events_change_nothing",
     "frameworks/test_adk.py::test_state_of_users_and_apps",
+    "frameworks/test_agent_replay.py",
     "frameworks/test_agents.py::test_cancelled_write_is_finished",
     "frameworks/test_agents.py::test_limits_pop_and_clear",
+    "frameworks/test_interrupts.py",
     "frameworks/test_langgraph.py::test_subgraphs_share_messages",
     "frameworks/test_langgraph.py::test_writes_may_arrive_before_their_checkpoint",
     "frameworks/test_memories.py::test_times_and_order",
+    "frameworks/test_pydantic_ai.py",
     "frameworks/test_store.py::test_values_of_all_kinds",
 ]
 
 
 def test_the_lock_pins_every_floor() -> None:
-    pins, newest = (
-        dict(re.findall(r"^(\S+)==(\S+)", (packages.LOCKS / name).read_text(), re.MULTILINE))
-        for name in ("lowest.txt", "dev.txt")
-    )
-    # The floors of these are the versions that all other tests use.
-    pins |= {name: newest[name] for name in ("pydantic-ai-slim", "starlette")}
+    pins = dict(re.findall(r"^(\S+)==(\S+)", (packages.LOCKS / "lowest.txt").read_text(), re.MULTILINE))
     required = [line for line in metadata.requires("snakepit-cluster") or () if ";" not in line]
     for requirement in map(Requirement, sum(REQUIREMENTS.values(), tuple(required))):
         [floor] = [each.version for each in requirement.specifier if each.operator == ">="]

@@ -7,6 +7,14 @@ const id = new URLSearchParams(location.search).get("chat") ?? generateId();
 history.replaceState(null, "", `?chat=${encodeURIComponent(id)}`);
 const url = `/api/chat/${encodeURIComponent(id)}`;
 
+async function load() {
+  const response = await fetch(url);
+  // A chat gets its session with the first message.
+  if (response.status === 404) return [];
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
 function Chat({ saved }) {
   const chat = useChat({
     id,
@@ -28,6 +36,17 @@ function Chat({ saved }) {
     event.target.reset();
   }
 
+  // If only the connection broke, the turn has carried on. Regenerating would run its tools again.
+  async function tryAgain() {
+    const question = chat.messages.findLast((message) => message.role === "user");
+    const known = await load().catch(() => null);
+    if (!known) return;
+    if (known.some((message) => message.id === `re-${question.id}`)) return location.reload();
+    // The same message retries its job, which keeps the finished steps.
+    chat.setMessages(chat.messages.slice(0, chat.messages.indexOf(question)));
+    chat.sendMessage(question);
+  }
+
   return (
     <>
       <header>
@@ -45,8 +64,7 @@ function Chat({ saved }) {
             </article>
           ))}
           {chat.error && <p role="alert">{chat.error.message}</p>}
-          {/* The saved history shows whether an approved call has run, or is still pending. */}
-          {chat.error && <button onClick={() => (isApproval ? location.reload() : chat.regenerate())}>Try again</button>}
+          {chat.error && <button onClick={tryAgain}>Try again</button>}
           {last && chat.status === "ready" && !isApproval && <button onClick={() => chat.regenerate()}>Regenerate</button>}
         </div>
       </main>
@@ -94,7 +112,6 @@ function Login() {
 }
 
 const root = createRoot(document.querySelector("#app"));
-fetch(url)
-  .then((response) => response.json())
+load()
   .then((saved) => root.render(<Chat saved={saved} />))
   .catch(() => root.render(<p role="alert">The chat could not be loaded.</p>));

@@ -16,6 +16,7 @@ from typing import Any, TypeVar, overload
 from snakepit import _threads
 from snakepit._running import StopRequest, current
 from snakepit._tools import _django
+from snakepit._tools._hang_up import hang_up, streams_in, watch
 from snakepit._tools._interruptible import InterruptibleReader
 
 T = TypeVar("T")
@@ -105,7 +106,19 @@ async def _wait(awaitable: Awaitable[Any], default: object) -> Any:
 
 
 def _call(function: Callable[[], Any], default: object) -> Any:
-    results = list(until_stopped(function() for _ in range(1)))
+    returned: list[Any] = []
+    results: list[Any] = []
+
+    def once() -> Iterator[Any]:
+        returned.append(function())
+        try:
+            yield returned[0]
+        finally:
+            # Nobody else would close a stream that has arrived after the stop.
+            for stream in () if results else streams_in(returned[0]):
+                close(stream)
+
+    results.extend(until_stopped(once()))
     return results[0] if results else default
 
 
@@ -246,6 +259,18 @@ def _read(stream: Iterable[T]) -> Iterator[T]:
         close(stream)
 
 
+def _read_stoppable(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
+    """Like `_read`, but a stop also closes the provider's stream inside a generator."""
+    items = _read(stream)
+    try:
+        # `yield from` would close the generator before we can look into it.
+        for item in items:  # noqa: UP028
+            yield item
+    finally:
+        for part in (items, *(streams_in(items) if request.is_set else ())):
+            close(part)
+
+
 def read_until(stream: Iterable[T], request: StopRequest, timeout_s: float | None = None) -> Iterator[T]:
     """Read a blocking stream until the request is set. An item that takes longer than `timeout_s` sets it."""
     is_thread_sensitive = getattr(current.get(), "thread_sensitive", False)
@@ -255,14 +280,14 @@ def read_until(stream: Iterable[T], request: StopRequest, timeout_s: float | Non
 
 def _read_in_place(stream: Iterable[T], request: StopRequest, timeout_s: float | None) -> Iterator[T]:
     try:
-        yield from InterruptibleReader(request, timeout_s).read(_read(stream))
+        yield from InterruptibleReader(request, timeout_s).read(_read_stoppable(stream, request))
     finally:
         close(stream)
 
 
 def _read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float | None) -> Iterator[T]:
     """Read one item at a time on another thread, which can be abandoned wherever it blocks."""
-    items = _read(stream)
+    items = _read_stoppable(stream, request)
     wanted: SimpleQueue[bool] = SimpleQueue()
     # None stands for the stop.
     received: SimpleQueue[tuple[T] | BaseException | None] = SimpleQueue()
@@ -277,6 +302,17 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float 
 
     def listener() -> None:
         received.put(None)
+
+    def abandon() -> None:
+        # After a timeout, a step would take the stream's early end for its real one, and store it.
+        is_stopped = timeout_s is None and request.is_set
+        if is_stopped:
+            hang_up(reader)
+        # The reader closes a generator itself, along with the streams in it.
+        if not inspect.isgenerator(stream) or inspect.getgeneratorstate(stream) == inspect.GEN_CREATED:
+            _close_on_thread(stream)
+        if is_stopped:
+            watch(reader)
 
     reader = _threads.start("reader", contextvars.copy_context().run, serve)
     request.listeners.append(listener)
@@ -301,7 +337,7 @@ def _read_on_thread(stream: Iterable[T], request: StopRequest, timeout_s: float 
         wanted.put(False)
         if result is None:
             # The reader may be blocked. Closing its connection can end that, but can also block.
-            _threads.start("closer", contextvars.copy_context().run, _close_on_thread, stream)
+            _threads.start("closer", contextvars.copy_context().run, abandon)
         else:
             reader.join()
 

@@ -21,40 +21,50 @@ from langchain_core.runnables.config import merge_configs
 from langgraph.constants import END, START
 
 from snakepit._tools._until_stopped import until_stopped
+from snakepit.integrations._interrupts import aresume_input, resume_input
 from snakepit.integrations._job_turn import INTERRUPTED, is_stopped, remainder, turn_key
 
 # The id of a question begins with this, and then has the idempotency key of its job.
 _TURN: Final = "turn:"
 
 
-def turn_input(graph: Any, config: RunnableConfig, content: str | list[Any]) -> Any:
+def turn_input(graph: Any, config: RunnableConfig, content: Any, *, interrupt_id: str | None = None) -> Any:
     """Return the input with which `graph` answers a user's message. Its state must have `messages`.
 
     If an earlier attempt of the current job has already added the message, this is None, which resumes the
     graph. Otherwise, it has the message, after an error result for each tool call that an interrupted turn
     has left unanswered. Each job runs one turn of a thread.
+
+    With `interrupt_id`, `content` is the answer to that interrupt, and a retry never gives it to a later one.
+    Raises Invalid if the interrupt isn't pending when the job first runs.
     """
+    if interrupt_id is not None:
+        return resume_input(graph, config, interrupt_id, content)
     latest = graph.get_state(config)
     return _input(latest, graph.get_state(latest.config) if latest.tasks else latest, content)
 
 
-async def aturn_input(graph: Any, config: RunnableConfig, content: str | list[Any]) -> Any:
+async def aturn_input(
+    graph: Any, config: RunnableConfig, content: Any, *, interrupt_id: str | None = None
+) -> Any:
     """See `turn_input`."""
+    if interrupt_id is not None:
+        return await aresume_input(graph, config, interrupt_id, content)
     latest = await graph.aget_state(config)
     return _input(latest, await graph.aget_state(latest.config) if latest.tasks else latest, content)
 
 
 async def astream_turn(
-    graph: Any, config: RunnableConfig, content: str | list[Any], **options: Any
+    graph: Any, config: RunnableConfig, content: Any, *, interrupt_id: str | None = None, **options: Any
 ) -> AsyncGenerator[str]:
-    """Answer a user's message as with `turn_input`, and yield the text of the answer.
+    """Answer a user's message or resume an interrupt, as with `turn_input`, and yield the text of the answer.
 
-    A later attempt of the current job yields the checkpointed text first. After `Job.stop`, the stream ends
-    and the partial answer is saved. `options` go to `graph.astream`.
+    A later attempt, or a job that resumes an interrupt, yields the turn's checkpointed text first. After
+    `Job.stop`, the stream ends and the partial answer is saved. `options` go to `graph.astream`.
     """
     answer = _Answer()
     stream = graph.astream(
-        await aturn_input(graph, config, content),
+        await aturn_input(graph, config, content, interrupt_id=interrupt_id),
         merge_configs(config, {"callbacks": [answer]}),
         stream_mode=["messages", "values"],
         subgraphs=True,
@@ -69,7 +79,7 @@ async def astream_turn(
     if is_stopped():
         # An update as END keeps the writes of finished tasks, and drops the other tasks.
         await graph.aupdate_state(config, None, as_node=END)
-        question = await aturn_input(graph, config, content)
+        question = await aturn_input(graph, config, content) if interrupt_id is None else None
         state = (await graph.aget_state(config)).values
         unsaved = answer.unsaved(state.get("messages", []))
         update = question or {"messages": unsaved}

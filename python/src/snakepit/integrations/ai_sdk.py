@@ -1,12 +1,12 @@
-"""The backend for `useChat` of the AI SDK, version 7 or later. See docs/guides/agents.md."""
+"""The backend for `useChat` of the AI SDK, version 7.0.138 or later. See docs/guides/agents.md."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import json
 import logging
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final
@@ -14,7 +14,7 @@ from typing import Any, Final
 from snakepit import errors
 from snakepit._client._aio_job import AsyncJob
 from snakepit._client._aio_session import AsyncSession
-from snakepit.integrations import _ui_stream
+from snakepit.integrations import _chat_jobs, _large_values, _ui_stream
 from snakepit.integrations._extras import needs_extra
 from snakepit.integrations._ui_stream import Answer, Chunk, Message
 
@@ -34,6 +34,7 @@ _HEADERS: Final = {
 }
 # Proxies close silent connections, for example while a turn waits for a rate limit.
 _KEEPALIVE_S: Final = 15
+_SIZE_LIMIT: Final = re.compile(rf"(value|change|message)_bytes_max|{_large_values.LIMIT}")
 _STATUSES: Final = {errors.Invalid: 400, errors.Denied: 403, errors.NotFound: 404, errors.Exhausted: 429}
 
 
@@ -89,14 +90,17 @@ class _Chat:
     async def send(self, request: Request) -> Response:
         body = await _read_body(request)
         session = await self.conversation(request, body["id"])
-        return _respond(self._follow(session, _Turn(await self._submit(session, body), body["messages"][0])))
+        job = await _chat_jobs.submit(session, self.tool, body, self.history)
+        return _respond(self._follow(session, _Turn(job, body["messages"][0])))
 
     async def messages(self, request: Request) -> Response:
-        saved, turns = await self._state(await self.conversation(request, request.path_params["chat"]))
+        session = await self.conversation(request, request.path_params["chat"])
+        saved, turns = await self._state(session)
         for turn in turns:
             if turn.is_question:
+                question = await _large_values.resolve(session, turn.message)
                 # The stream fills in the empty answer.
-                saved += [turn.message, {"id": turn.answer_id, "role": "assistant", "parts": []}]
+                saved += [question, {"id": turn.answer_id, "role": "assistant", "parts": []}]
         if turns and saved:
             saved[-1] = saved[-1] | {"metadata": (saved[-1].get("metadata") or {}) | {"open": True}}
         return JSONResponse(saved, headers={"cache-control": "no-store"})
@@ -124,30 +128,6 @@ class _Chat:
     async def stop(self, request: Request) -> Response:
         turns = await self._open_turns(await self.conversation(request, request.path_params["chat"]))
         return JSONResponse(bool(turns) and await turns[0].job.stop())
-
-    async def _submit(self, session: AsyncSession, body: dict[str, Any]) -> AsyncJob[Any]:
-        """The job is named after the message, so a repeated request follows it instead of asking twice."""
-        [message] = body["messages"]
-        is_question = message["role"] == "user"
-        content = (
-            message["parts"]
-            if is_question
-            else [it.get("approval") for it in _ui_stream.approvals_in(message)]
-        )
-        key = json.dumps([self.tool, message["id"], content], sort_keys=True)
-        job, state = session.job(f"turn-{hashlib.sha256(key.encode()).hexdigest()[:32]}"), None
-        with contextlib.suppress(errors.NotFound):
-            state = (await job.status()).state
-        # This error means that a concurrent request for the same message was first.
-        with contextlib.suppress(errors.AlreadyExists):
-            if state in ("failed", "cancelled"):
-                # Unlike a new job, this keeps the finished steps.
-                await _retry(job)
-            elif state is None or (state == "succeeded" and is_question and _ui_stream.replaces_answer(body)):
-                await session.submit(
-                    self.tool, job_name=job.name, replace_job=state is not None, request=body
-                )
-        return job
 
     async def _open_turns(self, session: AsyncSession) -> list[_Turn]:
         jobs = [job async for job in session.jobs(state="open", tool=self.tool, arguments=True)]
@@ -194,16 +174,14 @@ class _Chat:
         except errors.JobCancelled:
             yield {"type": "abort"}
         except errors.SnakepitError as error:
-            kind = error.type if isinstance(error, errors.ToolError) else type(error).__name__
-            yield {"type": "error", "errorText": f"The turn failed ({kind})."}
+            yield {"type": "error", "errorText": f"The turn failed ({_describe(error)})."}
 
 
-async def _retry(job: AsyncJob[Any]) -> None:
-    try:
-        await job.retry()
-    except errors.Refused:
-        if (await job.status()).state in ("failed", "cancelled"):
-            raise
+def _describe(error: Exception) -> str:
+    """What the browser may know about an error: its type, and the size limit that it is about."""
+    kind = error.type if isinstance(error, errors.ToolError) else type(error).__name__
+    limit = _SIZE_LIMIT.search(str(error))
+    return f"{kind}: too large for {limit[0]}" if limit else kind
 
 
 async def _read_body(request: Request) -> dict[str, Any]:
@@ -222,8 +200,12 @@ async def _read_body(request: Request) -> dict[str, Any]:
         has_parts = isinstance(message["parts"], list) and all(
             isinstance(it, dict) for it in message["parts"]
         )
-        if has_ids and has_parts and message["role"] in ("user", "assistant"):
-            return {**body, "messages": [message]}
+        body = {**body, "messages": [message]}
+        if _large_values.size_of(body) > _large_values.BYTES_MAX:
+            raise HTTPException(413, f"The message and its attachments exceed {_large_values.LIMIT}.")
+        has_role = message["role"] in ("user", "assistant")
+        if has_ids and has_parts and has_role and not _large_values.references(body):
+            return dict(body)
     raise HTTPException(400, "The body must be a request of useChat, with an id and messages.")
 
 
@@ -251,7 +233,9 @@ async def _events(chunks: AsyncGenerator[Chunk, None]) -> AsyncIterator[str]:
 
 def _refuse(_request: Request, error: Exception) -> Response:
     status = next((code for kind, code in _STATUSES.items() if isinstance(error, kind)), 503)
-    logging.getLogger("snakepit.integrations").warning(
-        "chat_app answers %d: %s", status, type(error).__name__
+    # A chat without messages need not have a session.
+    level = logging.INFO if isinstance(error, errors.SessionNotFoundError) else logging.WARNING
+    logging.getLogger("snakepit.integrations").log(
+        level, "chat_app answers %d: %s", status, type(error).__name__
     )
-    return PlainTextResponse(f"The request failed ({type(error).__name__}).", status)
+    return PlainTextResponse(f"The request failed ({_describe(error)}).", status)

@@ -1,0 +1,234 @@
+"""Finds what a step has changed in an agent's `deps`, and repeats those changes in a replay.
+
+We look into containers, data classes and the program's own classes. A library's object, such as a client or
+the session, is opaque: we notice only that it is added, removed or replaced.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import hashlib
+import sys
+import threading
+import weakref
+from collections import deque
+from collections.abc import Collection, Iterator
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from types import NoneType, SimpleNamespace
+from typing import Any, Final, NotRequired, TypedDict
+from uuid import UUID
+
+from pydantic import BaseModel
+from pydantic_ai.ui import StateDeps
+
+from snakepit._values import _snapshots
+from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
+from snakepit.integrations._pydantic_ai.results import UNSTORABLE, exact_copy
+
+_SCALARS: Final = (NoneType, int, float, str, bytes, Decimal, UUID, date, time, timedelta, Enum)
+_SEQUENCES: Final = (list, tuple, deque, set, frozenset)
+# Each step scans `deps` twice. Beyond these limits, only the length of a container counts.
+_ITEMS_MAX: Final = 10_000
+_DEPTH_MAX: Final = 16
+_ABSENT: Final = ""
+_HINT: Final = "keep state in the session, or as plain data in deps that start out equal in every attempt"
+
+
+class Change(TypedDict):
+    """One value that was set or removed. `before` and `after` are its digests."""
+
+    path: list[Any]
+    before: str
+    after: str
+    # Other code may hold the same list or map, so a replay must not replace it.
+    in_place: bool
+    value: NotRequired[Any]
+    # If the value can't be stored: whether it holds data, unlike a client that a tool opens on demand.
+    is_data: NotRequired[bool]
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Node:
+    """A value as it was during a scan."""
+
+    value: Any
+    digest: str
+    members: dict[Any, _Node] | None = None
+    is_opaque: bool = False
+
+
+_NOTHING: Final = _Node(None, _ABSENT)
+_trackers: Final[weakref.WeakSet[Tracker]] = weakref.WeakSet()
+_trackers_lock: Final = threading.Lock()
+
+
+class Tracker:
+    """Follows the `deps` of one run. `job` identifies the job that it belongs to."""
+
+    def __init__(self, deps: object, job: str) -> None:
+        self._job = job
+        scan = _Scan()
+        self._last = scan.visit(deps)
+        self._objects = scan.objects
+        # Objects that other jobs use too. Their changes may be another user's data, so we never store them.
+        self._shared: set[int] = set()
+        self._waiting: list[tuple[str, Change]] = []
+        if self.has_state:
+            self._find_shared()
+
+    @property
+    def has_state(self) -> bool:
+        """Whether there is anything to follow."""
+        return bool(self._objects)
+
+    def reset(self) -> None:
+        """Forget the changes so far. Code outside of steps makes them again in a replay."""
+        self._last = _Scan().visit(self._last.value)
+
+    def changes(self) -> list[Change]:
+        """What has changed since the last call, or since `reset`."""
+        before = self._last
+        self.reset()
+        return list(self._compare(before, self._last, []))
+
+    def replay(self, step: str, changes: list[Change]) -> None:
+        """Repeat changes. Parallel steps replay in any order, so each waits for the value it started from."""
+        self._waiting += [(step, change) for change in changes]
+        while self._waiting:
+            self.reset()
+            ready = {tuple(it["path"]): (name, it) for name, it in reversed(self._waiting) if self._fits(it)}
+            if not ready:
+                return
+            for name, change in ready.values():
+                self._waiting.remove((name, change))
+                self._apply(name, change)
+
+    def settle(self) -> None:
+        """Report the changes that never came to fit. Call this when no step is running."""
+        for step, change in self._waiting:
+            if self._find(change["path"]).digest != change["after"]:
+                cannot_replay(
+                    f"the step {step} changed a part of deps that has another value now", hint=_HINT
+                )
+        self._waiting.clear()
+
+    def _find_shared(self) -> None:
+        with _trackers_lock:
+            for other in _trackers:
+                if other._job != self._job:
+                    common = self._objects.keys() & other._objects.keys()
+                    self._shared |= common
+                    other._shared |= common
+            _trackers.add(self)
+
+    def _compare(self, old: _Node, new: _Node, path: list[Any]) -> Iterator[Change]:
+        in_place = old.value is new.value and _ABSENT not in (old.digest, new.digest)
+        if in_place and id(new.value) in self._shared:
+            return
+        if in_place and old.members is not None and new.members is not None:
+            for key in old.members | new.members:
+                before = old.members.get(key, _NOTHING)
+                yield from self._compare(before, new.members.get(key, _NOTHING), [*path, key])
+        elif old.digest != new.digest or (new.is_opaque and not in_place):
+            change = Change(path=path, before=old.digest, after=new.digest, in_place=in_place)
+            copy = exact_copy(new.value)
+            if copy is UNSTORABLE:
+                change["is_data"] = issubclass(type(new.value), Collection)
+            else:
+                change["value"] = copy
+            yield change
+
+    def _find(self, path: list[Any]) -> _Node:
+        node = self._last
+        for key in path:
+            node = (node.members or {}).get(key, _NOTHING)
+        return node
+
+    def _fits(self, change: Change) -> bool:
+        path = change["path"]
+        has_owner = not path or self._find(path[:-1]).members is not None
+        return has_owner and self._find(path).digest == change["before"]
+
+    def _apply(self, step: str, change: Change) -> None:
+        if "value" not in change:
+            problem = f"the step {step} put an object into deps that can't be stored"
+            cannot_replay(problem, hint=_HINT, loses_state=change["is_data"])
+            return
+        path = change["path"]
+        target = self._find(path).value
+        owner = self._find(path[:-1]).value
+        if change["in_place"] and isinstance(target, list | deque):
+            target.clear()
+            target.extend(change["value"])
+        elif change["in_place"] and isinstance(target, set | dict):
+            target.clear()
+            target.update(change["value"])
+        elif change["after"] == _ABSENT and isinstance(owner, dict):
+            del owner[path[-1]]
+        elif change["after"] == _ABSENT:
+            object.__delattr__(owner, path[-1])
+        elif isinstance(owner, dict):
+            owner[path[-1]] = change["value"]
+        else:
+            object.__setattr__(owner, path[-1], change["value"])
+
+
+class _Scan:
+    """One pass over `deps`. It uses `type`, because `isinstance` would evaluate lazy proxies."""
+
+    def __init__(self) -> None:
+        self.objects: dict[int, object] = {}
+        self._room = _ITEMS_MAX
+
+    def visit(self, value: Any, ancestors: tuple[int, ...] = ()) -> _Node:
+        kind = type(value)
+        if issubclass(kind, _SCALARS):
+            return _Node(value, _digest(value))
+        contents = value if issubclass(kind, (dict, *_SEQUENCES)) else _attributes(value)
+        if contents is None or id(value) in ancestors or len(ancestors) > _DEPTH_MAX:
+            return _Node(value, kind.__name__, is_opaque=True)
+        self.objects[id(value)] = value
+        if contents is value and len(value) > self._room:
+            cannot_replay(f"deps has more than {_ITEMS_MAX} items, so changes can go unnoticed", hint=_HINT)
+            return _Node(value, f"{len(value)} items", is_opaque=True)
+        self._room = max(0, self._room - len(contents))
+        # Copy first, because a sync tool may be changing the container on its thread.
+        pairs = list(contents.items()) if isinstance(contents, dict) else list(enumerate(list(contents)))
+        members = {key: self.visit(item, (*ancestors, id(value))) for key, item in pairs}
+        if issubclass(kind, set | frozenset):
+            return _Node(value, _digest(sorted(node.digest for node in members.values())))
+        digest = _digest([(key, node.digest) for key, node in members.items()])
+        has_paths = isinstance(contents, dict | tuple) and all(type(key) in (str, int) for key in members)
+        return _Node(value, digest, members if has_paths else None)
+
+
+def _digest(value: object) -> str:
+    return hashlib.blake2b(ascii(value).encode(), digest_size=8).hexdigest()
+
+
+def _attributes(value: Any) -> dict[str, Any] | None:
+    """The state of an object, or None if it is opaque."""
+    kind: Any = type(value)
+    if kind.__module__.startswith("snakepit.") or (_snapshots.is_from_sdk(kind) and kind is not StateDeps):
+        return None
+    if issubclass(kind, BaseModel):
+        return {name: item for name, item in vars(value).copy().items() if name in kind.model_fields}
+    if dataclasses.is_dataclass(kind) or kind is SimpleNamespace or _is_own_class(kind):
+        slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
+        filled = {it: getattr(value, it) for it in slots if not it.startswith("__") and hasattr(value, it)}
+        return filled | getattr(value, "__dict__", {})
+    return None
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_own_class(kind: type) -> bool:
+    """Whether neither a class nor its bases come from a library. An ORM's models, for example, do."""
+    modules = {base.__module__ for base in kind.__mro__[1:]} - {"builtins", "abc", "typing"}
+    return not any(
+        name.partition(".")[0] in sys.stdlib_module_names
+        or "-packages/" in str(getattr(sys.modules.get(name), "__file__", ""))
+        for name in {kind.__module__, *modules}
+    )

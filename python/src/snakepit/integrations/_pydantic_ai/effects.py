@@ -1,0 +1,183 @@
+"""What a step does to its run besides returning a value. It is stored with the result, and replayed with it.
+
+pydantic-ai has no public way to observe some of this. The private attributes that we read are all in this
+module, and each is optional. The conformance suite fails if a new version drops the event buffer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Any, Final, TypedDict
+
+import pydantic_ai as ai
+from pydantic_ai.messages import CapabilityEvent, CustomEvent, EnqueuedMessagesEvent
+
+from snakepit._tools._durable import current_job
+from snakepit.integrations._pydantic_ai.deps import Change, Tracker
+from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
+from snakepit.integrations._pydantic_ai.results import UNSTORABLE, exact_copy
+
+
+class Effects(TypedDict, total=False):
+    """The effects of one step. Most steps have none."""
+
+    deps: list[Change]
+    # Whether `deps` may include the changes of parallel steps.
+    overlaps: bool
+    # What sub-agents have added to the run's usage.
+    usage: ai.RunUsage
+    events: list[Any]
+    enqueued: list[Any]
+    # Something that couldn't be stored, in words.
+    lost: str
+
+
+class Ledger:
+    """Attributes the changes of one run to its steps. Of parallel steps, the next one to finish gets them."""
+
+    def __init__(self, ctx: ai.RunContext[Any]) -> None:
+        self.deps = Tracker(ctx.deps, current_job().idempotency_key)
+        self._usage = ai.RunUsage()
+        self._enqueued: set[str] = set()
+        self._running = 0
+        self._overlaps = False
+        self._has_replayed_overlap = False
+
+    def settle(self) -> None:
+        """Note that the tool calls of a response have all ended."""
+        self.deps.settle()
+        self._has_replayed_overlap = False
+
+    @contextlib.contextmanager
+    def record(self, ctx: ai.RunContext[Any]) -> Iterator[Effects]:
+        """Run the code of a step. The effects are filled in when the block ends."""
+        self._begin(ctx)
+        effects = Effects()
+        capability_state = _capability_state(ctx)
+        self._running += 1
+        try:
+            with emitted_events(ctx) as events:
+                yield effects
+        finally:
+            self._running -= 1
+        if changes := self.deps.changes():
+            effects["deps"] = changes
+            effects["overlaps"] = self._overlaps
+        usage = ctx.usage - self._usage
+        self._usage = copy.deepcopy(ctx.usage)
+        if usage.requests:
+            effects["usage"] = usage
+        if events:
+            effects["events"] = _copies(events, effects)
+        if enqueued := self._claim_enqueued(ctx):
+            effects["enqueued"] = _copies(enqueued, effects)
+        if _capability_state(ctx) != capability_state:
+            effects["lost"] = "the state of a capability"
+
+    def replay(self, ctx: ai.RunContext[Any], step: str, effects: Effects) -> None:
+        """Repeat the effects of a step that an earlier attempt has run."""
+        self.deps.replay(step, effects.get("deps", []))
+        self._has_replayed_overlap |= effects.get("overlaps", False)
+        if "usage" in effects:
+            self.add_usage(ctx, effects["usage"])
+        queue = [] if ctx.pending_messages is None else ctx.pending_messages
+        if delivered := delivered_messages(effects.get("events", [])):
+            ctx.messages.extend(delivered)
+            queue[:] = [pending for pending in queue if pending.priority != "asap"]
+        for pending in effects.get("enqueued", []):
+            self._enqueued.add(pending.enqueue_id)
+            queue.append(pending)
+        for event in effects.get("events", []):
+            _event_buffer(ctx).append(event)
+        if "lost" in effects:
+            hint = "use plain data or top-level data classes, and keep state in deps"
+            cannot_replay(f"the step {step} couldn't store {effects['lost']}", hint=hint)
+
+    def add_usage(self, ctx: ai.RunContext[Any], usage: ai.RunUsage) -> None:
+        """Count replayed usage, without attributing it to the steps that are running."""
+        ctx.usage.incr(usage)
+        self._usage.incr(usage)
+
+    def _begin(self, ctx: ai.RunContext[Any]) -> None:
+        if self._has_replayed_overlap:
+            problem = "a tool runs again, but a parallel one may have stored its changes to deps already"
+            cannot_replay(problem, hint="pass sequential=True to tools that change deps")
+        self._overlaps = self._running > 0
+        if not self._running:
+            self.deps.reset()
+            self._usage = copy.deepcopy(ctx.usage)
+            self._enqueued = {pending.enqueue_id for pending in ctx.pending_messages or ()}
+
+    def _claim_enqueued(self, ctx: ai.RunContext[Any]) -> list[Any]:
+        claimed = []
+        for pending in ctx.pending_messages or ():
+            author = getattr(pending, "_tool_call", None)
+            if pending.enqueue_id not in self._enqueued and (not author or author[0] == ctx.tool_call_id):
+                self._enqueued.add(pending.enqueue_id)
+                claimed.append(pending)
+        return claimed
+
+
+class _Listener:
+    """Waits on a run's event buffer, which calls `set` from the task that has emitted an event.
+
+    The public hook `on_event` runs later and in another task, and would make every run a streamed one.
+    """
+
+    def __init__(self, buffer: list[Any]) -> None:
+        self.events: list[Any] = []
+        self._buffer = buffer
+
+    def set(self) -> None:
+        event = self._buffer[-1]
+        if self in _listeners.get() and isinstance(
+            event, CustomEvent | CapabilityEvent | EnqueuedMessagesEvent
+        ):
+            self.events.append(event)
+
+
+_listeners: Final[ContextVar[tuple[_Listener, ...]]] = ContextVar("snakepit_listeners", default=())
+
+
+@contextlib.contextmanager
+def emitted_events(ctx: ai.RunContext[Any]) -> Iterator[list[Any]]:
+    """Collect the events that the code in the block emits."""
+    listener = _Listener(_event_buffer(ctx))
+    waiters = getattr(_event_buffer(ctx), "waiters", [])
+    waiters.append(listener)
+    token = _listeners.set((*_listeners.get(), listener))
+    try:
+        yield listener.events
+    finally:
+        waiters.remove(listener)
+        _listeners.reset(token)
+
+
+def delivered_messages(events: list[Any]) -> list[ai.ModelMessage]:
+    """The enqueued messages that a model request has added to the history."""
+    return [it for event in events if isinstance(event, EnqueuedMessagesEvent) for it in event.messages]
+
+
+def has_output_validators(ctx: ai.RunContext[Any]) -> bool:
+    """Whether the agent checks its output with user code."""
+    return bool(getattr(ctx.agent, "_output_validators", True))
+
+
+def _event_buffer(ctx: ai.RunContext[Any]) -> list[Any]:
+    return getattr(ctx, "_event_stream_buffer", [])
+
+
+def _capability_state(ctx: Any) -> object:
+    with contextlib.suppress(Exception):
+        return ctx._run_state.snapshot()
+    return None
+
+
+def _copies(values: list[Any], effects: Effects) -> list[Any]:
+    copies = [it for it in map(exact_copy, values) if it is not UNSTORABLE]
+    if len(copies) < len(values):
+        effects["lost"] = "an event or an enqueued message"
+    return copies

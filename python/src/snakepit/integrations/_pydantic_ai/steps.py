@@ -1,0 +1,356 @@
+"""The capability that runs an agent's model requests, tools and output code as steps.
+
+The names of the steps, and the parameters of their functions, are part of their keys. Never change them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Final, NoReturn, Self, TypedDict
+
+import pydantic_ai as ai
+from pydantic_ai.capabilities import AbstractCapability, WrapModelRequestHandler, WrapToolExecuteHandler
+from pydantic_ai.exceptions import ModelQuotaExceededError, ToolFailed, ToolFailedError, ToolRetryError
+from pydantic_ai.models import ModelRequestContext
+
+from snakepit._tools._durable import RetryLater, current_job
+from snakepit.integrations._pydantic_ai import messages, results
+from snakepit.integrations._pydantic_ai.effects import Effects, Ledger, has_output_validators
+from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
+from snakepit.worker._calls._step_runs import mark_tool
+from snakepit.worker._jobs._steps import step
+
+# With these exceptions, user code answers the agent. So they are results, which a replay must repeat.
+_SIGNALS: Final = (
+    ai.ModelRetry,
+    ToolFailed,
+    ToolRetryError,
+    ToolFailedError,
+    ai.ApprovalRequired,
+    ai.CallDeferred,
+)
+_POLL_S: Final = 0.001
+
+
+class Decision(TypedDict):
+    """The result of the step `approval`."""
+
+    tool: str
+    tool_call_id: str
+    arguments: dict[str, Any]
+    approved: bool
+    by: str | None
+    reason: str | None
+
+
+@dataclass
+class SnakepitSteps(AbstractCapability[Any]):
+    """A capability that makes each model request and each tool call of an agent a `step` of the current job.
+
+    Tokens stream live, and a later attempt replays the stored responses and results, along with changes to
+    `deps`, usage, events and enqueued messages. Output functions, output validators and the answers to
+    approvals are steps too. Give each sub-agent this capability as well.
+
+    A tool runs at least once, and its `tool_call_id` is the same in every attempt, so use that as an
+    idempotency key. The `idle_timeout_s` of an async job doesn't count the time in tools.
+
+    A provider's 429 becomes `RetryLater`. Other 4xx errors, except 408 and 409, and an exhausted quota fail
+    the job without retries. Outside a job, this capability does nothing.
+    """
+
+    async def for_run(self, ctx: ai.RunContext[Any]) -> Self:
+        """Give each run its own state."""
+        if current_job(None) is None:
+            return self
+        own = copy.copy(self)
+        vars(own)["_state"] = _Run(ctx)
+        return own
+
+    def _run(self, ctx: ai.RunContext[Any]) -> _Run:
+        # A subclass may have its own `for_run`.
+        return vars(self).get("_state") or _Run(ctx)
+
+    async def wrap_model_request(
+        self,
+        ctx: ai.RunContext[Any],
+        *,
+        request_context: ModelRequestContext,
+        handler: WrapModelRequestHandler,
+    ) -> ai.ModelResponse:
+        """Run a model request as a step."""
+        if current_job(None) is None:
+            return await handler(request_context)
+        return await self._run(ctx).request(ctx, lambda: handler(request_context))
+
+    async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:  # noqa: ARG002
+        """Tell the job whether and when to try again. The errors of streams bypass `wrap_model_request`."""
+        causes = _leaves(error)
+        refusals = [cause for cause in causes if isinstance(cause, ai.ModelHTTPError)]
+        if refusals and current_job(None) is not None:
+            for refusal in refusals:
+                if refusal.status_code == 429 and not isinstance(refusal, ModelQuotaExceededError):
+                    raise RetryLater((refusal.headers or {}).get("retry-after")) from error
+            is_transient = any(it.status_code in (408, 409) or it.status_code >= 500 for it in refusals)
+            vars(error)["retry"] = is_transient or len(refusals) < len(causes)
+        raise error
+
+    async def before_node_run(self, ctx: ai.RunContext[Any], *, node: Any) -> Any:
+        """Record the decisions that a run is resumed with."""
+        if isinstance(node, ai.CallToolsNode) and node.tool_call_results and current_job(None) is not None:
+            approvers = getattr(node, "tool_call_answered_by", None) or {}
+            for call in node.model_response.tool_calls:
+                answer = node.tool_call_results.get(call.tool_call_id)
+                if isinstance(answer, ai.ToolApproved | ai.ToolDenied):
+                    await record_decision(node.model_response, call, answer, approvers.get(call.tool_call_id))
+                    self._run(ctx).decided.add(call.tool_call_id)
+        return node
+
+    async def wrap_tool_execute(
+        self,
+        ctx: ai.RunContext[Any],
+        *,
+        call: ai.ToolCallPart,
+        tool_def: ai.ToolDefinition,
+        args: dict[str, Any],
+        handler: WrapToolExecuteHandler,
+    ) -> Any:
+        """Run a tool call as a step."""
+        if current_job(None) is None:
+            return await handler(args)
+        run = self._run(ctx)
+        if ctx.tool_call_approved and call.tool_call_id not in run.decided:
+            # A handler has approved the call during the run.
+            await record_decision(_last_response(ctx), call, ai.ToolApproved(), None)
+        return await run.execute(ctx, f"tool {tool_def.name}", call.tool_call_id, lambda: handler(args))
+
+    async def wrap_output_process(
+        self, ctx: ai.RunContext[Any], *, output_context: Any, output: Any, handler: Any
+    ) -> Any:
+        """Run an output function and the output validators as a step."""
+        has_code = output_context.has_function or has_output_validators(ctx)
+        if current_job(None) is None or ctx.partial_output or not has_code or self._run(ctx).is_from_0_5:
+            return await handler(output)
+        return await self._run(ctx).process_output(ctx, lambda: handler(output))
+
+
+async def record_decision(
+    response: ai.ModelResponse | None,
+    call: ai.ToolCallPart,
+    answer: ai.ToolApproved | ai.ToolDenied,
+    by: str | None,
+) -> Decision:
+    """Store the answer to an approval, once. If somebody else retries the job, the first approver stands."""
+    overridden = answer.override_args if isinstance(answer, ai.ToolApproved) else None
+    decision = Decision(
+        tool=call.tool_name,
+        tool_call_id=call.tool_call_id,
+        arguments=call.args_as_dict() if overridden is None else overridden,
+        approved=isinstance(answer, ai.ToolApproved),
+        by=by,
+        reason=answer.message if isinstance(answer, ai.ToolDenied) else None,
+    )
+
+    async def approval(_subject: object) -> Any:
+        return decision
+
+    subject = [
+        response and response.timestamp,
+        call.tool_call_id,
+        decision["arguments"],
+        decision["approved"],
+    ]
+    stored: Decision = await step(approval, name="approval", each_call=False)(subject)
+    return stored
+
+
+class _Run:
+    """The steps of one run of an agent."""
+
+    def __init__(self, ctx: ai.RunContext[Any]) -> None:
+        self._ledger = Ledger(ctx)
+        # The tool calls that don't know yet whether they are replayed.
+        self._looking_up: set[object] = set()
+        # The calls of the latest response whose decisions are recorded.
+        self.decided: set[str] = set()
+        # Whether 0.5.0 stored the latest response. Its output code was no step, and making it one now would
+        # change the keys of the steps that it calls.
+        self.is_from_0_5 = False
+
+    async def request(
+        self, ctx: ai.RunContext[Any], send: Callable[[], Awaitable[ai.ModelResponse]]
+    ) -> ai.ModelResponse:
+        self._ledger.settle()
+        self.decided.clear()
+        is_replay = True
+
+        async def request(_position: object) -> Any:
+            nonlocal is_replay
+            is_replay = False
+            try:
+                with self._ledger.record(ctx) as effects:
+                    response = await send()
+            except ai.ModelRetry:
+                problem = "a hook rejected a response, so that request isn't stored"
+                cannot_replay(problem, hint="raise ModelRetry in a tool or an output validator instead")
+                raise
+            if "usage" in effects:
+                # pydantic-ai counts a replayed response itself.
+                effects["usage"] -= ai.RunUsage() + response.usage
+            return await results.fit([{**messages.dump([response])[0], "effects": effects}], "model")
+
+        # The messages are no key: if one differed, the model would answer again, with new tool call ids.
+        # The ids of the previous calls keep concurrent runs with the same prompt apart.
+        previous = _last_response(ctx)
+        calls = [call.tool_call_id for call in previous.tool_calls] if previous and ctx.run_step > 1 else []
+        position = [ctx.agent and ctx.agent.name, ctx.prompt, ctx.run_step, calls]
+        [stored] = await results.resolve(await step(request, name="model", each_call=True)(position))
+        self.is_from_0_5 = "effects" not in stored
+        if is_replay:
+            self._ledger.replay(ctx, "model", stored.get("effects", {}))
+        [response] = messages.load([stored])
+        assert isinstance(response, ai.ModelResponse)  # noqa: S101
+        return response
+
+    async def execute(
+        self, ctx: ai.RunContext[Any], name: str, call_id: str, tool: Callable[[], Awaitable[Any]]
+    ) -> Any:
+        call = _Call(tool, name)
+
+        async def execute(_call_id: str) -> Any:
+            mark_tool()
+            await self._wait_for_replays(call)
+            with self._ledger.record(ctx) as effects:
+                outcome, value = await call.run()
+            return await results.fit(_entry(outcome, results.for_model(value), effects), name)
+
+        async with self._lookup(call):
+            stored = await step(execute, name=name, each_call=True)(call_id)
+            outcome, value, *rest = await results.resolve(stored)
+            if not call.has_run:
+                effects = rest[0] if rest else Effects()
+                self._ledger.replay(ctx, name, effects)
+                if outcome == "returned" and "usage" not in effects:
+                    self._ledger.add_usage(ctx, ai.RunUsage(tool_calls=1))
+        if outcome == "needs approval" and ctx.tool_call_approved and not call.has_run:
+            # This attempt has skipped the run that asked.
+            return await self.execute(ctx, name, call_id, tool)
+        return call.deliver(outcome, value)
+
+    async def process_output(self, ctx: ai.RunContext[Any], process: Callable[[], Awaitable[Any]]) -> Any:
+        call = _Call(process, "output")
+
+        async def output(_position: object) -> Any:
+            with self._ledger.record(ctx) as effects:
+                outcome, value = await call.run()
+            value = results.exact_copy(value)
+            if value is results.UNSTORABLE:
+                raise _UnstorableError
+            return await results.fit(_entry(outcome, value, effects), "output")
+
+        response = _last_response(ctx)
+        position = [response and response.timestamp, response and response.text, ctx.tool_call_id]
+        try:
+            stored = await step(output, name="output", each_call=True)(position)
+        except _UnstorableError:
+            problem = "its output can't be stored, so its output function and validators run in every attempt"
+            cannot_replay(problem, hint="return plain data or a top-level data class")
+        if call.has_run:
+            return call.deliver("returned", call.value)
+        outcome, value, *rest = await results.resolve(stored)
+        if rest:
+            self._ledger.replay(ctx, "output", rest[0])
+        return call.deliver(outcome, value)
+
+    @contextlib.asynccontextmanager
+    async def _lookup(self, call: _Call) -> AsyncIterator[None]:
+        self._looking_up.add(call)
+        try:
+            # Parallel calls get here before any of them goes on.
+            await asyncio.sleep(0)
+            yield
+        finally:
+            self._looking_up.discard(call)
+
+    async def _wait_for_replays(self, call: _Call) -> None:
+        """A tool that runs must find the changes to `deps` of the parallel calls that have finished."""
+        self._looking_up.discard(call)
+        # An event would tie the step to its caller's loop.
+        while self._looking_up and self._ledger.deps.has_state:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
+
+
+class _Call:
+    """A call of user code. Its outcome is stored as a name and a value."""
+
+    def __init__(self, function: Callable[[], Awaitable[Any]], name: str) -> None:
+        self._function = function
+        self._name = name
+        self._signal: Exception | None = None
+        self.has_run = False
+        self.value: Any = None
+
+    async def run(self) -> tuple[str, Any]:
+        self.has_run = True
+        try:
+            self.value = await self._function()
+        except _SIGNALS as signal:
+            self._signal = signal
+            return _outcome_of(signal)
+        except (ai.ModelHTTPError, ai.FallbackExceptionGroup) as error:
+            # `on_run_error` has marked the errors of agents with steps.
+            if "retry" not in vars(error):
+                problem = (
+                    f"a sub-agent failed in the step {self._name}, and starts over with new tool call ids"
+                )
+                cannot_replay(problem, hint="create it with capabilities=[SnakepitSteps()]")
+            raise
+        return "returned", self.value
+
+    def deliver(self, outcome: str, value: Any) -> Any:
+        if self._signal is not None:
+            # pydantic-ai has counted the original as a retry already.
+            raise self._signal
+        match outcome:
+            case "retry":
+                raise ai.ModelRetry(value)
+            case "failed":
+                raise ToolFailed(value)
+            case "needs approval":
+                raise ai.ApprovalRequired(value)
+            case "deferred":
+                raise ai.CallDeferred(**value)
+        return value
+
+
+class _UnstorableError(Exception):
+    """Leaves a step without storing it."""
+
+
+def _outcome_of(signal: Exception) -> tuple[str, Any]:
+    if isinstance(signal, ai.ApprovalRequired):
+        return "needs approval", signal.metadata
+    if isinstance(signal, ai.CallDeferred):
+        return "deferred", {key: value for key, value in vars(signal).items() if key in ("metadata", "kind")}
+    text = str(signal if hasattr(signal, "message") else signal.__cause__)
+    return "retry" if isinstance(signal, ai.ModelRetry | ToolRetryError) else "failed", text
+
+
+def _entry(outcome: str, value: Any, effects: Effects) -> list[Any]:
+    """Workers of 0.5.0 read only pairs, so they get one exactly if they would replay it correctly."""
+    is_simple = not effects and outcome in ("returned", "retry", "failed")
+    return [outcome, value] if is_simple else [outcome, value, effects]
+
+
+def _last_response(ctx: ai.RunContext[Any]) -> ai.ModelResponse | None:
+    return next((it for it in reversed(ctx.messages) if isinstance(it, ai.ModelResponse)), None)
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """The errors of all the models that a fallback has tried, or else the error itself."""
+    if isinstance(error, ai.FallbackExceptionGroup):
+        return [leaf for member in error.exceptions for leaf in _leaves(member)]
+    return [error]

@@ -5,6 +5,6 @@ from snakepit.integrations.langgraph import SnakepitStore
 
 
 @durable
-def share(key: str, text: str) -> None:
+def share(key: str, text: str, label: str = "faq") -> None:
     with SnakepitStore() as store:
-        store.put(("faq",), key, {"text": text})
+        store.put((label,), key, {"text": text})

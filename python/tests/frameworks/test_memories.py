@@ -98,3 +98,20 @@ def test_an_erasure_removes_only_its_own_subjects_items(tmp_path: Path) -> None:
         assert [key for key in ("a", "b", "both", "e", "open") if store.get(("faq",), key)] == ["e", "open"]
         assert store.list_namespaces() == [("faq",)]
         assert not any(b"'s secret" in event.data for event in nodes.client.log())
+
+
+def test_an_erasure_reaches_what_other_processes_wrote_about_its_subject(tmp_path: Path) -> None:
+    with (
+        running(1, memory_tools, 1, env={"HOME": str(tmp_path)}) as nodes,
+        SnakepitStore(nodes.cluster.endpoints) as store,
+    ):
+        session = nodes.client.create_session("sealed:chat", subject="customer-42")
+        for label in ("customer-42", "42", "2"):
+            session.submit("share", key="edited", text="a secret", label=label).result()
+            store.put((label,), "edited", {"text": "a secret, corrected"})
+            store.put((label,), "added", {"text": "public" if label == "2" else "a secret"})
+        assert len(store.search(())) == 6
+
+        nodes.client.erase_subject("customer-42")
+        assert [(item.namespace, item.key) for item in store.search(())] == [(("2",), "added")]
+        assert not any(b"a secret" in event.data for event in nodes.client.log())

@@ -4,7 +4,7 @@ A namespace is one session. Its items are spread over `_BUCKETS` variables by th
 number is not limited by that of variables. A bucket is a list of texts, or a reference to parts that have
 this list. Each text is the JSON of `[key, created, updated, value]`, so items do not affect each other.
 
-Sealed jobs add a session per subject; see `_memory_shares`. A write moves its item to the writer's share.
+Sealed jobs add a session per subject; see `_memory_shares`. Their writes move an item to their own share.
 While an item is in several shares, the newest copy counts.
 """
 
@@ -35,8 +35,14 @@ from snakepit._values import _encoding
 from snakepit._values._variable import Variable
 from snakepit.errors import Denied, Invalid
 from snakepit.integrations import _parts
-from snakepit.integrations._memory_shares import namespace_id, own_share, sealed_shares, unless_erased
-from snakepit.integrations._sealing import SEALED, is_erased
+from snakepit.integrations._memory_shares import (
+    inherited_share,
+    namespace_id,
+    own_share,
+    sealed_shares,
+    unless_erased,
+)
+from snakepit.integrations._sealing import SEALED, calling_subject, is_erased
 from snakepit.integrations._storage import (
     Commit,
     all_sessions,
@@ -74,7 +80,7 @@ class Memories:
     def batch(self, batch: Iterable[Op]) -> Steps[list[Result]]:
         """Run all reads, and then all writes, like LangGraph's own stores."""
         ops = list(batch)
-        changes: dict[tuple[Namespace, str], dict[str, Any]] = {}
+        changes: dict[tuple[Namespace, str], tuple[Any, str]] = {}
         for op in ops:
             if not isinstance(op, (GetOp, PutOp, SearchOp, ListNamespacesOp)):
                 raise Invalid(f"a {type(op).__name__} is not a store operation, so nothing was done")
@@ -83,12 +89,12 @@ class Memories:
                 base.validate_op_namespace(op)
             if isinstance(op, PutOp):
                 value = None if op.value is None else _to_json(op.value)
-                changes.setdefault((tuple(op.namespace), _bucket_of(op.key)), {})[op.key] = value, _now()
+                changes[tuple(op.namespace), op.key] = value, _now()
         results: list[Result] = []
         for op in ops:
             results.append((yield from self._read(op)))  # noqa: PERF401
-        for (namespace, bucket), values in changes.items():
-            yield from self._write(namespace, bucket, values)
+        for (namespace, key), (value, now) in changes.items():
+            yield from self._write(namespace, key, value, now)
         return results
 
     def _read(self, op: Op) -> Steps[Result]:
@@ -140,32 +146,32 @@ class Memories:
                     found.add(namespace)
         return sorted(found)
 
-    def _write(self, namespace: Namespace, bucket: str, values: Mapping[str, Any]) -> Steps[None]:
-        scope = self._scope(namespace)
+    def _write(self, namespace: Namespace, key: str, value: Any, now: str) -> Steps[None]:
+        """Store an item, or delete it if `value` is None."""
+        scope, bucket = self._scope(namespace), _bucket_of(key)
         sealed = yield from sealed_shares(scope)
-        is_put = any(value is not None for value, _ in values.values())
-        shares = []
-        if sealed or not is_put:
+        copies = []
+        if sealed or value is None:
             shares = yield from _read_shares(scope, sealed, functools.partial(_read_entries, bucket=bucket))
-        earlier = _newest(shares)
+            copies = [(share, entries) for share, entries in shares if key in entries]
+        earlier = _newest(copies)
 
         def create(share: Scope) -> Steps[bool]:
             return create_session(share, None, {"namespace": namespace})
 
         def put(entries: Entries) -> Entries:
-            for key, (value, now) in values.items():
-                created = entries.pop(key, earlier.get(key, (key, now)))[1]
-                if value is not None:
-                    entries[key] = [key, created, now, value]
-            return entries
+            created = entries.pop(key, earlier.get(key, (key, now)))[1]
+            return entries | {key: [key, created, now, value]}
 
-        if is_put:
-            own = yield from own_share(scope, sealed, create)
+        if value is not None:
+            if subject := (yield from calling_subject()):
+                own = yield from own_share(scope, sealed, subject, create)
+            else:
+                own = inherited_share(scope, sealed, namespace, [share for share, _ in copies])
             yield from _change_bucket(own, bucket, put, lambda: create(own))
-            shares = [(share, entries) for share, entries in shares if share.id != own.id]
-        for share, entries in shares:
-            if copies := [entries[key] for key in values if key in entries]:
-                yield from _change_bucket(share, bucket, functools.partial(_without, copies))
+            copies = [(share, entries) for share, entries in copies if share.id != own.id]
+        for share, entries in copies:
+            yield from _change_bucket(share, bucket, functools.partial(_without, entries[key]))
 
     def _scope(self, namespace: Namespace) -> Scope:
         names = [name_for(label) for label in namespace[:_LABELS_MAX]]
@@ -221,10 +227,9 @@ def _newest(shares: list[tuple[Scope, Entries]]) -> Entries:
     return {entry[0]: entry for entry in sorted(copies, key=lambda entry: entry[2])}
 
 
-def _without(copies: list[list[Any]], entries: Entries) -> Entries:
+def _without(copy: list[Any], entries: Entries) -> Entries:
     """Keeps an item that was updated since its copy was read, because that writer may remove ours."""
-    stamps = {(key, updated) for key, _, updated, _ in copies}
-    return {key: entry for key, entry in entries.items() if (key, entry[2]) not in stamps}
+    return {key: entry for key, entry in entries.items() if (key, entry[2]) != (copy[0], copy[2])}
 
 
 def _change_bucket(

@@ -1,7 +1,7 @@
 """The sessions that hold a namespace of LangGraph's store.
 
 Unlike a chat, a namespace can have many writers, and an erasure must remove only its own subject's items. So
-each has a share: `<id>` for unsealed writers, `sealed:<id>` for the first subject, as in 0.5.0, and
+each has a share: `<id>` for unsealed items, `sealed:<id>` for the first subject, as in 0.5.0, and
 `sealed:<id>+<hash>` for each further one.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 from snakepit._client._scope import Scope, Steps
@@ -18,7 +18,6 @@ from snakepit.errors import Denied, Invalid, Refused
 from snakepit.integrations._sealing import (
     SEALED,
     SealedScope,
-    calling_subject,
     find_session,
     is_erased,
     subject_of,
@@ -47,16 +46,35 @@ def sealed_shares(scope: Scope) -> Steps[list[Scope]]:
     return [SealedScope(it.id, subject=it.subject) for it in found if namespace_id(it.id) == scope.id]
 
 
-def own_share(scope: Scope, sealed: list[Scope], create: Callable[[Scope], Steps[bool]]) -> Steps[Scope]:
-    """The share for the running call's items. It need not exist yet."""
-    subject = yield from calling_subject()
-    if not subject:
-        if sealed:
-            warn_once(
-                "an unsealed item is written to a namespace with sealed items, so an erasure won't reach it; "
-                "hint: write personal data from a tool in the subject's sealed session"
-            )
-        return scope
+def inherited_share(scope: Scope, sealed: list[Scope], labels: Sequence[str], holders: list[Scope]) -> Scope:
+    """The share for an item whose writer has no subject. `holders` are the shares that have it now.
+
+    A web app that edits a customer's memories must not put them beyond the reach of an erasure.
+    """
+    for share in holders:
+        if subject_of(share):
+            return share
+    for share in sealed:
+        if share.id == SEALED + scope.id and any(_names(label, subject_of(share)) for label in labels):
+            return share
+    if sealed:
+        warn_once(
+            "an unsealed item is written to a namespace with sealed items, so an erasure won't reach it; "
+            "hint: write personal data from the subject's sealed session, or to a namespace named after it"
+        )
+    return scope
+
+
+def _names(label: str, subject: str) -> bool:
+    """Whether both are the same, apart from a prefix such as that in `customer-42`."""
+    shorter, longer = sorted((label, subject), key=len)
+    return longer.endswith(shorter) and not longer.removesuffix(shorter)[-1:].isalnum()
+
+
+def own_share(
+    scope: Scope, sealed: list[Scope], subject: str, create: Callable[[Scope], Steps[bool]]
+) -> Steps[Scope]:
+    """The share for a subject's items. It need not exist yet."""
     for share in sealed:
         if subject_of(share) == subject:
             return share

@@ -362,7 +362,7 @@ impl<'a> Project<'a> {
                 };
                 let lock = self.normalize(input, &output)?;
                 // An outage of a private index must not replace its packages with public ones of the same name.
-                if review::loses_index(seed, &lock) {
+                if review::replaces_private(&lock, seed, &self.pins(REQUIREMENTS)) {
                     return Err(error);
                 }
                 let warning = format!("ignored the indexes in {REQUIREMENTS}: {cause}");

@@ -135,7 +135,7 @@ async fn a_leftover_lock_does_not_hide_the_requirements() {
 }
 
 #[tokio::test]
-async fn a_broken_index_is_ignored_unless_the_current_release_uses_it() {
+async fn a_broken_index_is_ignored_unless_a_package_seems_to_come_from_it() {
     let Some(mirror) = mirror() else { return };
     let project = Project::new();
     wheel(&mirror, "a 1");
@@ -152,6 +152,8 @@ async fn a_broken_index_is_ignored_unless_the_current_release_uses_it() {
     };
     let packed = snakepit_release::pack(&project.dir, SETTINGS, &target).await;
     assert_fails(packed, "with the indexes in requirements.txt");
+    project.write("requirements.txt", "--find-links ./gone\na==1.5");
+    assert_fails(project.pack(None).await, "with the indexes");
 }
 
 #[tokio::test]

@@ -40,6 +40,10 @@ pub struct EventQuery {
     pub filter: EventFilter,
     /// Only the journal events of this call; empty for all events.
     pub journal_of: String,
+    /// The hash of the event before `from`; empty if it is unknown. Reading fails if a restore has replaced that event.
+    pub previous_hash: Vec<u8>,
+    /// With `session`, also the events of no session that record its calls.
+    pub with_calls: bool,
 }
 
 impl EventQuery {
@@ -90,6 +94,7 @@ pub fn decode_event(stored: &StoredEvent) -> Result<Event> {
 
 impl Client {
     /// Read stored events in order. If a node fails, the stream continues on a different node after the last event.
+    /// It fails if a restore has replaced that event.
     pub fn read_events(&self, query: EventQuery) -> EventStream {
         let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
         let events = stream_of(self, query);
@@ -129,7 +134,23 @@ impl Client {
     ///
     /// `Invalid` if the log has fewer events.
     pub async fn checkpoint(&self, size: u64) -> Result<GetCheckpointResponse> {
-        let request = GetCheckpointRequest { size };
+        let request = GetCheckpointRequest {
+            size,
+            session_id: String::new(),
+        };
+        self.long_read(request, rpc!(Audit::get_checkpoint)).await
+    }
+
+    /// Get the checkpoint of all events, with the statement that the receipt of a session needs.
+    ///
+    /// # Errors
+    ///
+    /// `NotFound` if the session has never existed.
+    pub async fn session_checkpoint(&self, session_id: &str) -> Result<GetCheckpointResponse> {
+        let request = GetCheckpointRequest {
+            size: 0,
+            session_id: session_id.to_owned(),
+        };
         self.long_read(request, rpc!(Audit::get_checkpoint)).await
     }
 
@@ -235,6 +256,9 @@ impl From<EventQuery> for ReadEventsRequest {
             filter: Some(query.filter),
             journal_of: query.journal_of,
             newest_first: false,
+            with_previous: query.follow && query.previous_hash.is_empty(),
+            previous_hash: query.previous_hash.into(),
+            with_calls: query.with_calls,
         }
     }
 }
@@ -250,7 +274,9 @@ impl Resumable for EventQuery {
 
     fn receive(&mut self, event: StoredEvent) -> Result<Option<StoredEvent>> {
         self.from = event.position + 1;
-        Ok(Some(event))
+        self.previous_hash = event.hash.to_vec();
+        // A message without an event answers `with_previous`.
+        Ok((!event.event.is_empty()).then_some(event))
     }
 
     fn is_finite(&self) -> bool {

@@ -15,21 +15,23 @@ const EVENT: &str = ".snakepit.events.v1.Event";
 type Fields = BTreeMap<&'static str, Vec<RangeInclusive<u32>>>;
 
 snakepit_machine::text_enum! {
-    /// The format of an export and of its manifest. The lines are the same in all. The text is the name in manifests.
+    /// The format of an export and of its manifest. The text is the name in manifests.
     pub(crate) enum ExportFormat as name {
         First = "snakepit-export/1",
         Second = "snakepit-export/2",
         Third = "snakepit-export/3",
         Fourth = "snakepit-export/4",
+        Fifth = "snakepit-export/5",
     }
 }
 
 /// Each format, and the fields that its verifiers know. These files never change, so a new field needs a new format.
-const FORMATS: [(ExportFormat, &str); 4] = [
+const FORMATS: [(ExportFormat, &str); 5] = [
     (ExportFormat::First, include_str!("first_format.txt")),
     (ExportFormat::Second, include_str!("second_format.txt")),
     (ExportFormat::Third, include_str!("third_format.txt")),
     (ExportFormat::Fourth, include_str!("fourth_format.txt")),
+    (ExportFormat::Fifth, include_str!("fifth_format.txt")),
 ];
 const LATEST: usize = FORMATS.len() - 1;
 
@@ -137,6 +139,7 @@ mod tests {
                 "5d7731d8a52d21fb",
                 "cb79dcc809a7d52c",
                 "507f3b5fdb6ebb22",
+                "35b03f5d44ce4ec9",
                 "35b03f5d44ce4ec9"
             ],
             "{ADVICE}"

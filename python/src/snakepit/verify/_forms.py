@@ -9,7 +9,7 @@ from ._change import show_time
 from ._documents import Json
 
 FIRST_FORMAT: Final = "snakepit-export/1"
-FORMATS: Final = (FIRST_FORMAT, "snakepit-export/2", "snakepit-export/3", "snakepit-export/4")
+FORMATS: Final = tuple(f"snakepit-export/{number}" for number in range(1, 6))
 JSONL: Final = "jsonl"
 CLOUDEVENTS: Final = "cloudevents"
 PARQUET: Final = "parquet"

@@ -30,6 +30,7 @@ pub(crate) async fn checkpoint(
         root: head.root.to_vec().into(),
         peaks: hashes_to_bytes(head.peaks),
         chain_hash: head.chain_hash.to_vec().into(),
+        statement: String::new(),
     };
     Ok((0, response))
 }

@@ -39,6 +39,7 @@ fn main() {
         .boxed(".snakepit.bridge.ToolChunk.result")
         // Every response has room for an error, and few errors have this.
         .boxed(".snakepit.bridge.ToolError.wait")
+        .boxed(".snakepit.bridge.ToolError.suspension")
         // The channel of each open stream has room for 32 updates, and most of them have no job.
         .boxed(".snakepit.session.v1.JobUpdate.end")
         .boxed(".snakepit.session.v1.WatchUpdate.job")

@@ -39,6 +39,8 @@ fn main() {
         .type_attribute(format!("{PACKAGE}.Token"), calls)
         .type_attribute(format!("{PACKAGE}.JobOptions"), calls)
         .type_attribute(format!("{PACKAGE}.JobRules"), calls)
+        .type_attribute(format!("{PACKAGE}.JobEntryRecorded"), calls)
+        .type_attribute(format!("{PACKAGE}.WaitCondition"), calls)
         .compile_fds(descriptors)
         .expect("the schema generates code");
 }

@@ -12,9 +12,10 @@ use snakepit_machine::Payload;
 use snakepit_machine::wording::{join_hint, without_hint};
 use snakepit_proto::session::jobs_client::JobsClient as Jobs;
 use snakepit_proto::session::{
-    CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
-    StopJobRequest, ToolJobs,
+    AnswerJobRequest, CancelJobsRequest, CommitRequest, GetJobRequest, ListJobsRequest,
+    RetryJobRequest, StepResult, StopJobRequest, ToolJobs,
 };
+use snakepit_proto::values::any_from_json;
 use tokio::time::Instant;
 
 pub use self::id::{JobId, JobState};
@@ -153,8 +154,8 @@ impl Client {
         })
     }
 
-    /// Wait for the end of a job. After `limit`, this returns the open job. If a node dies or freezes, the client goes on
-    /// with another one. [`Job::result`] has the result.
+    /// Wait for the end of a job. After `limit`, or if it is blocked, this returns the open job. If a node dies or freezes,
+    /// the client goes on with another one. [`Job::result`] has the result.
     ///
     /// # Errors
     ///
@@ -170,7 +171,7 @@ impl Client {
                 ..get_request(id)
             };
             let job = self.get_job(request).await?;
-            if !job.is_open() || (limit.is_some() && remaining().is_zero()) {
+            if !job.is_open() || job.blocked || (limit.is_some() && remaining().is_zero()) {
                 return Ok(job);
             }
         }
@@ -201,6 +202,31 @@ impl Client {
         };
         let answer = self.write(request, rpc!(Jobs::stop_job)).await?;
         Ok(answer.value.stopped)
+    }
+
+    /// Answer a workflow's question.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` if the question is not open, and `Denied` if it is for other principals.
+    pub async fn answer_job(
+        &self,
+        id: &JobId,
+        question: u64,
+        value: &serde_json::Value,
+    ) -> Result<()> {
+        let (value, binary_value) = any_from_json(value, None);
+        let request = AnswerJobRequest {
+            session_id: id.session.clone(),
+            name: id.name.clone(),
+            question,
+            value: Some(StepResult {
+                value: Some(value),
+                binary_value,
+            }),
+        };
+        self.write(request, rpc!(Jobs::answer_job)).await?;
+        Ok(())
     }
 
     /// Submit a failed or cancelled job again. It keeps its id.

@@ -203,6 +203,9 @@ settings_struct! {
         list_items_max: u64 = 1_000_000, 1..=1_000_000_000;
         /// Maximum number of open (unfinished) jobs in one session.
         jobs_per_session_max: u64 = 1_000_000, 0..=1_000_000_000;
+        /// Maximum number of entries in a workflow's journal. A step or a wait has two. A workflow logs a warning at half
+        /// of this limit, and is blocked when it reaches it.
+        journal_entries_max: u32 = 10_000, 16..=100_000;
         /// Maximum number of concurrent watches on this node. A request that is waiting for a job counts as a watch.
         watches_max: usize = 10_000, 0..=1_000_000;
         /// Maximum number of updates buffered for one watcher. On overflow, the watch fails with an error that says where to

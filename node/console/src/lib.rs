@@ -74,6 +74,7 @@ pub fn router(client: impl Fn() -> Client + Send + Sync + 'static, host: Host) -
         .route("/workers", get(workers::form).post(workers::submit))
         .route("/cancel", get(job::cancel_form).post(job::cancel))
         .route("/retry", get(job::retry_form).post(job::retry))
+        .route("/answer", get(job::answer_form).post(job::answer))
         .route("/version", get(live::poll))
         .route("/console.css", file("text/css", STYLE))
         .route("/console.js", file("text/javascript", SCRIPT))

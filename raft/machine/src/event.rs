@@ -107,6 +107,8 @@ impl Payload {
             Self::JobEnded(body) => Some(&body.name),
             Self::JobStopRequested(body) => Some(&body.name),
             Self::JobStepStored(body) => Some(&body.name),
+            Self::JobEntryRecorded(body) => Some(&body.name),
+            Self::JobAnswered(body) => Some(&body.name),
             _ => None,
         }
     }
@@ -208,6 +210,8 @@ impl Payload {
             | Self::JobsPaused(_)
             | Self::JobStopRequested(_)
             | Self::JobStepStored(_)
+            | Self::JobEntryRecorded(_)
+            | Self::JobAnswered(_)
             | Self::SessionCreated(_)
             | Self::SessionTouched(_)
             | Self::SessionDeleted(_)

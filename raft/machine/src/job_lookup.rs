@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::rows::read;
+use crate::job::journal_page_key;
+use crate::rows::{read, wrong_type};
 use crate::{
     AttemptRow, Dependent, ID_BYTES_MAX, JOB_DEPENDENTS_MAX, JobPlace, JobRow, JobSteps,
-    JobWaiters, PaceRow, PausesRow, Row, RowKey, Rows, RowsError, SessionJobsRow, ToolJobsRow,
-    attempt_of,
+    JobWaiters, OPEN_EPOCH, PaceRow, PausesRow, Row, RowKey, Rows, RowsError, SessionJobsRow,
+    ToolJobsRow, WorkflowRow, attempt_of,
 };
 
 /// Reads the rows of jobs by type.
@@ -94,7 +95,44 @@ pub trait JobRows: Rows {
         name: &str,
     ) -> Result<Option<JobSteps>, RowsError> {
         let key = RowKey::JobSteps(session_id.to_owned(), epoch, name.to_owned());
-        Ok(read!(self, JobSteps, key))
+        Ok(match self.get(&key)? {
+            Some(Row::JobSteps(steps)) => Some(steps),
+            _ => None,
+        })
+    }
+
+    /// The state of an open job, if it has a journal.
+    fn workflow(
+        &self,
+        session_id: &str,
+        name: &str,
+    ) -> Result<Option<Arc<WorkflowRow>>, RowsError> {
+        let key = RowKey::JobSteps(session_id.to_owned(), OPEN_EPOCH, name.to_owned());
+        Ok(match self.get(&key)? {
+            Some(Row::Workflow(workflow)) => Some(workflow),
+            _ => None,
+        })
+    }
+
+    /// The positions of the entries in an open job's journal, in order.
+    fn journal(&self, session_id: &str, name: &str) -> Result<Vec<u64>, RowsError> {
+        let workflow = self.workflow(session_id, name)?.unwrap_or_default();
+        let mut positions = Vec::new();
+        for page in 0..workflow.full_pages() {
+            let key = journal_page_key(session_id, OPEN_EPOCH, name, page);
+            match self.get(&key)? {
+                Some(Row::JournalPage(page)) => positions.extend(page),
+                _ => return Err(wrong_type(&key)),
+            }
+        }
+        positions.extend(&workflow.tail);
+        Ok(positions)
+    }
+
+    /// See [`RowKey::LastDeletion`].
+    fn last_deletion(&self, session_id: &str) -> Result<Option<u64>, RowsError> {
+        let key = RowKey::LastDeletion(session_id.to_owned());
+        Ok(read!(self, LastDeletion, key))
     }
 
     /// The jobs that wait for a variable, if any do.
@@ -115,6 +153,10 @@ pub trait JobRows: Rows {
             JobPlace::Timer { wake_ms } if wake_ms == job.due_ms => Some(JobWait::Time(wake_ms)),
             JobPlace::Timer { wake_ms } => Some(JobWait::NextAttempt(wake_ms)),
             JobPlace::Variable { .. } => Some(JobWait::Variable),
+            JobPlace::Suspended { .. } | JobPlace::Blocked { .. } => {
+                let ending = job.ending.as_ref();
+                ending.map(|ending| JobWait::Workflow(ending.reason.clone()))
+            }
             JobPlace::Line => Some(JobWait::Turn(self.session_jobs(&job.session_id)?.first)),
             JobPlace::Ready => {
                 let pauses = self.pauses()?;
@@ -138,6 +180,8 @@ pub enum JobWait {
     NextAttempt(u64),
     /// A write to a variable. Its name often comes from the job's arguments, so not everybody may see it.
     Variable,
+    /// Whatever a workflow gave as the reason for ending its attempt.
+    Workflow(String),
     /// Its turn. The job with this name has the turn now.
     Turn(String),
     /// The end of the pause of all nodes, which has this reason.
@@ -152,6 +196,7 @@ impl fmt::Display for JobWait {
             Self::Time(_) => write!(out, "waits for its time"),
             Self::NextAttempt(_) => write!(out, "waits before its next attempt"),
             Self::Variable => write!(out, "waits for a variable"),
+            Self::Workflow(reason) => write!(out, "{reason}"),
             Self::Turn(name) => write!(out, "waits for its turn, which job {name} has now"),
             Self::Paused(reason) if reason.is_empty() => write!(out, "jobs are paused"),
             Self::Paused(reason) => write!(out, "jobs are paused: {reason}"),

@@ -51,10 +51,10 @@ pub use commands::*;
 pub use details::{Details, Reason};
 pub use event::{CallRead, CallRecord, Cause, Event, EventCall, Origin, Past, Payload, Principal};
 pub use job::{
-    ATTEMPT_PREFIX, AttemptRow, Dependent, JobEnding, JobOptions, JobOutcome, JobPlace, JobQueue,
-    JobRow, JobRules, JobState, JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, PaceRow, PausesRow,
-    Postponement, Rate, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow, ToolJobsRow,
-    attempt_id, attempt_node, attempt_of, check_job_name, submit_digest,
+    ATTEMPT_PREFIX, AttemptRow, Dependent, EntryPhase, JobEnding, JobOptions, JobOutcome, JobPlace,
+    JobQueue, JobRow, JobRules, JobState, JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, OpenWait,
+    PaceRow, PausesRow, Postponement, Rate, ReadyKey, SERIAL_GUESS, SerialGuess, SessionJobsRow,
+    ToolJobsRow, WorkflowRow, attempt_id, attempt_node, attempt_of, check_job_name, submit_digest,
 };
 pub use job_lookup::{JobRows, JobWait};
 pub use kept::Kept;
@@ -64,10 +64,11 @@ pub use limits::{
     CHUNKS_PER_BATCH_MAX, DEPENDENCIES_VISITED_MAX, DIGEST_BYTES, ERROR_TYPE_BYTES_MAX,
     EVENT_BYTES, HASH_BYTES, ID_BYTES_MAX, INTEGER_BITS_MAX, JOB_DEPENDENTS_MAX, JOB_LOSSES_MAX,
     JOB_NAME_BYTES_MAX, JOB_REASON_BYTES_MAX, JOB_RETRIES_MAX, JOB_STEPS_MAX, JOB_WAITERS_MAX,
-    JOBS_AWAITED_MAX, JOBS_STOPPED_MAX, JOBS_WOKEN_MAX, KEY_ID_BYTES, LEASE_MAX_MS, LEASE_MIN_MS,
-    Limits, NODES_MAX, NUMBER_DIGITS_MAX, POOL_NAME_BYTES_MAX, RECORDED_CALLS_MAX,
-    RECORDED_READS_MAX, REJECTION_BYTES_MAX, SEALED_EXTRA_BYTES, SEALED_PREFIX, SEEN_MAX,
-    USER_NAME_BYTES_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX, WORKER_ID_BYTES_MAX,
+    JOBS_AWAITED_MAX, JOBS_STOPPED_MAX, JOBS_WOKEN_MAX, JOURNAL_ENTRIES_MAX, KEY_ID_BYTES,
+    LEASE_MAX_MS, LEASE_MIN_MS, Limits, NODES_MAX, NUMBER_DIGITS_MAX, POOL_NAME_BYTES_MAX,
+    RECORDED_CALLS_MAX, RECORDED_READS_MAX, REJECTION_BYTES_MAX, SEALED_EXTRA_BYTES, SEALED_PREFIX,
+    SEEN_MAX, USER_NAME_BYTES_MAX, USER_ROLES_MAX, USER_SESSIONS_MAX, USERS_MAX,
+    WORKER_ID_BYTES_MAX,
 };
 pub use list::ListKey;
 pub use list_items::ListItems;
@@ -89,5 +90,5 @@ pub use step::{LogPoint, StepResult, replay, step};
 pub use value::{ListEnd, ListSpan, ListStart, Sealed, Value};
 pub use version::{
     CHAINS_SINCE, CODE_SINCE, COMMITS_SINCE, ISOLATION_SINCE, JOBS_SINCE, PACING_SINCE,
-    RELEASES_SINCE, Stamp, TRIMS_SINCE, VALUE_DIGESTS_SINCE, VERSIONS,
+    RELEASES_SINCE, Stamp, TRIMS_SINCE, VALUE_DIGESTS_SINCE, VERSIONS, WORKFLOWS_SINCE,
 };

@@ -82,6 +82,16 @@ pub const JOBS_WOKEN_MAX: usize = 4_000;
 pub const JOBS_STOPPED_MAX: usize = 256;
 /// Maximum number of stored steps of a job.
 pub const JOB_STEPS_MAX: usize = 1_000;
+/// Maximum number of entries in a workflow's journal. Nodes have a lower, configurable limit.
+pub const JOURNAL_ENTRIES_MAX: u32 = 100_000;
+/// Maximum number of journal entries in one command.
+pub(crate) const JOURNAL_BATCH_MAX: usize = 256;
+/// Maximum number of variables, questions and jobs that one workflow waits for at a time.
+pub(crate) const WORKFLOW_WAITS_MAX: usize = 4_000;
+/// Maximum number of workflows that wait for one job.
+pub(crate) const JOB_JOINERS_MAX: usize = 100;
+/// Maximum number of globs for the principals who may answer a question.
+pub(crate) const QUESTION_GLOBS_MAX: usize = 16;
 
 macro_rules! limits {
     ($($(#[$doc:meta])* $name:ident = $default:expr;)*) => {

@@ -72,6 +72,9 @@ pub fn prepare(
         Body::RollbackVariable(body) => roll_back(rows, limits, body, time),
         Body::Commit(body) => commit::prepare(rows, limits, origin, body, time),
         Body::CommitJobs(body) => commit::prepare(rows, limits, origin, &mut body.commit, time),
+        Body::AppendJournal(body) => {
+            commit::prepare(rows, limits, origin, &mut body.changes.commit, time)
+        }
         // These set no variables.
         Body::CreateSession(_)
         | Body::DeleteSession(_)
@@ -114,6 +117,9 @@ pub fn prepare(
         | Body::StartPacedJob(_)
         | Body::PutStep(_)
         | Body::WaitJob(_)
+        | Body::SuspendWorkflow(_)
+        | Body::AnswerJob(_)
+        | Body::UnblockJob(_)
         | Body::WakeJob(_)
         | Body::ReleaseJob(_)
         | Body::PauseJobs(_)

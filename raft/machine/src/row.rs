@@ -76,6 +76,14 @@ pub enum RowKey {
     JobSteps(String, u64, String),
     /// The jobs that wait for a variable, by session id and variable name. It exists only while there are any.
     JobWaiters(String, String),
+    /// The workflows that wait for an open job, by the position of its submit.
+    JobJoiners(u64),
+    /// A workflow with an unanswered question: session id and job name.
+    AskingJob(String, String),
+    /// A blocked workflow: session id and job name.
+    BlockedJob(String, String),
+    /// A position after which no variable of this session was deleted. Only sessions that have had workflows track it.
+    LastDeletion(String),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -212,8 +220,14 @@ pub enum Row {
     ToolPace(crate::PaceRow),
     /// For [`RowKey::JobSteps`].
     JobSteps(crate::JobSteps),
-    /// For [`RowKey::JobWaiters`].
+    /// For [`RowKey::JobWaiters`], and with empty globs for [`RowKey::JobJoiners`].
     JobWaiters(crate::JobWaiters),
+    /// For the [`RowKey::JobSteps`] of a workflow.
+    Workflow(Arc<crate::WorkflowRow>),
+    /// For [`RowKey::JobSteps`] with the name `JOB@PAGE`: the positions of consecutive journal entries.
+    JournalPage(Vec<u64>),
+    /// For [`RowKey::LastDeletion`].
+    LastDeletion(u64),
 }
 
 /// State of the whole cluster.

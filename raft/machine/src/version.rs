@@ -16,13 +16,14 @@
 //! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
 //! | 11 | Releases; the worker of a command carries its code identity; stopped jobs, rate limits, steps, and attempts that are postponed without a retry |
 //! | 12 | Jobs can wait for a variable |
+//! | 13 | Workflows: journals, waits on sets, questions, and stops that wake |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=12;
+pub const VERSIONS: RangeInclusive<u32> = 1..=13;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
@@ -44,6 +45,9 @@ pub const PACING_SINCE: u32 = 11;
 
 /// The first version in which jobs can wait for a variable.
 pub(crate) const WAITS_SINCE: u32 = 12;
+
+/// The first version with workflows.
+pub const WORKFLOWS_SINCE: u32 = 13;
 
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;

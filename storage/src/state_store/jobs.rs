@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rocksdb::ReadOptions;
-use snakepit_machine::{ID_BYTES_MAX, JobRow, JobSteps, Row, RowKey, SerialGuess, ToolJobsRow};
+use snakepit_machine::{ID_BYTES_MAX, JobRow, JobRows as _, Row, RowKey, SerialGuess, ToolJobsRow};
 
 use super::db::StateDb;
 use super::view::StateView;
@@ -99,15 +99,40 @@ impl StateView<'_> {
         }))
     }
 
-    /// The steps of all jobs that have any.
-    pub(super) fn all_steps(
+    /// Like [`Self::open_jobs`], but only those in an index: [`RowKey::AskingJob`] or [`RowKey::BlockedJob`].
+    pub fn indexed_jobs(
         &self,
-    ) -> io::Result<impl Iterator<Item = io::Result<JobSteps>> + use<'_>> {
+        index: fn(String, String) -> RowKey,
+        session_id: Option<&str>,
+        after: Option<(&str, &str)>,
+    ) -> io::Result<impl Iterator<Item = io::Result<Arc<JobRow>>> + use<'_>> {
+        let mut start = index(session_id.unwrap_or_default().to_owned(), String::new());
+        if let Some((id, name)) = after {
+            start = start.max(index(id.to_owned(), successor(name)));
+        }
+        let end = session_id.map_or_else(|| char::MAX.to_string().repeat(ID_BYTES_MAX), successor);
+        let rows = self.job_range(start..index(end, String::new()))?;
+        Ok(rows.map(|row| {
+            let (key, _) = row?;
+            let (RowKey::AskingJob(id, name) | RowKey::BlockedJob(id, name)) = &key else {
+                return Err(wrong_type(&key));
+            };
+            let job = self.open_job(id, name).map_err(io::Error::other)?;
+            job.ok_or_else(|| wrong_type(&key))
+        }))
+    }
+
+    /// The positions of the events that the steps and journals of all jobs refer to.
+    pub(super) fn step_positions(
+        &self,
+    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u64>>> + use<'_>> {
         let key = |id, epoch| RowKey::JobSteps(id, epoch, String::new());
         let end = key(char::MAX.to_string().repeat(ID_BYTES_MAX), u64::MAX);
         let rows = self.job_range(key(String::new(), 0)..end)?;
         Ok(rows.map(|row| match row? {
-            (_, Row::JobSteps(steps)) => Ok(steps),
+            (_, Row::JobSteps(steps)) => Ok(steps.values().copied().collect()),
+            (_, Row::Workflow(workflow)) => Ok(workflow.positions().collect()),
+            (_, Row::JournalPage(positions)) => Ok(positions),
             (key, _) => Err(wrong_type(&key)),
         }))
     }

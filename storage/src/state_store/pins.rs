@@ -30,8 +30,8 @@ impl StateView<'_> {
             let result = job.ending.as_ref().map_or(0, |end| end.call_position);
             positions.extend([job.submitted, job.last_event, result]);
         }
-        for steps in self.all_steps()? {
-            positions.extend(steps?.values());
+        for steps in self.step_positions()? {
+            positions.extend(steps?);
         }
         positions.remove(&0);
         Ok(positions)

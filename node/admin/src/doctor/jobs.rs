@@ -21,6 +21,7 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
     }
     let count = checks.checks.len();
     failing_cron_jobs(checks, client).await;
+    blocked_workflows(checks, client).await;
     if pauses.all {
         return;
     }
@@ -35,6 +36,23 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
         // The node runs a release without jobs.
         Err(ClientError::Other(_)) => {}
         Err(error) => checks.warn("jobs", error.reason(), error.hint().unwrap_or_default()),
+    }
+}
+
+async fn blocked_workflows(checks: &mut Checks, client: &Client) {
+    let query = JobQuery {
+        states: vec!["blocked".to_owned()],
+        ..JobQuery::default()
+    };
+    // Older nodes reject this filter, and the search for stuck jobs reports other errors.
+    for job in client
+        .list_jobs(&query, TOOLS_MAX)
+        .await
+        .unwrap_or_default()
+    {
+        let (reason, hint) = split_hint(&job.reason);
+        let found = format!("workflow {} of tool {} is {reason}", job.id(), job.tool);
+        checks.warn("jobs", found, hint.unwrap_or("see `snakepit job show`"));
     }
 }
 

@@ -51,9 +51,26 @@ impl Job {
         Self::OPEN.iter().any(|state| self.is(*state))
     }
 
-    /// Whether it has ended without success, so that it can be submitted again.
+    /// Whether it has ended without success, so that it can be submitted again, or is a blocked workflow.
     pub fn can_retry(&self) -> bool {
-        self.is(JobState::Failed) || self.is(JobState::Cancelled)
+        self.is(JobState::Failed) || self.is(JobState::Cancelled) || self.blocked
+    }
+
+    /// Whether its steps are the operations of a workflow's journal.
+    pub fn has_journal(&self) -> bool {
+        self.steps.iter().any(|step| !step.kind.is_empty())
+    }
+
+    /// Its open questions, each with its value.
+    pub fn questions(&self) -> Result<Vec<(session::Question, Json)>> {
+        let decode = |question: &session::Question| {
+            let stored = question.value.clone().unwrap_or_default();
+            Ok((
+                question.clone(),
+                any_to_json(stored.value.as_ref(), &stored.binary_value)?,
+            ))
+        };
+        self.0.questions.iter().map(decode).collect()
     }
 
     /// The duration of its latest attempt, up to now if that still runs. `None` if it is not known.

@@ -5,7 +5,7 @@ use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::{JobStep, Submit};
 use snakepit_report::format::human_ms;
 
-use super::{ROWS, call, values};
+use super::{ROWS, call, journal, values};
 use crate::events::{call_link, who};
 use crate::html::{Block, Page, Result, Table, Text, plural};
 use crate::links::{self, link, session_link};
@@ -19,17 +19,31 @@ pub(crate) async fn page(request: Request) -> Result {
     // Only auditors can follow the links.
     let retried = request.client.retried_position(&job).await.ok().flatten();
     let retried = retried.map(|position| earlier_job(&job, position));
-    let steps = Block::Steps(action(&job).into_iter().collect());
+    let fields = [("session", &*job.session_id), ("name", &job.name)];
+    let retry = job.blocked.then(|| link("Retry", "/retry", &fields));
+    let steps = Block::Steps(retry.into_iter().chain(action(&job)).collect());
     let summary = reason(&job).into_iter().chain([facts(&job), steps]);
     let values = arguments_and_result(&job)?;
     let attempts = attempts(&job).into_iter().chain(retried);
+    let questions = journal::questions(std::slice::from_ref(&job))?;
+    let questions = (!job.0.questions.is_empty()).then(|| questions.into());
     Ok(Page::new(&job.name)
         .above(above(&job))
         .live(live)
+        .part("questions", "Open questions", questions)
+        .part(
+            "journal",
+            "Timeline",
+            job.has_journal().then(|| journal::timeline(&job)),
+        )
         .part("facts", "", summary)
         .part("values", "Arguments and result", values)
         .part("attempts", "Attempts", attempts)
-        .part("steps", "Steps", [timeline(&job)]))
+        .part(
+            "steps",
+            "Steps",
+            (!job.has_journal()).then(|| timeline(&job)),
+        ))
 }
 
 /// The stored steps, the oldest one first.
@@ -72,6 +86,7 @@ pub(super) fn state(job: &Job) -> Text {
         Some(JobState::Succeeded) => Text::good(&job.state),
         Some(JobState::Failed) => Text::bad(&job.state),
         Some(JobState::Cancelled) => Text::dim(&job.state),
+        _ if job.blocked => Text::bad("blocked"),
         _ => Text::plain(&job.state),
     }
 }

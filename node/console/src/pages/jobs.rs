@@ -6,7 +6,7 @@ use snakepit_client::{
 use snakepit_machine::wording::without_hint;
 use snakepit_report::format::cut_middle;
 
-use super::{ROWS, job};
+use super::{ROWS, job, journal};
 use crate::html::{Block, Field, Form, Page, Result, Table, Text, count};
 use crate::links::{self, link, session_link, url};
 use crate::live::{self, Subject};
@@ -55,11 +55,15 @@ pub(crate) async fn page(request: Request) -> Result {
         (!found.next.is_empty()).then(|| step(more, &found.next)),
     ];
     let list = [
-        table("Jobs", &found.jobs).or("No jobs found."),
+        match state {
+            "asking" => journal::questions(&found.jobs)?.or("No workflow has a question for you."),
+            _ => table("Jobs", &found.jobs).or("No jobs found."),
+        },
         Block::steps(steps),
     ];
+    let states = JobState::ALL.map(JobState::name).into_iter();
     let fields = [
-        Field::filter("state", "State", state, JobState::ALL.map(JobState::name)),
+        Field::filter("state", "State", state, states.chain(["asking", "blocked"])),
         Field::line("tool", "Tool", tool),
         Field::line("session", "Session", session),
     ];

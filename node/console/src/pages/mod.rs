@@ -6,6 +6,7 @@ pub(crate) mod calls;
 pub(crate) mod home;
 pub(crate) mod job;
 pub(crate) mod jobs;
+pub(crate) mod journal;
 pub(crate) mod log;
 pub(crate) mod nodes;
 mod reads;

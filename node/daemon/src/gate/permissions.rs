@@ -7,7 +7,7 @@ use crate::request::Permission::{
 
 /// Each service's methods, grouped by the permission that they need.
 #[rustfmt::skip]
-const METHODS: [(&str, Permission, &[&str]); 29] = [
+const METHODS: [(&str, Permission, &[&str]); 30] = [
     ("grpc.health.v1.Health", Public, &["Check", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Public, &["ServerReflectionInfo"]),
     ("snakepit.bridge.BridgeService", Call, &["ExecuteElixirTool", "ExecuteStreamingTool", "ExecuteTool"]),
@@ -47,6 +47,7 @@ const METHODS: [(&str, Permission, &[&str]); 29] = [
     ]),
     ("snakepit.peer.v1.Releases", PeerOnly, &["Plan", "Progress"]),
     ("snakepit.session.v1.Jobs", Call, &["CancelJobs", "CommitJobs", "GetStep", "PutStep", "RetryJob", "StopJob"]),
+    ("snakepit.session.v1.Jobs", Call, &["AnswerJob", "AppendJournal", "LoadJournal", "PollWaits"]),
     ("snakepit.session.v1.Jobs", Operate, &["PauseJobs"]),
     ("snakepit.session.v1.Jobs", Read, &["GetJob", "ListJobs", "StreamJob", "WatchWithJobs"]),
     ("snakepit.session.v1.Sessions", Erase, &["EraseSubject"]),

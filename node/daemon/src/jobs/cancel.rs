@@ -143,7 +143,10 @@ impl Jobs {
             for job in rows.open_jobs(Some(&id), Some((&id, &after)))? {
                 let job = job?;
                 // `JobPlace::Line` means that a serial job is queued behind an earlier one.
-                let is_dependent = matches!(job.place, JobPlace::Awaiting { .. } | JobPlace::Line);
+                let is_dependent = matches!(
+                    job.place,
+                    JobPlace::Awaiting { .. } | JobPlace::Line | JobPlace::Suspended { .. }
+                );
                 if !only_dependents || is_dependent {
                     names.push(job.name.clone());
                 }

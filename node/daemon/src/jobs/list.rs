@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use snakepit_client::JobId;
 use snakepit_machine::{
-    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection,
+    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection, RowKey,
     RowsExt as _, attempt_node,
 };
 use snakepit_proto::session::{Job, ListJobsRequest, ListJobsResponse, ToolJobs};
@@ -14,6 +14,7 @@ use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
 use super::Jobs;
 use super::read::{job_from_row, name_awaited_variable};
+use super::workflows::Audience;
 use crate::failure::Failure;
 use crate::jobs::parse_job_id;
 use crate::messages::pages::{ResponseBudget, page_size};
@@ -21,6 +22,9 @@ use crate::request::{JOBS_PREFIX, RequestContext, VerifiedUser};
 
 /// The filter value that matches all open states.
 const OPEN: &str = "open";
+/// The filter values for the caller's inbox, and for blocked workflows.
+const ASKING: &str = "asking";
+const BLOCKED: &str = "blocked";
 /// The default number of jobs per page.
 const PAGE_SIZE: usize = 100;
 /// Maximum number of jobs scanned for one page.
@@ -48,7 +52,16 @@ impl Jobs {
                 "a tool cannot list the jobs of all sessions; hint: name its session".into(),
             ));
         }
-        let selected_states = parse_states(&request.states)?;
+        let inbox = (request.states == [ASKING]).then(|| Audience::of_inbox(context));
+        let index: Option<JobIndex> = match &request.states[..] {
+            [state] if state == ASKING => Some(RowKey::AskingJob),
+            [state] if state == BLOCKED => Some(RowKey::BlockedJob),
+            _ => None,
+        };
+        let selected_states = match index {
+            Some(_) => parse_states(&[OPEN.to_owned()])?,
+            None => parse_states(&request.states)?,
+        };
         let mut states = selected_states.clone();
         states.extend(
             selected_states
@@ -64,6 +77,8 @@ impl Jobs {
             size: page_size("page_size", request.page_size, PAGE_SIZE)?,
             user: context.user.clone(),
             bytes_max,
+            index,
+            inbox: inbox.clone(),
             request,
         };
         let barrier = self.replica.barrier(context).await?;
@@ -75,17 +90,19 @@ impl Jobs {
         let mut budget = ResponseBudget::new(bytes_max);
         for mut source in sources {
             let number = source.number;
-            if !with_submit {
-                if self.check_may_read_values(context, &source.row).is_ok() {
-                    name_awaited_variable(&source.row, &mut page.jobs[number]);
-                }
-                continue;
+            if let Some(inbox) = &inbox {
+                self.add_questions(context, inbox, &source.row, &mut page.jobs[number])
+                    .await?;
             }
-            // Listings don't include results.
-            Arc::make_mut(&mut source.row).ending = None;
-            let read = (source.row, std::mem::take(&mut page.jobs[number]));
-            let job = self.add_arguments_and_result(context, &source.subject, read);
-            page.jobs[number] = job.await?;
+            if with_submit {
+                // Listings don't include results.
+                Arc::make_mut(&mut source.row).ending = None;
+                let read = (source.row, std::mem::take(&mut page.jobs[number]));
+                let job = self.add_arguments_and_result(context, &source.subject, read);
+                page.jobs[number] = job.await?;
+            } else if self.check_may_read_values(context, &source.row).is_ok() {
+                name_awaited_variable(&source.row, &mut page.jobs[number]);
+            }
             if !budget.try_add(&page.jobs[number]) {
                 page.jobs.truncate(number);
                 page.next_page_token = source.token;
@@ -113,7 +130,7 @@ fn parse_states(names: &[String]) -> Result<Vec<JobState>, Failure> {
             let all: Vec<_> = JobState::ALL.iter().map(|state| state.name()).collect();
             let all = all.join(", ");
             Failure::Invalid(format!(
-                "{name:?} is not a job state; hint: use one of {all}, or {OPEN}"
+                "{name:?} is not a job state; hint: use one of {all}, or {OPEN}; or {ASKING} or {BLOCKED} alone"
             ))
         })
     };
@@ -174,6 +191,9 @@ impl Cursor {
 /// Yields each job with its epoch, as in [`Cursor`].
 type JobIter<'a> = Box<dyn Iterator<Item = io::Result<(Option<u64>, Arc<JobRow>)>> + 'a>;
 
+/// Makes the key of a job in an index, from its session and its name.
+type JobIndex = fn(String, String) -> RowKey;
+
 struct JobQuery {
     state: Arc<StateStore>,
     request: ListJobsRequest,
@@ -181,6 +201,10 @@ struct JobQuery {
     size: usize,
     user: Option<Arc<VerifiedUser>>,
     bytes_max: usize,
+    /// The index that has all matching jobs, if there is one.
+    index: Option<JobIndex>,
+    /// If set, only jobs with questions for this audience match.
+    inbox: Option<Audience>,
 }
 
 impl JobQuery {
@@ -216,7 +240,7 @@ impl JobQuery {
             }
             ResponseBudget::new(self.bytes_max / 2).truncate_to_fit(&mut page.tools);
         }
-        let sources = self.fill_page(rows, cursor, &mut page)?;
+        let sources = self.fill_page(rows, cursor, now_ms, &mut page)?;
         Ok((page, sources))
     }
 
@@ -224,6 +248,7 @@ impl JobQuery {
         &self,
         rows: &StateView<'_>,
         mut cursor: Cursor,
+        now_ms: u64,
         page: &mut ListJobsResponse,
     ) -> Result<Vec<ArgumentSource>, Failure> {
         let (mut budget, mut scanned, mut sources) =
@@ -247,7 +272,12 @@ impl JobQuery {
                 candidates = self.jobs_after(rows, &after)?;
                 continue;
             }
-            let job = self.matches_filter(&row).then(|| job_from_row(rows, &row));
+            let is_for_caller = match &self.inbox {
+                Some(inbox) => !inbox.questions(rows, &row, now_ms)?.is_empty(),
+                None => true,
+            };
+            let job =
+                (is_for_caller && self.matches_filter(&row)).then(|| job_from_row(rows, &row));
             let job = job.transpose()?;
             let overflows = |job: &Job| page.jobs.len() == self.size || !budget.try_add(job);
             let is_full = job.as_ref().is_some_and(overflows);
@@ -256,7 +286,9 @@ impl JobQuery {
                 return Ok(sources);
             }
             let awaits_variable = matches!(row.place, JobPlace::Variable { .. });
-            if (self.request.with_submit || awaits_variable) && job.is_some() {
+            if (self.request.with_submit || awaits_variable || self.inbox.is_some())
+                && job.is_some()
+            {
                 let session = rows.session(&row.session_id)?;
                 sources.push(ArgumentSource {
                     number: page.jobs.len(),
@@ -295,6 +327,11 @@ impl JobQuery {
         let wants_any = |is_wanted: fn(JobState) -> bool| {
             self.request.node == 0 && self.states.iter().copied().any(is_wanted)
         };
+        if let (Some(index), None) = (self.index, after.epoch) {
+            let jobs =
+                rows.indexed_jobs(index, session_id, Some((&after.session_id, &after.name)))?;
+            return Ok(Box::new(jobs.map(|job| job.map(|job| (None, job)))));
+        }
         Ok(match after.epoch {
             Some(epoch) if wants_any(|state| !state.is_open()) => {
                 let jobs =

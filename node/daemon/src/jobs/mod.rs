@@ -17,6 +17,7 @@
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
 //! | `timeline` | Lists the steps that a job has stored |
+//! | `workflows` | Journals, waits and questions |
 
 pub(crate) mod arguments;
 mod cancel;
@@ -33,6 +34,7 @@ mod submit;
 mod timeline;
 mod wait;
 mod waiters;
+mod workflows;
 
 use std::sync::Arc;
 
@@ -51,6 +53,7 @@ pub(crate) use self::submit::{
 };
 pub(crate) use self::wait::job_to_response;
 use self::waiters::Waiters;
+pub(crate) use self::workflows::LoadedEntry;
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
 

@@ -72,6 +72,7 @@ pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsEr
             .map(|ending| ending.call_outcome.clone())
             .unwrap_or_default(),
         stopped: row.is_stopped(),
+        blocked: matches!(row.place, JobPlace::Blocked { .. }),
         ..Job::default()
     })
 }

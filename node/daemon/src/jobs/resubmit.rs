@@ -2,8 +2,8 @@
 //! decided in `runner::retry`.
 
 use snakepit_machine::{
-    ISOLATION_SINCE, JobRow, JobRows as _, JobState, Rejection, RejectionKind, Replace,
-    SERIAL_GUESS, SubmitJob, check_job_name, submit_digest,
+    Body, ISOLATION_SINCE, JobPlace, JobRow, JobRows as _, JobState, Rejection, RejectionKind,
+    Replace, SERIAL_GUESS, SubmitJob, UnblockJob, check_job_name, submit_digest,
 };
 
 use super::read::submit_event_at;
@@ -67,6 +67,13 @@ impl Jobs {
                 job.id()
             ))
             .into());
+        }
+        if matches!(job.place, JobPlace::Blocked { .. }) {
+            let body = Body::UnblockJob(UnblockJob {
+                session_id: job.session_id.clone(),
+                name: job.name.clone(),
+            });
+            return Ok(replica.propose_without_id(context, body).await?.0);
         }
         check_can_retry(&job)?;
         let mut template = self.job_template(context, session_id).await?;

@@ -76,7 +76,10 @@ impl Jobs {
         Ok((index, existed))
     }
 
-    fn calling_attempt(&self, context: &RequestContext) -> Result<Arc<AttemptRow>, Failure> {
+    pub(super) fn calling_attempt(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Arc<AttemptRow>, Failure> {
         let call_id = context.origin.call_id.as_str();
         if attempt_of(call_id) != Some(call_id) {
             return Err(Failure::Refused(

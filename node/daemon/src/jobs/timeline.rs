@@ -3,12 +3,13 @@
 
 use prost::Message as _;
 use snakepit_keys::Key;
-use snakepit_machine::{Event, JOB_STEPS_MAX, JobRow, Payload, stored};
+use snakepit_machine::{Event, JOB_STEPS_MAX, JobRow, JobRows as _, Payload, stored};
 use snakepit_proto::session::{Job, JobStep, StepResult};
 use snakepit_report::format::cut;
 use snakepit_storage::StateStore;
 
 use super::job_events;
+use super::workflows::add_operations;
 use crate::failure::Failure;
 use crate::replica::events::find_last_event;
 use crate::replica::sealing::{decrypt_bytes, step_aad};
@@ -26,6 +27,12 @@ pub(super) fn add_steps(
     key: Option<&Key>,
     job: &mut Job,
 ) -> Result<(), Failure> {
+    if row.state().is_open()
+        && let Some(workflow) = state.rows().workflow(&row.session_id, &row.name)?
+    {
+        return add_operations(state, workflow.last_entry, key, job);
+    }
+    let is_journal_entry = |event: &Event| matches!(&event.payload, Payload::JobEntryRecorded(entry) if entry.submitted == row.submitted);
     let (mut found, mut budget, mut end) = (Vec::new(), SEARCH_BYTES_MAX, u64::MAX);
     for event in job_events(state, row.last_event, row.submitted) {
         let Event {
@@ -33,7 +40,7 @@ pub(super) fn add_steps(
         } = event?;
         match payload {
             Payload::JobStarted(start) => {
-                find_last_event(state, &row.session_id, end, |event| {
+                let last = find_last_event(state, &row.session_id, end, |event| {
                     budget =
                         budget.saturating_sub(event.payload.encoded_len().max(EVENT_BYTES_MIN));
                     if let Payload::JobStepStored(step) = &event.payload
@@ -41,8 +48,14 @@ pub(super) fn add_steps(
                     {
                         found.push(describe(event, step, start.attempt, key));
                     }
-                    event.position <= position || budget == 0 || found.len() > JOB_STEPS_MAX
+                    event.position <= position
+                        || budget == 0
+                        || found.len() > JOB_STEPS_MAX
+                        || is_journal_entry(event)
                 })?;
+                if let Some(entry) = last.filter(is_journal_entry) {
+                    return add_operations(state, entry.position, key, job);
+                }
             }
             Payload::JobStopRequested(_) => {}
             _ => end = position,
@@ -77,5 +90,6 @@ fn describe(
         stored_ms: event.time_ms,
         result: cut(&String::from_utf8_lossy(&json), PREVIEW_CHARS),
         result_bytes: (json.len() + result.binary_value.len()) as u64,
+        ..JobStep::default()
     })
 }

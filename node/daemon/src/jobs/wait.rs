@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use snakepit_client::JobId;
 use snakepit_machine::wording::{split_hint, without_hint};
-use snakepit_machine::{JobRow, JobState, RejectionKind, check_job_name};
+use snakepit_machine::{JobRow, JobRows as _, JobState, RejectionKind, check_job_name};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
 use snakepit_storage::state_store::is_unreachable;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::past::{job_subject, last_row_before_expiry};
+use super::workflows::Audience;
 use super::{JobExt as _, Jobs};
 use crate::failure::{ErrorKind, Failure, status_with_metadata};
 use crate::jobs::get_job_request;
@@ -59,7 +60,24 @@ impl Jobs {
             row_and_job = finished_job.await?;
         }
         let index = barrier.index.max(self.replica.group.applied_index().get());
-        Ok((index, self.add_values(context, request, row_and_job).await?))
+        let row = row_and_job.0.clone();
+        let mut job = self.add_values(context, request, row_and_job).await?;
+        if job.is_open() {
+            let audience = match self.check_may_read_values(context, &row) {
+                Ok(()) => Audience::Everybody,
+                Err(_) => Audience::of_inbox(context),
+            };
+            self.add_questions(context, &audience, &row, &mut job)
+                .await?;
+            let workflow = self
+                .replica
+                .state
+                .rows()
+                .workflow(&row.session_id, &row.name)?;
+            job.stopped |= workflow.is_some_and(|workflow| workflow.stop > 0);
+        }
+        add_warning(&mut job);
+        Ok((index, job))
     }
 
     /// Rebuilds a job from an expired session, with the values that the caller may see.
@@ -146,7 +164,7 @@ impl Jobs {
                 let row_and_job = self
                     .wait_until_finished(context, &request, now_ms, until)
                     .await?;
-                if !row_and_job.0.state().is_open() || until < wait_limit {
+                if !row_and_job.0.state().is_open() || row_and_job.1.blocked || until < wait_limit {
                     return self.add_values(context, &request, row_and_job).await;
                 }
             }
@@ -169,6 +187,17 @@ impl Jobs {
     }
 }
 
+/// Adds to the reason what the worker has warned about in the latest attempt.
+fn add_warning(job: &mut Job) {
+    let result = job.result.as_ref();
+    if let Some(warning) = result.and_then(|result| result.metadata.get("snakepit.warning")) {
+        job.reason = match without_hint(&job.reason) {
+            "" => format!("warning: {warning}"),
+            reason => format!("{reason}; warning: {warning}"),
+        };
+    }
+}
+
 /// Converts a job to the response or error for the caller of a durable tool.
 pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> {
     let id = job.id();
@@ -180,6 +209,11 @@ pub(crate) fn job_to_response(job: Job) -> Result<ExecuteToolResponse, Failure> 
     let (is_open, outcome) = (job.is_open(), job.last_outcome());
     let is_cancelled = job.is_in(JobState::Cancelled);
     let (code, kind, message) = match job.result {
+        _ if job.blocked => (
+            Code::FailedPrecondition,
+            ErrorKind::Refused,
+            describe_ending("has no result yet"),
+        ),
         _ if is_open => (
             Code::DeadlineExceeded,
             ErrorKind::Deadline,

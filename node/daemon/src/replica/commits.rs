@@ -4,8 +4,8 @@ use snakepit_machine::access::Action;
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::wording::{join_hint, split_hint};
 use snakepit_machine::{
-    Answer, Body, ChangeAction, Command, Commit, CommitJobs, Origin, Rejection, RejectionKind,
-    RowsExt as _, SeenVariable,
+    Answer, AppendJournal, Body, ChangeAction, Command, Commit, CommitJobs, Origin, Rejection,
+    RejectionKind, RowsExt as _, SeenVariable,
 };
 use snakepit_storage::StateStore;
 
@@ -36,6 +36,21 @@ impl Replica {
         let commit = std::mem::take(&mut body.commit);
         let with_jobs = |commit| Body::CommitJobs(CommitJobs { commit, ..body });
         self.propose_commit_with(context, commit, with_jobs).await
+    }
+
+    /// Like [`Self::commit_jobs`], together with entries of a workflow's journal.
+    pub(crate) async fn commit_entries(
+        &self,
+        context: &RequestContext,
+        mut body: AppendJournal,
+    ) -> Result<(u64, Answer), Failure> {
+        let commit = std::mem::take(&mut body.changes.commit);
+        let with_entries = |commit| {
+            body.changes.commit = commit;
+            Body::AppendJournal(body)
+        };
+        self.propose_commit_with(context, commit, with_entries)
+            .await
     }
 
     /// Wraps a commit with `command`, proposes it, and adds detail to any rejection.
@@ -84,10 +99,11 @@ impl Replica {
             let _ = prepare(&state.rows(), &limits, &mut command, Time::Any);
             Ok(command.body)
         });
-        let Ok(Body::Commit(body) | Body::CommitJobs(CommitJobs { commit: body, .. })) =
-            check.await
-        else {
-            return None;
+        let body = match check.await.ok()? {
+            Body::Commit(body) => body,
+            Body::CommitJobs(body) => body.commit,
+            Body::AppendJournal(body) => body.changes.commit,
+            _ => return None,
         };
         body.changes
             .into_iter()

@@ -36,6 +36,8 @@ enum Action {
     Retry,
     Cancel,
     Stop,
+    /// An answer to the question with this id.
+    Answer(u64),
 }
 
 impl Action {
@@ -75,6 +77,11 @@ impl JobEffect {
                 no_op_if: NoOpIf::FinishedOrReplaced,
                 position: job.submitted,
             })),
+            Body::AnswerJob(body) => vec![Self {
+                change: (body.name.clone(), Action::Answer(body.question)),
+                no_op_if: NoOpIf::Never,
+                position: 0,
+            }],
             _ => Vec::new(),
         }
     }
@@ -169,6 +176,9 @@ fn changes_made_by_request(state: &StateStore, last_event: &Event) -> io::Result
             _ => (name.clone(), Action::Cancel),
         };
         return Ok(names.iter().map(to_change).collect());
+    }
+    if let Payload::JobAnswered(answer) = &last_event.payload {
+        return Ok([(answer.name.clone(), Action::Answer(answer.question))].into());
     }
     let mut changes = BTreeSet::new();
     find_last_event(

@@ -51,15 +51,25 @@ impl Replica {
         &self,
         context: &RequestContext,
     ) -> Result<(), Failure> {
-        if self.machine_version() >= JOBS_SINCE {
+        self.check_supports(context, "jobs", JOBS_SINCE).await
+    }
+
+    /// Fails unless all nodes support the version of the state machine that a feature needs.
+    pub(crate) async fn check_supports(
+        &self,
+        context: &RequestContext,
+        feature: &str,
+        since: u32,
+    ) -> Result<(), Failure> {
+        if self.machine_version() >= since {
             return Ok(());
         }
         let index = self.propose_no_op(context.deadline).await?;
         self.wait_until_applied(context, index).await?;
         match self.machine_version() {
-            JOBS_SINCE.. => Ok(()),
+            version if version >= since => Ok(()),
             version => Err(ProposeError::Unsupported(format!(
-                "jobs need version {JOBS_SINCE} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
+                "{feature} need version {since} of the state machine, and the cluster has {version}; hint: finish the upgrade of all nodes, then retry"
             ))
             .into()),
         }

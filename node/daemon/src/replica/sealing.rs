@@ -12,7 +12,8 @@ use std::sync::atomic::Ordering;
 use snakepit_keys::{Key, KeyId};
 use snakepit_machine::{
     Body, EndCall, ImportedProgram, ImportedVariable, Rejection, RejectionKind, Replace,
-    RowsExt as _, SEALED_PREFIX, Sealed, SetVariable, StartCall, Value, VariableRow, types,
+    RowsExt as _, SEALED_PREFIX, Sealed, SetVariable, StartCall, SubmitJob, Value, VariableRow,
+    types,
 };
 use snakepit_proto::events;
 
@@ -131,14 +132,29 @@ impl Replica {
         Ok(match body {
             Body::CommitJobs(mut body) => {
                 self.seal_commit(context, &key, &mut body.commit).await?;
-                // A resubmitted job's arguments and digest come from the log, so they are already sealed.
-                let jobs = body.submit.iter_mut();
-                for job in jobs.filter(|job| !matches!(job.replace, Replace::EndedAt(_))) {
-                    let aad = arguments_aad(&session_id, &job.name);
-                    job.arguments = seal_bytes(&key, &aad, &job.arguments);
-                    job.digest = key.digest(&job.digest);
-                }
+                seal_submits(&key, &session_id, &mut body.submit);
                 Body::CommitJobs(body)
+            }
+            Body::AppendJournal(mut body) => {
+                self.seal_commit(context, &key, &mut body.changes.commit)
+                    .await?;
+                seal_submits(&key, &session_id, &mut body.changes.submit);
+                for entry in &mut body.entries {
+                    let aad = journal_aad(&session_id, &entry.name);
+                    for field in [&mut entry.arguments, &mut entry.result, &mut entry.state] {
+                        *field = seal_bytes(&key, &aad, field);
+                    }
+                }
+                Body::AppendJournal(body)
+            }
+            Body::AnswerJob(mut body) => {
+                body.value = seal_bytes(&key, &journal_aad(&session_id, &body.name), &body.value);
+                Body::AnswerJob(body)
+            }
+            Body::SuspendWorkflow(mut body) => {
+                self.seal_commit(context, &key, &mut body.end.commit)
+                    .await?;
+                Body::SuspendWorkflow(body)
             }
             Body::WaitJob(mut body) => {
                 self.seal_commit(context, &key, &mut body.end.commit)
@@ -386,6 +402,18 @@ fn is_safe_to_log(rejection: &Rejection) -> bool {
     rejection.kind == RejectionKind::Denied || rejection.is_value_too_large()
 }
 
+fn seal_submits(key: &Key, session_id: &str, jobs: &mut [SubmitJob]) {
+    // A resubmitted job's arguments and digest come from the log, so they are already sealed.
+    for job in jobs
+        .iter_mut()
+        .filter(|job| !matches!(job.replace, Replace::EndedAt(_)))
+    {
+        let aad = arguments_aad(session_id, &job.name);
+        job.arguments = seal_bytes(key, &aad, &job.arguments);
+        job.digest = key.digest(&job.digest);
+    }
+}
+
 fn seal_completion(key: &Key, end: &mut EndCall) {
     end.result = seal_bytes(key, &end.call_id, &end.result);
     end.result_digest = key.digest(&end.result_digest);
@@ -401,7 +429,12 @@ pub(crate) fn step_aad(session_id: &str, digest: &[u8]) -> String {
     format!("@{}@{session_id}", blake3::hash(digest).to_hex())
 }
 
-/// Encrypts bytes, bound to `aad`: a call id, an [`arguments_aad`] or a [`step_aad`].
+/// The associated data for the journal entries and answers of a workflow.
+pub(crate) fn journal_aad(session_id: &str, name: &str) -> String {
+    format!("@journal@{name}@{session_id}")
+}
+
+/// Encrypts bytes, bound to `aad`: a call id, an [`arguments_aad`], a [`step_aad`] or a [`journal_aad`].
 fn seal_bytes(key: &Key, aad: &str, bytes: &[u8]) -> Vec<u8> {
     if bytes.is_empty() {
         return Vec::new();

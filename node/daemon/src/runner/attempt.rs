@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::wording::without_hint;
-use snakepit_machine::{Event, JobRow, Payload, RowsExt as _};
+use snakepit_machine::{Event, JobRow, JobRows as _, Payload, RowsExt as _};
 use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::values::any_from_json;
@@ -203,6 +203,12 @@ impl JobExecutor {
             wants_items: true,
             cluster_version: self.replica.machine_version(),
             now_ms: self.replica.group.now_ms(),
+            has_journal: self
+                .replica
+                .state
+                .rows()
+                .workflow(&row.session_id, &row.name)?
+                .is_some(),
             session_is_copy: copy.is_some(),
             is_replay: copy.is_some_and(|copy| copy.metadata.contains_key(REPLAY_METADATA_KEY)),
         };

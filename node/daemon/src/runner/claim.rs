@@ -179,8 +179,12 @@ fn merge_rules(tool: &Provider<'_>, options: &JobOptions) -> JobRules {
     let retries = JOB_RETRIES_MAX.min(options.retries.unwrap_or(durable.retries));
     let is_marked = tool.mark("idempotent") == Some("true");
     let is_atomic = tool.spec.is_some_and(|spec| spec.atomic);
+    let is_workflow = tool.mark("snakepit.workflow") == Some("true");
     JobRules {
-        repeatable: is_atomic || retries > 0 || options.idempotent.unwrap_or(is_marked),
+        repeatable: is_atomic
+            || is_workflow
+            || retries > 0
+            || options.idempotent.unwrap_or(is_marked),
         retries,
         timeout_ms: match options.timeout_ms.unwrap_or(durable.timeout_ms) {
             0 => DEFAULT_TIMEOUT_MS,

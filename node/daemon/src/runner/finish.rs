@@ -5,7 +5,8 @@
 
 use prost::Message as _;
 use snakepit_machine::{
-    Body, CommittedCall, EndCall, ISOLATION_SINCE, JobRow, Rejection, RejectionKind, WaitJob,
+    Body, CommittedCall, EndCall, ISOLATION_SINCE, JobRow, Rejection, RejectionKind,
+    SuspendWorkflow, WaitJob,
 };
 use snakepit_pool::CallError;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
@@ -125,9 +126,16 @@ impl JobExecutor {
         if let Some(permit) = &mut outcome.permit {
             permit.report.record_variables(&body.commit);
         }
-        let (index, _) = match &outcome.wait {
-            None => self.replica.commit_jobs(&context, body).await?,
-            Some((wait, _)) => {
+        let (index, _) = match (&outcome.wait, &outcome.suspension) {
+            (None, None) => self.replica.commit_jobs(&context, body).await?,
+            (None, &Some((suspension, _))) => {
+                let body = Body::SuspendWorkflow(SuspendWorkflow {
+                    end: body,
+                    suspension,
+                });
+                self.replica.propose(&context, body).await?
+            }
+            (Some((wait, _)), _) => {
                 let body = Body::WaitJob(WaitJob {
                     end: body,
                     variable: wait.variable.clone(),

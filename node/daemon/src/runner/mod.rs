@@ -13,9 +13,11 @@
 //! | `retry` | Decides whether and when a job runs again |
 //! | `finish` | Commits the outcome |
 //! | `provisional_serial` | Unblocks jobs that were serial only because their tool was unknown |
+//! | `blocked` | Counts blocked workflows, and retries them after a deploy |
 //! | `metrics` | Reports job metrics |
 
 mod attempt;
+mod blocked;
 mod claim;
 mod finish;
 mod items;
@@ -74,6 +76,7 @@ pub(crate) fn start(
     });
     let metrics = executor.clone().run_metrics();
     tasks::spawn_until(stop, metrics);
+    tasks::spawn_until(stop, blocked::run_sweeper(catalog.replica.clone()));
     let sweeper = provisional_serial::run_sweeper(catalog);
     tasks::spawn_until(stop, sweeper);
     tasks::spawn_until(stop, items.run_expiry());

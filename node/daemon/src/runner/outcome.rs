@@ -2,9 +2,9 @@
 //! failure if the cluster rejects it.
 
 use bytes::Bytes;
-use snakepit_machine::{Rejection, RejectionKind};
+use snakepit_machine::{Rejection, RejectionKind, Suspension};
 use snakepit_pool::ToolCall;
-use snakepit_proto::bridge::{ExecuteToolResponse, VariableWait};
+use snakepit_proto::bridge::{ExecuteToolResponse, ToolError, VariableWait};
 
 use crate::failure::Failure;
 use crate::transactions::{QueuePermit, is_fast_enough_to_queue, rejected_response};
@@ -18,6 +18,8 @@ pub(super) struct AttemptOutcome {
     pub(super) changes: Bytes,
     /// What the tool is waiting for, if it has called `wait_for`, and the rest of its timeout in milliseconds.
     pub(super) wait: Option<(Box<VariableWait>, u64)>,
+    /// What becomes of a workflow that has neither returned nor raised, and why.
+    pub(super) suspension: Option<(Suspension, String)>,
     /// Whether the worker already noticed that the tool's reads are stale.
     pub(super) is_outdated: bool,
     /// Whether the run conflicted with another writer, and will be repeated.
@@ -32,6 +34,19 @@ pub(super) struct AttemptOutcome {
     pub(super) permit: Option<QueuePermit>,
 }
 
+fn read_suspension(error: &ToolError) -> Option<(Suspension, String)> {
+    let message = error.suspension.as_ref()?;
+    let suspension = match message.state.as_str() {
+        "waiting" => Suspension::Waiting {
+            seen: message.seen,
+            wake_ms: message.wake_ms,
+        },
+        "cancelled" => Suspension::Cancelled,
+        _ => Suspension::Blocked,
+    };
+    Some((suspension, error.message.clone()))
+}
+
 impl AttemptOutcome {
     pub(super) fn from_response(call: ToolCall, mut response: ExecuteToolResponse) -> Self {
         let mut changes = std::mem::take(&mut response.commit);
@@ -39,13 +54,16 @@ impl AttemptOutcome {
             changes = Bytes::new();
         }
         // Waiting is no failure, so the log records the call as a success without a value.
-        let suspension = response.error.take_if(|error| error.wait.is_some());
+        let suspension = response
+            .error
+            .take_if(|error| error.wait.is_some() || error.suspension.is_some());
         if suspension.is_some() {
             (response.success, response.error_message) = (true, String::new());
         }
         Self {
             call,
             changes,
+            suspension: suspension.as_ref().and_then(read_suspension),
             wait: suspension
                 .and_then(|error| Some((error.wait?, error.retry_after_ms.unwrap_or(0)))),
             is_outdated: std::mem::take(&mut response.outdated),
@@ -76,6 +94,7 @@ impl AttemptOutcome {
     /// contain values.
     pub(super) fn reject(&mut self, rejection: &Rejection, reason: &str) {
         (self.changes, self.wait) = (Bytes::new(), None);
+        self.suspension = None;
         reason.clone_into(&mut self.reason);
         if let Ok(response) = &mut self.result {
             *response = rejected_response(std::mem::take(response), rejection);

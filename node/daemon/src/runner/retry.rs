@@ -79,6 +79,9 @@ impl JobExecutor {
         if let Some((_, timeout_ms)) = outcome.wait {
             (decision.outcome, decision.retry_after_ms) =
                 (EndAttempt::LATER.into(), Some(timeout_ms));
+        } else if let Some((_, reason)) = &outcome.suspension {
+            decision.outcome = EndAttempt::LATER.into();
+            decision.reason.clone_from(reason);
         } else if outcome.wants_postponement()
             && postponement_count < POSTPONEMENTS_MAX
             && self.replica.machine_version() >= PACING_SINCE

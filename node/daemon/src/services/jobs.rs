@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::serve::service;
 use super::sessions::variables::commit_response;
-use super::{Reply, Scope, watch};
+use super::{Reply, Scope, watch, workflows};
 use crate::failure::Failure;
 use crate::jobs::{JobExt as _, ResolvedSubmit, Serial, add_job_id_to_error, check_arguments_size};
 use crate::messages::convert::ResponseStream;
@@ -37,6 +37,10 @@ service! {
     "GetStep" get_step(GetStepRequest) -> GetStepResponse = get_step;
     "PutStep" put_step(PutStepRequest) -> PutStepResponse = put_step;
     "StreamJob" stream_job(StreamJobRequest) -> ResponseStream<JobUpdate> = stream_job;
+    "AnswerJob" answer_job(AnswerJobRequest) -> AnswerJobResponse = workflows::answer_job;
+    "LoadJournal" load_journal(LoadJournalRequest) -> LoadJournalResponse = workflows::load_journal;
+    "AppendJournal" append_journal(AppendJournalRequest) -> AppendJournalResponse = workflows::append_journal;
+    "PollWaits" poll_waits(PollWaitsRequest) -> PollWaitsResponse = workflows::poll_waits;
 }
 
 pub(crate) async fn commit_jobs(

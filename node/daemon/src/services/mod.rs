@@ -21,6 +21,7 @@ mod serve;
 pub(crate) mod sessions;
 mod users;
 pub(crate) mod watch;
+pub(crate) mod workflows;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};

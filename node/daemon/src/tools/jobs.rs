@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use snakepit_machine::wording::WAITS_FOR_RATE;
 use snakepit_machine::{
     JobRows as _, JobState, PACING_SINCE, PausesRow, Rate, Rejection, RejectionKind,
+    WORKFLOWS_SINCE,
 };
 use snakepit_pool::{Affinity, CallError, Load, Provider};
 use snakepit_proto::bridge::ToolSpec;
@@ -101,6 +102,14 @@ impl Catalog {
             .is_err();
         if let Some(serial) = self.is_marked_serial(tool, pool) {
             self.check_affinity(tool, pool)?;
+            if self.replica.machine_version() < WORKFLOWS_SINCE && self.is_workflow(tool, pool) {
+                let context = self.replica.context_without_admission(Default::default());
+                Box::pin(
+                    self.replica
+                        .check_supports(&context, "workflows", WORKFLOWS_SINCE),
+                )
+                .await?;
+            }
             return Ok(if serial { Serial::Yes } else { Serial::No });
         }
         if is_starting

@@ -140,7 +140,7 @@ mod tests {
                 "cb79dcc809a7d52c",
                 "507f3b5fdb6ebb22",
                 "35b03f5d44ce4ec9",
-                "35b03f5d44ce4ec9"
+                "c7e72eb054fdae6c"
             ],
             "{ADVICE}"
         );

@@ -156,6 +156,15 @@ pub(crate) fn change(payload: &Payload) -> String {
         Payload::JobSubmitted(body) => return of_job(&body.name, &submit_text(body)),
         Payload::JobDue(body) => body.name.clone(),
         Payload::JobStopRequested(body) => body.name.clone(),
+        Payload::JobEntryRecorded(body) => {
+            let words = [&*body.phase, &body.kind, &body.operation, &body.outcome];
+            let mut words: Vec<_> = words.into_iter().filter(|word| !word.is_empty()).collect();
+            words.dedup();
+            return of_job(&body.name, &words.join(" "));
+        }
+        Payload::JobAnswered(body) => {
+            return of_job(&body.name, &format!("question {}", body.question));
+        }
         Payload::JobStarted(body) => {
             let (tool, attempt, node) = (&body.tool, body.attempt, body.node);
             let text = format!("{tool}, attempt {attempt} on node {node}");

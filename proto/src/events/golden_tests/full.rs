@@ -231,6 +231,9 @@ pub(super) fn log() -> Vec<(String, Event)> {
     }
     add_code_events(&mut log);
     add_wait(&mut log);
+    for (suffix, payload) in super::jobs::workflow_events(log.events.len() as u64 + 1) {
+        log.add("u", suffix, payload, None);
+    }
     log.events
 }
 

@@ -131,3 +131,48 @@ pub(super) fn events(submitted: u64) -> Vec<(&'static str, &'static str, Payload
         ("u", "", step, None),
     ]
 }
+
+/// A workflow that is submitted at this position, with an entry and an answer.
+pub(super) fn workflow_events(submitted: u64) -> [(&'static str, Payload); 3] {
+    let name = || "workflow".to_owned();
+    let Payload::JobSubmitted(job) = events(submitted).remove(0).2 else {
+        panic!("the first event is no submit");
+    };
+    let job = stored::JobSubmitted {
+        name: name(),
+        ..job
+    };
+    let entry = stored::JobEntryRecorded {
+        name: name(),
+        submitted,
+        previous: 1,
+        number: 2,
+        phase: "retry".into(),
+        start: 1,
+        kind: "signal".into(),
+        operation: "paid".into(),
+        arguments: b"arguments".to_vec(),
+        outcome: "ok".into(),
+        result: b"result".to_vec(),
+        state: b"state".to_vec(),
+        deadline_ms: LATER_MS,
+        wait: Some(stored::WaitCondition {
+            variable: "paid".into(),
+            by: vec!["staff-*".into()],
+            jobs: [("second".into(), 3)].into(),
+        }),
+        event: 4,
+        children: [("third".into(), 5)].into(),
+    };
+    let answer = stored::JobAnswered {
+        name: name(),
+        submitted,
+        question: submitted + 1,
+        value: b"value".to_vec(),
+    };
+    [
+        ("workflow", Payload::JobSubmitted(job)),
+        ("", Payload::JobEntryRecorded(entry)),
+        ("", Payload::JobAnswered(answer)),
+    ]
+}

@@ -161,6 +161,7 @@ pub(super) fn log() -> Vec<(String, stored::Event)> {
     for payload in super::releases::least() {
         log.put("", payload.name(), payload);
     }
+    add_workflow(&mut log);
     log.0
 }
 
@@ -213,4 +214,24 @@ fn add_job_events(log: &mut Log) {
         "JobStepStored",
         Payload::JobStepStored(Default::default()),
     );
+}
+
+fn add_workflow(log: &mut Log) {
+    let name = || "w".to_owned();
+    let job = stored::JobSubmitted {
+        name: name(),
+        ..Default::default()
+    };
+    log.put("u", "JobSubmitted-workflow", Payload::JobSubmitted(job));
+    let entry = stored::JobEntryRecorded {
+        name: name(),
+        phase: "end".into(),
+        ..Default::default()
+    };
+    log.put("u", "JobEntryRecorded", Payload::JobEntryRecorded(entry));
+    let answer = stored::JobAnswered {
+        name: name(),
+        ..Default::default()
+    };
+    log.put("u", "JobAnswered", Payload::JobAnswered(answer));
 }

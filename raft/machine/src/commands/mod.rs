@@ -65,7 +65,7 @@ pub use commit::{
 };
 pub(crate) use imported::Imported;
 pub use imported::{ImportedProgram, ImportedVariable};
-pub use jobs::{EndAttempt, Replace, StopOutcome, StoppedJob, SubmitJob};
+pub use jobs::{EndAttempt, Replace, StopOutcome, StoppedJob, SubmitJob, Suspension};
 pub(crate) use jobs::{check_fence, check_wakes};
 pub use set_variables::SetVariable;
 
@@ -188,6 +188,7 @@ macro_rules! commands {
     (@session_id commit $body:ident) => { &$body.commit.session_id };
     (@session_id start $body:ident) => { &$body.start.session_id };
     (@session_id end $body:ident) => { &$body.end.commit.session_id };
+    (@session_id changes $body:ident) => { &$body.changes.commit.session_id };
     (@session_id cluster $body:ident) => {{ let _ = $body; "" }};
 }
 
@@ -268,6 +269,10 @@ commands! {
         start jobs::StartPacedJob,
         session jobs::PutStep,
         end jobs::WaitJob,
+        changes jobs::AppendJournal,
+        end jobs::SuspendWorkflow,
+        session jobs::AnswerJob,
+        session jobs::UnblockJob,
     }
 }
 

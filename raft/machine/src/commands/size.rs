@@ -59,6 +59,12 @@ impl Size<'_> {
             Body::Commit(it) => self.commit(it, &[]),
             Body::CommitJobs(it) => self.commit(&it.commit, &it.submit),
             Body::WaitJob(it) => self.commit(&it.end.commit, &it.end.submit),
+            Body::SuspendWorkflow(it) => self.commit(&it.end.commit, &it.end.submit),
+            Body::AppendJournal(it) => self
+                .call(it.entries_bytes())
+                .commit(&it.changes.commit, &it.changes.submit),
+            Body::AnswerJob(it) => self.names([&it.name]).call(it.value.len()),
+            Body::UnblockJob(it) => self.names([&it.name]),
             Body::RollbackVariable(it) => self.value(Ok(&it.value)).metadata(&it.metadata),
             Body::SetAccess(it) => self.names([&it.identifier]).documents("", &it.access_json),
             Body::StartOptimization(it) => self

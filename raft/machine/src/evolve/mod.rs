@@ -116,6 +116,10 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::JobsPaused(body) => job::paused(&mut fold, body)?,
         Payload::JobStopRequested(body) => job::change(&mut fold, |jobs| jobs.stopped(body))?,
         Payload::JobStepStored(body) => job::change(&mut fold, |jobs| jobs.step_stored(body))?,
+        Payload::JobEntryRecorded(body) => {
+            job::change(&mut fold, |jobs| jobs.entry_recorded(body))?
+        }
+        Payload::JobAnswered(body) => job::change(&mut fold, |jobs| jobs.answered(body))?,
     }
     requests::keep(&mut fold)?;
     fold.end();

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Fold;
-use super::job::wake_waiters;
+use super::job::{note_deletion, wake_waiters};
 use crate::{ListKey, RowKey, RowsError, RowsExt, Value, VariableRow, stored};
 
 pub(super) fn registered(
@@ -120,6 +120,7 @@ pub(super) fn deleted(fold: &mut Fold<'_>, name: &str) -> Result<(), RowsError> 
         fold.put_variable(row);
     }
     clear_items(fold, name, &deleted_row.value);
+    note_deletion(fold)?;
     let key = RowKey::Variable(fold.event.session_id.clone(), name.to_owned());
     fold.rows.delete(key);
     fold.record_use()

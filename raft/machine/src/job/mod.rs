@@ -6,14 +6,17 @@
 
 mod rate;
 mod rows;
+mod workflow;
 
 pub use self::rate::{PaceRow, Rate};
 pub(crate) use self::rows::stored_digest;
 pub use self::rows::{
-    AttemptRow, Dependent, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState, JobSteps,
-    JobWaiters, LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS,
+    AttemptRow, Dependent, EntryPhase, JobEnding, JobOutcome, JobPlace, JobQueue, JobRow, JobState,
+    JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS,
     SerialGuess, SessionJobsRow, ToolJobsRow, submit_digest,
 };
+pub(crate) use self::workflow::{JOURNAL_PAGE_ENTRIES, journal_page_key};
+pub use self::workflow::{OpenWait, WorkflowRow};
 use crate::{JOB_NAME_BYTES_MAX, Rejection};
 
 // Commands and rows contain these two, so they cannot get fields.

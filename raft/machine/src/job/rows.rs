@@ -101,6 +101,8 @@ impl JobRow {
             JobPlace::Awaiting { .. }
             | JobPlace::Timer { .. }
             | JobPlace::Variable { .. }
+            | JobPlace::Suspended { .. }
+            | JobPlace::Blocked { .. }
             | JobPlace::Line => JobState::Waiting,
             JobPlace::Ready => JobState::Ready,
             JobPlace::Running { .. } => JobState::Running,
@@ -209,6 +211,16 @@ pub enum JobPlace {
         /// When the wait times out, milliseconds since 1970.
         wake_ms: u64,
     },
+    /// Under [`RowKey::JobTimer`](crate::RowKey): a workflow, which any of its waits can wake earlier.
+    Suspended {
+        /// Its earliest deadline, milliseconds since 1970.
+        wake_ms: u64,
+    },
+    /// Under [`RowKey::BlockedJob`](crate::RowKey) and [`RowKey::JobTimer`](crate::RowKey): a workflow that can't go on safely.
+    Blocked {
+        /// When it tries again, milliseconds since 1970.
+        wake_ms: u64,
+    },
 }
 
 impl JobPlace {
@@ -216,6 +228,8 @@ impl JobPlace {
     pub fn after(end: &JobPostponed, time_ms: u64) -> Self {
         match end.due_ms {
             wake_ms if wake_ms <= time_ms => Self::Ready,
+            wake_ms if end.why == Postponement::Suspended.name() => Self::Suspended { wake_ms },
+            wake_ms if end.why == Postponement::Blocked.name() => Self::Blocked { wake_ms },
             wake_ms if end.variable.is_empty() => Self::Timer { wake_ms },
             wake_ms => Self::Variable {
                 name: end.variable.clone(),
@@ -228,7 +242,10 @@ impl JobPlace {
     /// When the job's timer fires, if it has one.
     pub fn wake_ms(&self) -> Option<u64> {
         match self {
-            Self::Timer { wake_ms } | Self::Variable { wake_ms, .. } => Some(*wake_ms),
+            Self::Timer { wake_ms }
+            | Self::Suspended { wake_ms }
+            | Self::Blocked { wake_ms }
+            | Self::Variable { wake_ms, .. } => Some(*wake_ms),
             _ => None,
         }
     }
@@ -330,6 +347,28 @@ named! {
         Cron = "cron",
         /// The tool has run, and runs again without using a retry.
         Later = "later",
+        /// A workflow has nothing to do until one of its waits ends.
+        Suspended = "suspended",
+        /// A workflow can't go on safely, for example because its code no longer matches its journal.
+        Blocked = "blocked",
+    }
+}
+
+named! {
+    /// What an entry of a workflow's journal records.
+    EntryPhase {
+        /// A step or a wait begins.
+        Start = "start",
+        /// An operation has its outcome.
+        End = "end",
+        /// An operation is tried again. This replaces its previous retry, and doesn't lengthen the journal.
+        Retry = "retry",
+        /// The workflow is told to stop.
+        Stop = "stop",
+        /// The job was retried, so the step failure in the previous entry no longer counts.
+        Reopen = "reopen",
+        /// The journal is dropped, and a new one begins with this entry.
+        Restart = "restart",
     }
 }
 

@@ -195,6 +195,7 @@ struct Log {
     started: BTreeSet<String>,
     running: BTreeSet<String>,
     succeeded: BTreeMap<Tool, i64>,
+    answered: BTreeSet<u64>,
 }
 
 impl Log {
@@ -217,6 +218,12 @@ impl Log {
                 if !self.keys.insert(job.key.clone()) {
                     return Err(format!("job {} was submitted twice", job.key));
                 }
+            }
+            Payload::JobAnswered(answer) if !self.answered.insert(answer.question) => {
+                return Err(format!(
+                    "a question of job {} is answered twice",
+                    answer.name
+                ));
             }
             Payload::JobStarted(start) => self.start(start)?,
             Payload::JobPostponed(end) => {

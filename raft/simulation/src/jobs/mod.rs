@@ -4,6 +4,7 @@ mod checks;
 pub mod faults;
 mod tools;
 mod workers;
+mod workflows;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -96,7 +97,7 @@ async fn run_operation(world: &World, last_name: &mut String) {
         job
     };
     let jobs = match world.random(6) {
-        0 if !last_name.is_empty() => return cancel(world, last_name).await,
+        0 if !last_name.is_empty() => return stop(world, last_name, StopOutcome::Cancelled).await,
         1 if !last_name.is_empty() => vec![SubmitJob {
             name: last_name.clone(),
             replace: Replace::Always,
@@ -110,6 +111,9 @@ async fn run_operation(world: &World, last_name: &mut String) {
     last_name.clone_from(&jobs[0].name);
     let waiting = jobs.iter().filter(|job| job.tool == Tool::Wait.name());
     let variables: Vec<_> = waiting.map(|job| job.key.clone()).collect();
+    for job in jobs.iter().filter(|job| job.tool == Tool::Workflow.name()) {
+        spawn(workflows::attend(world.clone(), job.name.clone()));
+    }
     submit(world, jobs).await;
     for variable in variables {
         world.pause(PAUSE_MAX).await;
@@ -142,14 +146,14 @@ async fn submit(world: &World, submit: Vec<SubmitJob>) {
     }
 }
 
-async fn cancel(world: &World, name: &str) {
+async fn stop(world: &World, name: &str, outcome: StopOutcome) {
     let body = Body::StopJobs(StopJobs {
         session_id: SESSION.into(),
         jobs: vec![StoppedJob {
             name: name.into(),
             ..StoppedJob::default()
         }],
-        outcome: StopOutcome::Cancelled,
+        outcome,
         ..StopJobs::default()
     });
     let request_id = format!("cancel-{}", world.jobs.new_name());

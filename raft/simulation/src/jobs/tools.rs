@@ -16,19 +16,28 @@ pub(super) enum Tool {
     Turn,
     /// Waits for the variable that is named after its key, without a timeout. A lost wake would keep it open forever.
     Wait,
+    /// See `workflows`.
+    Workflow,
 }
 
 impl Tool {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Once,
         Self::Flaky,
         Self::Long,
         Self::Count,
         Self::Turn,
         Self::Wait,
+        Self::Workflow,
     ];
-    pub(super) const SHORT: [Self; 5] =
-        [Self::Once, Self::Flaky, Self::Count, Self::Turn, Self::Wait];
+    pub(super) const SHORT: [Self; 6] = [
+        Self::Once,
+        Self::Flaky,
+        Self::Count,
+        Self::Turn,
+        Self::Wait,
+        Self::Workflow,
+    ];
     pub(super) const ATOMIC: [Self; 2] = [Self::Count, Self::Turn];
 
     /// Also the name of the variable that it writes.
@@ -40,6 +49,7 @@ impl Tool {
             Self::Count => "count",
             Self::Turn => "turn",
             Self::Wait => "wait",
+            Self::Workflow => "workflow",
         }
     }
 

@@ -11,13 +11,14 @@ use simulated_raft::{
 use snakepit_machine::prepare::{Time, prepare};
 use snakepit_machine::{
     Body, Command, Commit, CommitJobs, EndAttempt, Limits, Origin, RejectionKind, RowsExt as _,
-    StartJob, WaitJob,
+    StartJob, SuspendWorkflow, Suspension, WaitJob,
 };
 use snakepit_storage::MemoryStateStore;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::checks::{Run, read_counter};
 use super::tools::Tool;
+use super::workflows::{Action, next_action};
 use super::{NODE_TIMEOUT, SESSION, empty_commit};
 use crate::clients::ATTEMPT_TIMEOUT;
 use crate::transfers::set;
@@ -72,7 +73,7 @@ pub fn start_runner(
 
 impl Workers for NodeWorkers {
     type Reservation = Shares;
-    type End = CommitJobs;
+    type End = (CommitJobs, Option<Suspension>);
 
     fn offers(&self) -> Vec<PoolOffer> {
         let offer = |tool: Tool| ToolOffer {
@@ -119,7 +120,7 @@ impl Workers for NodeWorkers {
         }
     }
 
-    async fn run(&self, attempt: &Attempt, shares: &mut Shares) -> Result<CommitJobs, Stop> {
+    async fn run(&self, attempt: &Attempt, shares: &mut Shares) -> Result<Self::End, Stop> {
         let _shares = shares.0.take();
         let tool = Tool::named(&attempt.job.row.tool);
         let tool = tool.ok_or_else(|| Stop::Failed("there is no such tool".into()))?;
@@ -133,7 +134,14 @@ impl Workers for NodeWorkers {
             ..EndAttempt::default()
         };
         let (mut commit, mut submit) = (empty_commit(), Vec::new());
+        let mut suspension = None;
         match tool {
+            Tool::Workflow => {
+                suspension = self.run_workflow(attempt).await;
+                if suspension.is_some() {
+                    end.outcome = EndAttempt::LATER.into();
+                }
+            }
             Tool::Once | Tool::Flaky => {
                 for _ in 0..=self.world.random(2) {
                     self.world.pause(STEP_MAX).await;
@@ -176,28 +184,35 @@ impl Workers for NodeWorkers {
             end.retry_after_ms = Some(self.world.random(2) * 100);
         }
         let end = Some(end);
-        Ok(CommitJobs {
-            commit,
-            submit,
-            end,
-        })
+        Ok((
+            CommitJobs {
+                commit,
+                submit,
+                end,
+            },
+            suspension,
+        ))
     }
 
-    async fn end(&self, attempt: &Attempt, end: &mut CommitJobs) -> Ending {
+    async fn end(&self, attempt: &Attempt, (end, suspension): &mut Self::End) -> Ending {
         let is_apart = is_planted(Bug::EndApartFromCommit) && !end.commit.changes.is_empty();
         let is_wait = end
             .end
             .as_ref()
             .is_some_and(|end| end.outcome == EndAttempt::LATER);
-        let body = match is_apart {
-            false if is_wait => Body::WaitJob(WaitJob {
+        let body = match *suspension {
+            Some(suspension) => Body::SuspendWorkflow(SuspendWorkflow {
+                end: end.clone(),
+                suspension,
+            }),
+            None if is_wait => Body::WaitJob(WaitJob {
                 end: end.clone(),
                 variable: attempt.job.row.key.clone(),
                 by: "*".into(),
                 seen: 0,
             }),
-            true => Body::Commit(end.commit.clone()),
-            false => Body::CommitJobs(end.clone()),
+            None if is_apart => Body::Commit(end.commit.clone()),
+            None => Body::CommitJobs(end.clone()),
         };
         let request_id = format!("{}-{}-{is_apart}", attempt.call_id, attempt.runs);
         let Some(Proposed { index, outcome, .. }) = self.propose(attempt, request_id, body).await
@@ -246,6 +261,29 @@ impl NodeWorkers {
         prepared.ok()?;
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         self.group.propose(command, deadline).await.ok()
+    }
+
+    /// Returns `None` if the workflow has succeeded.
+    async fn run_workflow(&self, attempt: &Attempt) -> Option<Suspension> {
+        let again = Suspension::Waiting {
+            seen: 0,
+            wake_ms: 0,
+        };
+        loop {
+            let action = self.state.read(|rows| next_action(rows, &attempt.job.row));
+            // A wake can arrive between the read and the end.
+            self.world.pause(STEP_MAX).await;
+            let body = match action.unwrap_or(Action::Suspend(again)) {
+                Action::Append(body) => Body::AppendJournal(*body),
+                Action::Suspend(suspension) => return Some(suspension),
+                Action::Succeed => return None,
+            };
+            let proposed = self.propose(attempt, String::new(), body).await;
+            if proposed.is_none_or(|proposed| proposed.outcome.is_err()) {
+                return Some(again);
+            }
+            self.world.pause(DELAY_MAX).await;
+        }
     }
 
     /// The tool goes on also if the write fails.

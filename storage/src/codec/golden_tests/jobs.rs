@@ -155,6 +155,95 @@ pub(super) fn commands() -> Vec<(&'static str, Body)> {
         ("stop_jobs_requested", stop(StopOutcome::Requested)),
         ("wait_job", wait),
     ]
+    .into_iter()
+    .chain(workflow_commands())
+    .collect()
+}
+
+fn workflow_commands() -> Vec<(&'static str, Body)> {
+    use snakepit_machine::{
+        AnswerJob, AppendJournal, SuspendWorkflow, Suspension, UnblockJob, stored,
+    };
+    let Body::CommitJobs(changes) = commit_jobs(Vec::new(), None) else {
+        unreachable!()
+    };
+    let entry = stored::JobEntryRecorded {
+        name: "first".into(),
+        submitted: 300,
+        previous: 301,
+        number: 3,
+        phase: "retry".into(),
+        start: 2,
+        kind: "signal".into(),
+        operation: "paid".into(),
+        arguments: b"arguments".to_vec(),
+        outcome: "ok".into(),
+        result: b"result".to_vec(),
+        state: b"state".to_vec(),
+        deadline_ms: TIME_MS,
+        wait: Some(stored::WaitCondition {
+            variable: "paid".into(),
+            by: vec!["staff-*".into()],
+            jobs: [("second".into(), 302)].into(),
+        }),
+        event: 303,
+        children: [("third".into(), 304)].into(),
+    };
+    let suspend = |suspension| {
+        Body::SuspendWorkflow(SuspendWorkflow {
+            end: changes.clone(),
+            suspension,
+        })
+    };
+    let append = AppendJournal {
+        length: 2,
+        entries: vec![entry],
+        changes: changes.clone(),
+    };
+    let answer = AnswerJob {
+        session_id: SESSION.into(),
+        name: "first".into(),
+        question: 300,
+        value: b"true".to_vec(),
+    };
+    let unblock = UnblockJob {
+        session_id: SESSION.into(),
+        name: "first".into(),
+    };
+    let waiting = Suspension::Waiting {
+        seen: 300,
+        wake_ms: TIME_MS,
+    };
+    vec![
+        ("append_journal", Body::AppendJournal(append)),
+        ("suspend_workflow_waiting", suspend(waiting)),
+        ("suspend_workflow_blocked", suspend(Suspension::Blocked)),
+        ("suspend_workflow_cancelled", suspend(Suspension::Cancelled)),
+        ("answer_job", Body::AnswerJob(answer)),
+        ("unblock_job", Body::UnblockJob(unblock)),
+    ]
+}
+
+fn workflow() -> Row {
+    let wait = snakepit_machine::OpenWait {
+        position: 300,
+        variable: "paid".into(),
+        by: vec!["staff-*".into()],
+        jobs: [299].into(),
+        deadline_ms: TIME_MS,
+        fired: 303,
+    };
+    let row = snakepit_machine::WorkflowRow {
+        length: 66,
+        tail: vec![300, 301],
+        last_entry: 302,
+        retries: [(66, 302)].into(),
+        waits: [(65, wait)].into(),
+        stop: 304,
+        is_stop_delivered: true,
+        last_wake: 305,
+    };
+    Row::Workflow(row.into())
 }
 
 fn job(place: JobPlace) -> Row {
@@ -276,6 +365,14 @@ pub(super) fn rows() -> Vec<(&'static str, Row)> {
                 [("first".into(), "staff-*".into())].into(),
             )),
         ),
+        (
+            "job_suspended",
+            job(JobPlace::Suspended { wake_ms: TIME_MS }),
+        ),
+        ("job_blocked", job(JobPlace::Blocked { wake_ms: TIME_MS })),
+        ("workflow", workflow()),
+        ("journal_page", Row::JournalPage(vec![300, 301])),
+        ("last_deletion", Row::LastDeletion(300)),
     ]
 }
 
@@ -310,5 +407,9 @@ pub(super) fn keys() -> Vec<(&'static str, RowKey)> {
         ("tool_pace", RowKey::ToolPace("train".into())),
         ("job_steps", RowKey::JobSteps(id(), 258, name())),
         ("job_waiters", RowKey::JobWaiters(id(), "approved".into())),
+        ("job_joiners", RowKey::JobJoiners(258)),
+        ("asking_job", RowKey::AskingJob(id(), name())),
+        ("blocked_job", RowKey::BlockedJob(id(), name())),
+        ("last_deletion", RowKey::LastDeletion(id())),
     ]
 }

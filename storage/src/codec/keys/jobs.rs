@@ -32,6 +32,10 @@ const SERIAL_GUESS: u8 = 9;
 const PACE: u8 = 12;
 const STEPS: u8 = 13;
 const WAITERS: u8 = 14;
+const JOINERS: u8 = 15;
+const ASKING: u8 = 16;
+const BLOCKED: u8 = 17;
+const LAST_DELETION: u8 = 18;
 
 /// Enough for most keys, in bytes.
 const USUAL_BYTES: usize = 128;
@@ -40,7 +44,7 @@ type Key = (RowColumn, Vec<u8>);
 
 fn column_of(kind: u8) -> RowColumn {
     match kind {
-        ENDED | OF_SESSION | STEPS | WAITERS => RowColumn::Programs,
+        ENDED | OF_SESSION | STEPS | WAITERS | JOINERS | LAST_DELETION => RowColumn::Programs,
         _ => RowColumn::Tools,
     }
 }
@@ -108,6 +112,22 @@ pub(super) fn waiters(id: &str, variable: &str) -> Key {
     KeyWriter::new(WAITERS).text(id).last(variable)
 }
 
+pub(super) fn joiners(submitted: u64) -> Key {
+    KeyWriter::new(JOINERS).number(submitted).last("")
+}
+
+pub(super) fn asking(id: &str, name: &str) -> Key {
+    KeyWriter::new(ASKING).text(id).last(name)
+}
+
+pub(super) fn blocked(id: &str, name: &str) -> Key {
+    KeyWriter::new(BLOCKED).text(id).last(name)
+}
+
+pub(super) fn last_deletion(id: &str) -> Key {
+    KeyWriter::new(LAST_DELETION).last(id)
+}
+
 /// Decode a key that begins with [`PREFIX`].
 pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKey, CodecError> {
     let [_, _, kind] = key.array()?;
@@ -138,6 +158,10 @@ pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKe
         Some(PACE) => RowKey::ToolPace(key.text()?),
         Some(STEPS) => RowKey::JobSteps(inner_text(key)?, key.number()?, key.text()?),
         Some(WAITERS) => RowKey::JobWaiters(inner_text(key)?, key.text()?),
+        Some(JOINERS) => RowKey::JobJoiners(key.number()?),
+        Some(ASKING) => RowKey::AskingJob(inner_text(key)?, key.text()?),
+        Some(BLOCKED) => RowKey::BlockedJob(inner_text(key)?, key.text()?),
+        Some(LAST_DELETION) => RowKey::LastDeletion(key.text()?),
         _ => return Err(key.damaged(format!("{kind} is no kind of row of a job"))),
     })
 }

@@ -135,6 +135,10 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::ToolPace(tool) => jobs::pace(tool),
         RowKey::JobSteps(id, epoch, name) => jobs::steps(id, *epoch, name),
         RowKey::JobWaiters(id, name) => jobs::waiters(id, name),
+        RowKey::JobJoiners(submitted) => jobs::joiners(*submitted),
+        RowKey::AskingJob(id, name) => jobs::asking(id, name),
+        RowKey::BlockedJob(id, name) => jobs::blocked(id, name),
+        RowKey::LastDeletion(id) => jobs::last_deletion(id),
     })
 }
 

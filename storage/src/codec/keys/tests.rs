@@ -65,6 +65,10 @@ fn job_key() -> impl Strategy<Value = RowKey> {
         Just(RowKey::Pauses),
         short().prop_map(RowKey::ToolPace),
         (short(), short()).prop_map(|(id, name)| RowKey::JobWaiters(id, name)),
+        any::<u64>().prop_map(RowKey::JobJoiners),
+        (short(), short()).prop_map(|(id, name)| RowKey::AskingJob(id, name)),
+        (short(), short()).prop_map(|(id, name)| RowKey::BlockedJob(id, name)),
+        short().prop_map(RowKey::LastDeletion),
         (short(), 0u64..2, short()).prop_map(|(id, epoch, name)| RowKey::JobSteps(id, epoch, name)),
         (short(), short(), short(), short()).prop_map(|(tool, pool, session_id, name)| {
             RowKey::SerialGuess(Box::new(snakepit_machine::SerialGuess {

@@ -88,7 +88,9 @@ impl Selection {
 }
 
 pub(super) async fn retry(context: &Context, client: &Client, selection: &Selection) -> Result {
-    let jobs = selection.find(client, &["failed", "cancelled"], 0).await?;
+    let jobs = selection
+        .find(client, &["failed", "cancelled", "blocked"], 0)
+        .await?;
     let awaited = dependencies(client, &jobs).await?;
     let jobs = dependencies_first(jobs, &awaited);
     if selection.dry_run {
@@ -112,7 +114,7 @@ pub(super) async fn cancel(
     selection: &Selection,
     node: u64,
 ) -> Result {
-    let states = ["open", "waiting", "ready", "running"];
+    let states = ["open", "waiting", "ready", "running", "blocked"];
     let jobs = selection.find(client, &states, node).await?;
     let split = |jobs: Vec<Job>, state| jobs.into_iter().partition(|job| job.is(state));
     let (waiting, others): (Vec<_>, Vec<_>) = split(jobs, JobState::Waiting);

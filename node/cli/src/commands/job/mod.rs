@@ -11,7 +11,7 @@ use clap::builder::PossibleValuesParser;
 use serde_json::json;
 use snakepit_client::{Client, ClientError, Job, JobId, JobQuery, JobState, Pauses};
 
-use crate::input::{duration, or_unlimited};
+use crate::input::{self, duration, or_unlimited};
 use crate::output::warn_of_pauses;
 use crate::shared::tool_results;
 use crate::{Context, Error, Result, failed, note};
@@ -63,13 +63,28 @@ pub(crate) enum Verb {
     /// Ask a running job to finish early and keep what it has written
     ///
     /// The tool's `until_stopped` loop ends, and the job never runs again. A job that is not running is cancelled, and so
-    /// is one that does not finish within its pool's `cancel_grace_ms`.
+    /// is one that does not finish within its pool's `cancel_grace_ms`. A workflow is woken instead, and can compensate.
     Stop(Target),
+    /// Answer a workflow's question
+    ///
+    /// `snakepit job ls --state asking` lists the open questions. Your principal must match the question's `by`, and only
+    /// the first answer counts.
+    Answer {
+        #[command(flatten)]
+        job: Target,
+        /// Id of the question
+        question: u64,
+        /// The answer, as JSON or text; only `true` approves
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+    },
     /// Resubmit a failed or cancelled job with the same id and arguments
     ///
     /// With --all, this resubmits every failed job that matches the filters; add `--state failed,cancelled` to include
     /// cancelled ones. Jobs go in submission order, each after the jobs that it waits for. Exits with 1 if some jobs
     /// were not resubmitted.
+    ///
+    /// A blocked workflow stays open, and gets another attempt.
     Retry(bulk::Selection),
     /// Stop starting jobs; running jobs continue, and you can still submit new ones
     Pause(PauseArgs),
@@ -112,7 +127,7 @@ impl Target {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
-    /// Only jobs in one of these comma-separated states
+    /// Only jobs in one of these comma-separated states; `asking` lists your inbox, and `blocked` stuck workflows
     #[arg(long, value_delimiter = ',', value_parser = state_parser(), value_name = "STATE")]
     state: Vec<String>,
     /// Only jobs for this tool
@@ -129,10 +144,10 @@ pub(crate) struct ListArgs {
     limit: usize,
 }
 
-/// Accepts the names of all states, and `open` for those of unfinished jobs.
+/// Accepts the names of all states, `open` for those of unfinished jobs, and the filters for workflows.
 fn state_parser() -> PossibleValuesParser {
     let names = JobState::ALL.map(JobState::name);
-    PossibleValuesParser::new(names.into_iter().chain(["open"]))
+    PossibleValuesParser::new(names.into_iter().chain(["open", "asking", "blocked"]))
 }
 
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
@@ -147,6 +162,11 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             None => bulk::cancel(context, client, &jobs, node.unwrap_or(0)).await,
         },
         Verb::Stop(job) => stop(context, client, &job.id()).await,
+        Verb::Answer {
+            job,
+            question,
+            value,
+        } => answer(context, client, &job.id(), question, &value).await,
         Verb::Retry(jobs) => match jobs.single() {
             Some(id) => retry(context, client, &id).await,
             None => bulk::retry(context, client, &jobs).await,
@@ -181,7 +201,11 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
     }
     jobs.sort_by_key(|job| Reverse((job.is_open(), tables::time_ms(job), job.position)));
     jobs.truncate(limit);
-    tables::list(context, &jobs)?;
+    if query.states == ["asking"] {
+        tables::inbox(context, &jobs)?;
+    } else {
+        tables::list(context, &jobs)?;
+    }
     if let Ok(status) = client.status().await {
         warn_of_pauses(&Pauses::from(&status));
     }
@@ -211,7 +235,7 @@ async fn wait(context: &Context, client: &Client, id: &JobId, limit: Option<Dura
         job = client.wait_for_job(&job.id(), limit).await?;
     }
     let answer = job.result().map_err(|error| match job.outcome.as_str() {
-        _ if job.is_open() => Error::unavailable(error),
+        _ if job.is_open() && !job.blocked => Error::unavailable(error),
         "deadline" => {
             Error::from(error).append_hint("set this timeout with `snakepit job submit --deadline`")
         }
@@ -230,6 +254,32 @@ async fn stop(context: &Context, client: &Client, id: &JobId) -> Result {
     let is_stopped = client.stop_job(id).await.map_err(failure(id))?;
     let sentence = is_stopped.then(|| format!("asked {id} to stop"));
     print_change(context, id, "stopped", sentence)
+}
+
+async fn answer(
+    context: &Context,
+    client: &Client,
+    id: &JobId,
+    question: u64,
+    text: &str,
+) -> Result {
+    let value = input::value(text.as_bytes(), None);
+    // An answer is final, so a likely approval must not turn into a denial.
+    if value.is_string() && ["true", "yes"].contains(&&*text.trim().to_lowercase()) {
+        let error = Error::usage(format!(
+            "{text} would be sent as text, which does not approve"
+        ));
+        return Err(error.hint(format!("use true, or '\"{text}\"' for the text")));
+    }
+    client
+        .answer_job(id, question, &value)
+        .await
+        .map_err(failure(id))?;
+    let sentence = format!("answered question {question} of {id} with {value}");
+    context.done(
+        &sentence,
+        &json!({ "id": id.to_string(), "question": question }),
+    )
 }
 
 /// Print what was done to a job, which the JSON `field` confirms. Without a sentence, the job had already finished.

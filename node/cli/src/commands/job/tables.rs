@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 use snakepit_client::{Job, JobAttempt, JobState};
 use snakepit_machine::wording::{split_hint, without_hint};
-use snakepit_proto::session::{JobStep, Submit};
+use snakepit_proto::session::{JobStep, Question, Submit};
 use snakepit_report::format::cut;
 
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
@@ -49,6 +49,7 @@ const COLUMNS: &[Column<Job>] = &[
     ("", "call", |j| Cell::text(&j.call_id)),
     ("", "outcome", |j| Cell::text(&j.outcome)),
     ("", "stopped", |j| Cell::json(j.stopped)),
+    ("", "blocked", |j| Cell::json(j.blocked)),
     ("reason", "reason", |j| {
         let reason = without_hint(&j.reason);
         // Random names are so long that a table with 100 characters would have no room for it.
@@ -123,6 +124,65 @@ const STEPS: &[Column<JobStep>] = &[
     ("result", "result", |s| Cell::toned(&s.result, Tone::Long)),
 ];
 
+/// The steps of a workflow.
+const OPERATIONS: &[Column<JobStep>] = &[
+    ("started", "started_ms", |s| Cell::time_ms(s.started_ms)),
+    ("", "stored_ms", |s| Cell::time_ms(s.stored_ms)),
+    ("duration", "duration_ms", |s| {
+        let duration_ms = s.stored_ms.checked_sub(s.started_ms);
+        duration_ms.map_or_else(Cell::none, Cell::duration)
+    }),
+    ("kind", "kind", |s| Cell::text(&s.kind)),
+    ("name", "name", |s| Cell::text(&s.name)),
+    ("arguments", "arguments", |s| {
+        Cell::toned(&s.arguments, Tone::Long)
+    }),
+    ("outcome", "outcome", |s| Cell::outcome(&s.outcome)),
+    ("retries", "retries", |s| Cell::number(s.retries)),
+    ("by", "by", |s| Cell::text(&s.by)),
+    ("code", "code", |s| Cell::text(&s.code)),
+    ("", "children", |s| Cell::list(&s.children, ", ")),
+    ("", "result", |s| Cell::text(&s.result)),
+    ("result", "", |s| match s.result.as_str() {
+        "" => Cell::list(&s.children, ", "),
+        result => Cell::toned(result, Tone::Long),
+    }),
+];
+
+/// Titles of the columns of operations without `--wide`.
+const OPERATIONS_LISTED: [&str; 7] = [
+    "duration",
+    "kind",
+    "name",
+    "arguments",
+    "outcome",
+    "by",
+    "result",
+];
+
+/// An open question, with its job's id and its value.
+type Asked = (String, Question, Json);
+
+const QUESTIONS: &[Column<Asked>] = &[
+    ("job", "job", |(job, ..)| Cell::text(job)),
+    ("question", "id", |(_, q, _)| Cell::value(&q.id.into())),
+    ("by", "by", |(_, q, _)| Cell::list(&q.by, ", ")),
+    ("deadline", "deadline_ms", |(_, q, _)| {
+        Cell::time_ms(q.deadline_ms)
+    }),
+    ("value", "value", |(.., value)| Cell::value(value)),
+];
+
+fn questions(job: &Job) -> Result<Vec<Asked>> {
+    let with_job = |(question, value)| (job.id().to_string(), question, value);
+    Ok(job.questions()?.into_iter().map(with_job).collect())
+}
+
+pub(super) fn inbox(context: &Context, jobs: &[Job]) -> Result {
+    let questions: Vec<_> = jobs.iter().map(questions).collect::<Result<_>>()?;
+    context.table(QUESTIONS, &questions.concat())
+}
+
 fn hint(job: &Job) -> Cell {
     Cell::text(split_hint(&job.reason).1.unwrap_or_default())
 }
@@ -168,7 +228,9 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
             .into();
         json["hidden"] = without_hint(&job.refusal).into();
         json["attempts"] = objects(ATTEMPTS, &job.history).into();
-        json["steps"] = objects(STEPS, &job.steps).into();
+        let columns = if job.has_journal() { OPERATIONS } else { STEPS };
+        json["steps"] = objects(columns, &job.steps).into();
+        json["questions"] = objects(QUESTIONS, &questions(job)?).into();
         return context.json(&json);
     }
     let value = |value: Option<Json>| value.as_ref().map_or_else(Cell::none, Cell::value);
@@ -202,6 +264,10 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         .chain(more)
         .chain(titled(OPTIONS, &submit));
     context.fields(fields.filter(|(_, cell)| cell.tone != Tone::Dim))?;
+    for question in questions(job)? {
+        line("")?;
+        context.fields(titled(&QUESTIONS[1..], &question))?;
+    }
     if job.history.is_empty() {
         return Ok(());
     }
@@ -211,5 +277,8 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         return Ok(());
     }
     line("")?;
+    if job.has_journal() {
+        return context.table_of(&OPERATIONS_LISTED, OPERATIONS, &job.steps);
+    }
     context.table(STEPS, &job.steps)
 }

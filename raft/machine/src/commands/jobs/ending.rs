@@ -31,7 +31,14 @@ pub(super) fn running_job(
     call_id: &str,
 ) -> Result<Option<Running>, RowsError> {
     match rows.attempt(call_id)? {
-        Some(attempt) if attempt.session_id == session_id => {
+        Some(mut attempt) if attempt.session_id == session_id => {
+            // A cron workflow that was asked to stop has no next run.
+            if attempt.next_ms > 0
+                && let Some(workflow) = rows.workflow(session_id, &attempt.name)?
+                && workflow.stop > 0
+            {
+                Arc::make_mut(&mut attempt).next_ms = 0;
+            }
             let job = rows.open_job(session_id, &attempt.name)?;
             Ok(job.map(|job| (job, attempt)))
         }

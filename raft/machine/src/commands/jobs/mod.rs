@@ -2,6 +2,8 @@
 //!
 //! The first five are rejected with `Refused` before [`JOBS_SINCE`].
 
+mod answer;
+mod append_journal;
 mod commit;
 mod ending;
 mod pause;
@@ -11,9 +13,13 @@ mod start;
 mod start_paced;
 mod stop;
 mod submit;
+mod suspend;
+mod unblock;
 mod wait;
 mod wake;
 
+pub use self::answer::AnswerJob;
+pub use self::append_journal::AppendJournal;
 pub use self::commit::{CommitJobs, EndAttempt};
 pub use self::pause::PauseJobs;
 pub use self::put_step::PutStep;
@@ -22,6 +28,8 @@ pub use self::start::StartJob;
 pub use self::start_paced::StartPacedJob;
 pub use self::stop::{StopJobs, StopOutcome, StoppedJob};
 pub use self::submit::{Replace, SubmitJob};
+pub use self::suspend::{SuspendWorkflow, Suspension};
+pub use self::unblock::UnblockJob;
 pub use self::wait::WaitJob;
 pub(crate) use self::wait::check_wakes;
 pub use self::wake::WakeJob;

@@ -44,6 +44,13 @@ impl CommandBody for PutStep {
         let job = rows.job_of_call(call_id)?;
         let job = job.filter(|job| job.session_id == self.session_id);
         let job = job.ok_or_else(|| Rejection::fenced(call_id))?;
+        if rows.workflow(&self.session_id, &job.name)?.is_some() {
+            return Err(Rejection::invalid(format!(
+                "job {} has a journal, so it cannot store steps; hint: let it finish with @workflow",
+                job.id()
+            ))
+            .into());
+        }
         let steps = rows.job_steps(&self.session_id, OPEN_EPOCH, &job.name)?;
         let steps = steps.unwrap_or_default();
         if steps.contains_key(&self.digest) {

@@ -65,7 +65,7 @@ pub enum StopOutcome {
         pause_ms: u64,
     },
     /// A running attempt is asked to finish early, and becomes the last one of its job, also of a cron job. A job that does
-    /// not run is cancelled.
+    /// not run is cancelled. But a workflow with a journal is woken instead, and goes on until it ends by itself.
     Requested,
 }
 
@@ -106,7 +106,7 @@ impl CommandBody for StopJobs {
                 && stopped.insert(&entry.name)
             {
                 let event = self.event(rows, context, &job)?;
-                if event.is_some() || job.is_stopped() {
+                if event.is_some() || job.is_stopped() || self.outcome == StopOutcome::Requested {
                     names.push(entry.name.clone());
                 }
                 events.extend(event);
@@ -170,16 +170,20 @@ impl StopJobs {
             StopOutcome::Returned { pause_ms } => {
                 Some(ending("refused").paused(Postponement::Returned, pause_ms))
             }
-            StopOutcome::Requested if job.attempt_id().is_none() => {
-                Some(cancelled(context, job, &self.reason))
-            }
-            StopOutcome::Requested => (!job.is_stopped()).then(|| {
-                Payload::JobStopRequested(stored::JobStopRequested {
-                    name: job.name.clone(),
-                    submitted: job.submitted,
-                    previous: job.last_event,
+            StopOutcome::Requested => {
+                let is_new = match rows.workflow(&job.session_id, &job.name)? {
+                    Some(workflow) => workflow.stop == 0,
+                    None if job.attempt_id().is_some() => !job.is_stopped(),
+                    None => return Ok(Some(cancelled(context, job, &self.reason))),
+                };
+                is_new.then(|| {
+                    Payload::JobStopRequested(stored::JobStopRequested {
+                        name: job.name.clone(),
+                        submitted: job.submitted,
+                        previous: job.last_event,
+                    })
                 })
-            }),
+            }
         })
     }
 }

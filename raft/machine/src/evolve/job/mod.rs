@@ -4,11 +4,13 @@ mod line;
 mod places;
 mod steps;
 mod waiters;
+mod workflow;
 
 use std::sync::Arc;
 
 pub use self::places::{ENDED_JOBS_KEPT_MAX, ENDED_JOBS_KEPT_MS};
 pub(super) use self::waiters::wake_waiters;
+pub(super) use self::workflow::note_deletion;
 use super::{Fold, invalid_event};
 use crate::job_lookup::Waiters;
 use crate::rows::wrong_type;
@@ -60,6 +62,9 @@ pub(super) fn session_ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     // Most sessions have had no jobs, and to clear a prefix is not free.
     if jobs.ended.count > 0 {
         fold.rows.delete(RowKey::SessionJobs(session_id.clone()));
+        if fold.rows.last_deletion(session_id)?.is_some() {
+            fold.rows.delete(RowKey::LastDeletion(session_id.clone()));
+        }
         fold.rows.clear(RowPrefix::EndedJobs(session_id.clone()));
         for epoch in jobs.ended.epoch.saturating_sub(1)..=jobs.ended.epoch {
             fold.rows
@@ -220,9 +225,11 @@ impl Jobs<'_> {
             }
             Postponement::Lost => job.losses = job.losses.saturating_add(1),
             Postponement::Interrupted | Postponement::Later => {}
+            Postponement::Suspended | Postponement::Blocked => job.order = event.position,
             Postponement::Returned => job.attempts = job.attempts.saturating_sub(1),
             Postponement::Cron => {
                 self.leave_line(&mut job)?;
+                self.end_workflow(&body.name)?;
                 self.move_steps(&body.name, OPEN_EPOCH, None)?;
                 (job.attempts, job.failures, job.losses) = (0, 0, 0);
                 job.runs += 1;
@@ -248,6 +255,10 @@ impl Jobs<'_> {
         });
         self.forget_guess(&job)?;
         self.leave_line(&mut job)?;
+        if self.end_workflow(&body.name)? {
+            job.order = JobRow::STOPPED;
+        }
+        self.notify_joiners(job.submitted)?;
         let dependents = std::mem::take(&mut job.dependents);
         // Only a retry can use the steps, and that of a cron job begins a new run.
         let keeps_steps = outcome != JobOutcome::Succeeded && job.cron.is_empty();
@@ -261,8 +272,14 @@ impl Jobs<'_> {
 
     pub(super) fn stopped(&mut self, body: &stored::JobStopRequested) -> Result<(), RowsError> {
         let mut job = self.take(&body.name)?;
-        if job.last_event != body.previous || job.attempt_id().is_none() {
+        let is_workflow = self.rows.workflow(&job.session_id, &job.name)?.is_some();
+        if job.last_event != body.previous || (job.attempt_id().is_none() && !is_workflow) {
             return Err(invalid_event(self.event, "its job is in another state"));
+        }
+        if is_workflow {
+            job.last_event = self.event.position;
+            self.put(job);
+            return self.stop_workflow(&body.name);
         }
         (job.last_event, job.order) = (self.event.position, JobRow::STOPPED);
         self.put(job);

@@ -19,7 +19,13 @@ impl Jobs<'_> {
     /// Remove a job from the index of its place. [`Self::enter`] must follow.
     pub(super) fn leave(&mut self, job: &JobRow) -> Result<(), RowsError> {
         match &job.place {
-            JobPlace::Timer { wake_ms } => self.rows.delete(timer_key(*wake_ms, job)),
+            JobPlace::Timer { wake_ms } | JobPlace::Suspended { wake_ms } => {
+                self.rows.delete(timer_key(*wake_ms, job));
+            }
+            JobPlace::Blocked { wake_ms } => {
+                self.rows.delete(timer_key(*wake_ms, job));
+                self.rows.delete(blocked_key(job));
+            }
             JobPlace::Variable { name, wake_ms, .. } => {
                 self.rows.delete(timer_key(*wake_ms, job));
                 self.change_waiters(name, |jobs| _ = jobs.remove(&job.name))?;
@@ -37,7 +43,13 @@ impl Jobs<'_> {
         job.position = self.event.position;
         job.changed_ms = self.event.time_ms;
         match &job.place {
-            JobPlace::Timer { wake_ms } => self.rows.put(timer_key(*wake_ms, &job), Row::Deadline),
+            JobPlace::Timer { wake_ms } | JobPlace::Suspended { wake_ms } => {
+                self.rows.put(timer_key(*wake_ms, &job), Row::Deadline);
+            }
+            JobPlace::Blocked { wake_ms } => {
+                self.rows.put(timer_key(*wake_ms, &job), Row::Deadline);
+                self.rows.put(blocked_key(&job), Row::Deadline);
+            }
             JobPlace::Variable { name, by, wake_ms } => {
                 self.rows.put(timer_key(*wake_ms, &job), Row::Deadline);
                 self.change_waiters(name, |jobs| _ = jobs.insert(job.name.clone(), by.clone()))?;
@@ -104,4 +116,8 @@ impl Jobs<'_> {
 
 fn timer_key(wake_ms: u64, job: &JobRow) -> RowKey {
     RowKey::JobTimer(wake_ms, job.session_id.clone(), job.name.clone())
+}
+
+fn blocked_key(job: &JobRow) -> RowKey {
+    RowKey::BlockedJob(job.session_id.clone(), job.name.clone())
 }

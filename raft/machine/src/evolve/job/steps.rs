@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Jobs, invalid_event};
+use crate::job::journal_page_key;
 use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, stored};
 
 impl Jobs<'_> {
@@ -23,7 +24,7 @@ impl Jobs<'_> {
         Ok(())
     }
 
-    /// Move the steps of a job to another epoch. Without one, delete them.
+    /// Move the steps or the journal of a job to another epoch. Without one, delete them.
     pub(super) fn move_steps(
         &mut self,
         name: &str,
@@ -32,12 +33,23 @@ impl Jobs<'_> {
     ) -> Result<(), RowsError> {
         let session_id = &self.event.session_id;
         let key = |epoch| RowKey::JobSteps(session_id.clone(), epoch, name.to_owned());
-        if let Some(steps) = self.rows.job_steps(session_id, from, name)? {
-            self.rows.delete(key(from));
-            if let Some(to) = to {
-                self.rows.put(key(to), Row::JobSteps(steps));
+        if let Some(Row::Workflow(workflow)) = self.move_row(key(from), to.map(key))? {
+            for page in 0..workflow.full_pages() {
+                let key = |epoch| journal_page_key(session_id, epoch, name, page);
+                self.move_row(key(from), to.map(key))?;
             }
         }
         Ok(())
+    }
+
+    fn move_row(&mut self, from: RowKey, to: Option<RowKey>) -> Result<Option<Row>, RowsError> {
+        let row = self.rows.get(&from)?;
+        if let Some(row) = &row {
+            self.rows.delete(from);
+            if let Some(to) = to {
+                self.rows.put(to, row.clone());
+            }
+        }
+        Ok(row)
     }
 }

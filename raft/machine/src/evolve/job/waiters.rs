@@ -27,6 +27,9 @@ pub(in crate::evolve) fn wake_waiters(
     drop(waiters);
     change(fold, |jobs| {
         names.iter().try_for_each(|name| {
+            if jobs.rows.workflow(&event.session_id, name)?.is_some() {
+                return jobs.signal_workflow(name, variable);
+            }
             let job = jobs.take(name)?;
             jobs.leave(&job)?;
             jobs.wait_for_turn(job)
@@ -42,6 +45,14 @@ impl Jobs<'_> {
         apply: impl FnOnce(&mut BTreeMap<String, String>),
     ) -> Result<(), RowsError> {
         let key = RowKey::JobWaiters(self.event.session_id.clone(), variable.to_owned());
+        self.change_waiters_at(key, apply)
+    }
+
+    pub(super) fn change_waiters_at(
+        &mut self,
+        key: RowKey,
+        apply: impl FnOnce(&mut BTreeMap<String, String>),
+    ) -> Result<(), RowsError> {
         let mut waiters = match self.rows.take(&key)? {
             Some(Row::JobWaiters(waiters)) => waiters,
             _ => Arc::default(),

@@ -10,6 +10,7 @@ mod submits;
 mod users;
 mod variables;
 mod waiting;
+mod workflows;
 
 use snakepit_machine::{Answer, Changes, JobOutcome, JobPlace, RejectionKind, SubmitJob};
 

@@ -1,4 +1,4 @@
-//! Routes that read, follow, stop, cancel and retry jobs.
+//! Routes that read, follow, answer, stop, cancel and retry jobs.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +9,19 @@ use serde::{Deserialize, Serialize};
 use snakepit_client::JobId;
 use snakepit_machine::JobState;
 use snakepit_proto::session::{
-    self, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest, StopJobRequest,
+    self, AnswerJobRequest, CancelJobsRequest, GetJobRequest, ListJobsRequest, RetryJobRequest,
+    StepResult, StopJobRequest,
 };
 
 use super::calls::CallResult;
 use super::submits::{Submitted, accepted};
 use super::{
-    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default, page,
-    parse_id,
+    Accepted, Body, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default,
+    page, parse_id,
 };
 use crate::failure::{ErrorKind, unavailable};
 use crate::jobs::{JobExt as _, get_job_request, job_to_response, parse_job_id};
-use crate::services::jobs;
+use crate::services::{jobs, workflows};
 
 /// How often to poll a running job's progress, and a waiting job's state. A job's end is noticed immediately.
 const RUNNING_POLL_MS: u64 = 250;
@@ -94,6 +95,34 @@ pub(super) struct Job {
     /// Included in watches and on request, if you may see them.
     #[serde(skip_serializing_if = "Option::is_none")]
     arguments: Option<BTreeMap<String, Value>>,
+    /// True for a waiting workflow that can't go on safely; `reason` says why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blocked: Option<bool>,
+    /// A workflow's open questions. Listings include them with `state=asking`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    questions: Option<Vec<Question>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Question {
+    id: u64,
+    value: Value,
+    /// Globs for the principals who may answer.
+    by: Vec<String>,
+    deadline: Option<Time>,
+}
+
+fn question(question: &session::Question) -> Result<Question> {
+    let StepResult {
+        value,
+        binary_value,
+    } = question.value.clone().unwrap_or_default();
+    Ok(Question {
+        id: question.id,
+        value: Value::from_tool_value(value.as_ref(), &binary_value)?,
+        by: question.by.clone(),
+        deadline: Time::from_ms(question.deadline_ms),
+    })
 }
 
 fn arguments(submit: &session::Submit) -> Result<BTreeMap<String, Value>> {
@@ -129,6 +158,9 @@ impl Job {
             position: job.position,
             call_id: non_default(job.call_id.clone()),
             arguments: submit.and_then(|submit| arguments(submit).ok()),
+            blocked: non_default(job.blocked),
+            questions: (!job.questions.is_empty())
+                .then(|| job.questions.iter().flat_map(question).collect()),
         }
     }
 
@@ -240,6 +272,7 @@ fn check_same_job(job: &session::Job, position: u64) -> Result<()> {
 #[serde(deny_unknown_fields)]
 pub(super) struct ListQuery {
     session: Option<String>,
+    /// Besides the states: `open`; `asking` for the workflows with a question for you; `blocked`.
     #[serde(default)]
     state: Vec<String>,
     #[serde(default)]
@@ -303,6 +336,44 @@ pub(super) async fn stop(caller: Caller, query: JobQuery, (): ()) -> Result<Json
     let response = caller.write(&id.session, request, jobs::stop_job);
     let stopped = response.await?.stopped;
     Ok(Json(JobStopped { stopped }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Answer {
+    /// The id of the question.
+    question: u64,
+    /// Only `true` approves.
+    value: Value,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct JobAnswered {
+    question: u64,
+}
+
+pub(super) async fn answer(
+    caller: Caller,
+    query: JobQuery,
+    Body(answer): Body<Answer>,
+) -> Result<Json<JobAnswered>> {
+    let JobIdParam(id) = query.id;
+    let (value, binary_value) = answer.value.to_proto();
+    let request = AnswerJobRequest {
+        session_id: id.session.clone(),
+        name: id.name,
+        question: answer.question,
+        value: Some(StepResult {
+            value: Some(value),
+            binary_value,
+        }),
+    };
+    caller
+        .write(&id.session, request, workflows::answer_job)
+        .await?;
+    Ok(Json(JobAnswered {
+        question: answer.question,
+    }))
 }
 
 pub(super) async fn retry(caller: Caller, query: JobQuery, (): ()) -> Result<Accepted<Submitted>> {

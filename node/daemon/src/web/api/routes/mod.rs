@@ -91,6 +91,8 @@ pub(super) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
         jobs::retry, "Retry a failed or cancelled job."),
     Route::new(("POST", "/v1/job/stop", "stop_job"), job("StopJob"), &[IDEMPOTENCY_KEY_HEADER],
         jobs::stop, "Ask a job to finish early and keep what it has written."),
+    Route::new(("POST", "/v1/job/answer", "answer_job"), job("AnswerJob"), &[IDEMPOTENCY_KEY_HEADER],
+        jobs::answer, "Answer a workflow's question."),
     Route::new(("GET", "/v1/events", "list_events"), READ_EVENTS, &[],
         events::list, "Search the event log."),
     Route::new(("GET", "/v1/events/follow", "follow_events"), READ_EVENTS, &[LAST_EVENT_ID],

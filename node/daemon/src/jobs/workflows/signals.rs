@@ -1,0 +1,155 @@
+//! Finds the oldest write that a wait for a variable hasn't consumed, even if the variable was deleted since.
+
+use std::io;
+
+use snakepit_machine::{
+    Event, JobRow, JobRows as _, OpenWait, Payload, RowsExt as _, Value, VariableRow,
+};
+use snakepit_proto::session::StepResult;
+use snakepit_storage::{StateStore, StateView};
+
+use crate::failure::Failure;
+use crate::messages::convert::ViewContext;
+use crate::messages::readable::Readable;
+use crate::replica::events::decode_event;
+use crate::replica::last_rules::LatestAccessRules;
+use crate::replica::versions::{self, Version};
+
+/// Limits on one read of events.
+const READ_EVENTS: usize = 256;
+const READ_BYTES: usize = 4 << 20;
+
+/// The search for one wait's signal.
+pub(super) struct SignalSearch<'a> {
+    pub state: &'a StateStore,
+    pub rows: &'a StateView<'a>,
+    pub view: &'a ViewContext,
+    pub job: &'a JobRow,
+    pub wait: &'a OpenWait,
+}
+
+impl SignalSearch<'_> {
+    /// The first signal after the position `consumed`.
+    pub(super) fn first_after(&self, consumed: u64) -> Result<Option<Version>, Failure> {
+        let after = match self.job.cron.as_str() {
+            "" => consumed,
+            // Each run has a new journal, and must not consume the signals of earlier runs again.
+            _ => consumed.max(self.state.position_at(self.job.due_ms.saturating_sub(1))?),
+        };
+        let earlier = self.first_between(after, self.wait.position)?;
+        // Since then, the state machine has watched the variable. So a long wait doesn't cause a long search.
+        match (earlier, self.wait.fired) {
+            (None, fired @ 1..) => self.first_between(after.max(fired - 1), u64::MAX),
+            (earlier, _) => Ok(earlier),
+        }
+    }
+
+    pub(super) fn value(&self, version: &Version) -> Result<StepResult, Failure> {
+        let encoded = version.encode_value(self.readable(version)?)?;
+        Ok(StepResult {
+            value: Some(encoded.any),
+            binary_value: encoded.payload.into(),
+        })
+    }
+
+    fn first_between(&self, after: u64, last: u64) -> Result<Option<Version>, Failure> {
+        let id = &self.job.session_id;
+        let mut found = None;
+        if let Some(row) = self.rows.variable_named(id, &self.wait.variable)? {
+            for number in first_version_after(self.state, &row, after)?..=row.version {
+                let version = versions::find(self.state, &row, number)?;
+                if version.event.position > last {
+                    break;
+                }
+                if self.is_signal(&version)? {
+                    found = Some(version);
+                    break;
+                }
+            }
+        }
+        // The versions of a deleted variable are only in the session's events.
+        let last = found
+            .as_ref()
+            .map_or(last, |version| version.event.position);
+        let last = last.min(self.rows.last_deletion(id)?.unwrap_or(0));
+        let deleted = find_first(
+            self.state,
+            id,
+            after.max(self.job.submitted),
+            last,
+            |event| match Version::from_event(event) {
+                Some(version) if self.is_signal(&version)? => Ok(Some(version)),
+                _ => Ok(None),
+            },
+        )?;
+        Ok(deleted.or(found))
+    }
+
+    fn is_signal(&self, version: &Version) -> Result<bool, Failure> {
+        let event = &version.event;
+        if version.name != self.wait.variable || !self.wait.accepts(&event.principal.name) {
+            return Ok(false);
+        }
+        // Rollbacks and imports only copy what somebody else has chosen. No job is submitted before an import is complete.
+        let session = self.rows.session(&self.job.session_id)?;
+        let may_be_imported = session.is_some_and(|session| !session.imported_from.is_empty())
+            && version.number == 1
+            && event.position < self.job.submitted;
+        let is_copy = may_be_imported || matches!(event.payload, Payload::VariableRolledBack(_));
+        if is_copy && self.wait.by != ["*"] {
+            return Ok(false);
+        }
+        let readable = self.readable(version)?;
+        Ok(match &event.payload {
+            Payload::ListChanged(change) => !versions::new_items(change).is_empty(),
+            _ => *readable.open(&version.value)? != Value::Null,
+        })
+    }
+
+    fn readable(&self, version: &Version) -> Result<Readable<'_>, Failure> {
+        let id = &self.job.session_id;
+        let rules = LatestAccessRules::new(id).lookup(self.state, version.variable())?;
+        Ok(self
+            .view
+            .readable_under(id, &self.wait.variable, &[&rules])?)
+    }
+}
+
+/// The number of the first version that is, or will be, written after a position. The search gallops back from the newest
+/// version, because old ones may be archived.
+fn first_version_after(state: &StateStore, row: &VariableRow, position: u64) -> io::Result<u64> {
+    let mut first = row.version + 1;
+    if row.position() <= position {
+        return Ok(first);
+    }
+    let mut stride = 1;
+    while stride > 0 {
+        if stride < first && versions::find(state, row, first - stride)?.event.position > position {
+            first -= stride;
+            stride *= 2;
+        } else {
+            stride /= 2;
+        }
+    }
+    Ok(first)
+}
+
+/// Searches a session's events after the position `after`, up to `last`.
+pub(super) fn find_first<T>(
+    state: &StateStore,
+    session_id: &str,
+    mut after: u64,
+    last: u64,
+    mut select: impl FnMut(Event) -> Result<Option<T>, Failure>,
+) -> Result<Option<T>, Failure> {
+    while after < last {
+        let events = state.session_events(session_id, after + 1, READ_EVENTS, READ_BYTES)?;
+        after = events.last().map_or(last, |stored| stored.position);
+        for stored in events.iter().take_while(|stored| stored.position <= last) {
+            if let Some(found) = select(decode_event(stored)?)? {
+                return Ok(Some(found));
+            }
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,112 @@
+//! Describes a journal for people: one line per operation, from its start to its end.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use snakepit_keys::Key;
+use snakepit_machine::stored::JobEntryRecorded;
+use snakepit_machine::{EntryPhase, Event, JOB_STEPS_MAX};
+use snakepit_proto::session::{Job, JobStep, StepResult};
+use snakepit_report::format::cut;
+use snakepit_storage::StateStore;
+
+use super::take_entry;
+use crate::failure::Failure;
+use crate::replica::events::event_at;
+
+/// How much of the journal one request may read, in bytes. An entry counts as at least `ENTRY_BYTES_MIN`.
+const READ_BYTES_MAX: usize = 64 << 20;
+const ENTRY_BYTES_MIN: usize = 4 << 10;
+/// How much of a value is returned, in characters.
+const PREVIEW_CHARS: usize = 300;
+/// How many of an operation's children are named.
+const CHILDREN_MAX: usize = 5;
+
+/// Adds the latest operations of the journal whose last entry is at `position`, in the order in which they began. The caller
+/// must have checked that its client may see the job's values.
+pub(crate) fn add_operations(
+    state: &StateStore,
+    mut position: u64,
+    key: Option<&Key>,
+    job: &mut Job,
+) -> Result<(), Failure> {
+    // Entries are read backwards, so an operation's latest entry comes first.
+    let mut operations = BTreeMap::<u32, JobStep>::new();
+    let mut bytes = 0;
+    let mut is_reopened = false;
+    while position > 0 {
+        if bytes > READ_BYTES_MAX || operations.len() == JOB_STEPS_MAX {
+            job.refusal =
+                "the earlier entries of its journal, which `snakepit log replay` lists".into();
+            job.refusal_kind = "history".into();
+            break;
+        }
+        let mut event = event_at(state, position)?;
+        let entry = take_entry(&mut event, key)?;
+        bytes += entry.encoded_len().max(ENTRY_BYTES_MIN);
+        position = entry.previous;
+        let phase = match EntryPhase::from_name(&entry.phase) {
+            Some(EntryPhase::Reopen) => {
+                is_reopened = true;
+                continue;
+            }
+            Some(EntryPhase::End) if std::mem::take(&mut is_reopened) => Some(EntryPhase::Retry),
+            phase => phase,
+        };
+        let number = if entry.start > 0 {
+            entry.start
+        } else {
+            entry.number
+        };
+        let operation = operations
+            .entry(number)
+            .or_insert_with(|| describe(&event, &entry));
+        operation.started_ms = event.time_ms;
+        if entry.start == 0 {
+            operation.arguments = preview(&entry.arguments);
+        }
+        match phase {
+            Some(EntryPhase::Start) => {}
+            Some(EntryPhase::Retry) => operation.retries += 1,
+            _ => {
+                operation.stored_ms = event.time_ms;
+                operation.outcome.clone_from(&entry.outcome);
+            }
+        }
+        if entry.event > 0 && ["ask", "signal"].contains(&&*entry.kind) {
+            // That event may be in an archive which this node can't reach.
+            let cause = event_at(state, entry.event);
+            operation.by = cause.map(|event| event.principal.name).unwrap_or_default();
+        }
+        if phase == Some(EntryPhase::Restart) {
+            break;
+        }
+    }
+    job.steps = operations.into_values().collect();
+    Ok(())
+}
+
+fn describe(event: &Event, entry: &JobEntryRecorded) -> JobStep {
+    let kind = if entry.kind.is_empty() {
+        &entry.phase
+    } else {
+        &entry.kind
+    };
+    JobStep {
+        name: entry.operation.clone(),
+        kind: kind.clone(),
+        result: preview(&entry.result),
+        result_bytes: entry.result.len() as u64,
+        code: event.cause.code.clone(),
+        children: entry.children.keys().take(CHILDREN_MAX).cloned().collect(),
+        ..JobStep::default()
+    }
+}
+
+fn preview(encoded: &[u8]) -> String {
+    let value = StepResult::decode(encoded).unwrap_or_default().value;
+    cut(
+        &String::from_utf8_lossy(&value.unwrap_or_default().value),
+        PREVIEW_CHARS,
+    )
+}

@@ -1,0 +1,92 @@
+//! The rows of workflows: jobs that record what they do in a journal, and replay it in each attempt.
+//!
+//! The entries are events. The state machine doesn't interpret their values: it keeps their order, and watches for whatever
+//! ends an open wait. It does so even while the job runs, so a wake that arrives just before a suspension isn't lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{RowKey, glob};
+
+/// Number of entries per journal page. This is part of the stored format.
+pub(crate) const JOURNAL_PAGE_ENTRIES: u32 = 64;
+
+/// A workflow's state. It has the key under which another job has its steps, so no job has both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkflowRow {
+    /// Number of entries in the journal.
+    pub length: u32,
+    /// Positions of the entries after the last full page. Pages have their own rows, so appending takes constant time.
+    pub tail: Vec<u64>,
+    /// Position of the latest entry, including retries.
+    pub last_entry: u64,
+    /// Position of the latest retry of each unfinished operation, by the number of its start entry.
+    pub retries: BTreeMap<u32, u64>,
+    /// The open waits, by the number of their start entry.
+    pub waits: BTreeMap<u32, OpenWait>,
+    /// Position of the request to stop; 0 if there is none.
+    pub stop: u64,
+    /// Whether the journal has an entry for that request.
+    pub is_stop_delivered: bool,
+    /// Position of the latest event that the workflow has to look at before it may be suspended.
+    pub last_wake: u64,
+}
+
+impl WorkflowRow {
+    /// The unanswered questions, including those whose deadline has passed.
+    pub fn questions(&self) -> impl Iterator<Item = &OpenWait> {
+        let waits = self.waits.values();
+        waits.filter(|wait| wait.is_question() && wait.fired == 0)
+    }
+
+    /// The events that later attempts need, apart from those in full pages. May include 0.
+    pub fn positions(&self) -> impl Iterator<Item = u64> {
+        let waits = self.waits.values().map(|wait| wait.fired);
+        let entries = self.tail.iter().chain(self.retries.values()).copied();
+        entries.chain(waits).chain([self.stop])
+    }
+
+    pub(crate) fn full_pages(&self) -> u32 {
+        self.length / JOURNAL_PAGE_ENTRIES
+    }
+}
+
+/// A wait for a signal, an answer or other jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenWait {
+    /// Position of the entry that opened it. This is a question's id.
+    pub position: u64,
+    /// The variable of a signal; otherwise empty.
+    pub variable: String,
+    /// Globs for the principals who may signal or answer. Empty in a wait for jobs.
+    pub by: Vec<String>,
+    /// The awaited jobs that are still open, by the position of their submit.
+    pub jobs: BTreeSet<u64>,
+    /// When it times out, milliseconds since 1970; 0: never.
+    pub deadline_ms: u64,
+    /// Position of the answer, of the first matching write since it was opened, or of the end of its last job; 0 until then.
+    pub fired: u64,
+}
+
+impl OpenWait {
+    /// Whether it waits for an answer.
+    pub fn is_question(&self) -> bool {
+        self.variable.is_empty() && !self.by.is_empty()
+    }
+
+    /// Whether this principal may signal or answer.
+    pub fn accepts(&self, principal: &str) -> bool {
+        self.by.iter().any(|by| glob::matches(by, principal))
+    }
+
+    /// Whether its deadline is before this time.
+    pub fn has_timed_out(&self, time_ms: u64) -> bool {
+        self.deadline_ms != 0 && self.deadline_ms < time_ms
+    }
+}
+
+/// The key of a full journal page. It expires with the job's steps, and can't collide with them: job names have no `@`.
+pub(crate) fn journal_page_key(session_id: &str, epoch: u64, name: &str, page: u32) -> RowKey {
+    RowKey::JobSteps(session_id.to_owned(), epoch, format!("{name}@{page}"))
+}

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from snakepit._client._ops.log import LogEvent
     from snakepit._client._ops.pools import Pool, WorkerInfo
     from snakepit._client._ops.programs import Program
+    from snakepit._client._ops.questions import Answer, Question
     from snakepit._client._ops.sessions import SessionInfo
     from snakepit._client._ops.subjects import Erasure, Subject
     from snakepit._client._ops.submits import JobOptions
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from snakepit._tools._durable import CurrentJob, RetryLater, current_job, durable, set_result
     from snakepit._tools._tool import tool
     from snakepit._tools._until_stopped import until_stopped
+    from snakepit._tools._workflow import sleep, workflow
     from snakepit._values._change import Cause, Update, Version
     from snakepit._values._chunks import StreamChunk
     from snakepit._values._content import Content
@@ -66,6 +68,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Adapter",
+    "Answer",
     "AsyncClient",
     "AsyncJob",
     "AsyncLog",
@@ -97,6 +100,7 @@ __all__ = [
     "Pool",
     "Program",
     "Programs",
+    "Question",
     "Registered",
     "RetryLater",
     "Service",
@@ -131,9 +135,11 @@ __all__ = [
     "serve",
     "serve_async",
     "set_result",
+    "sleep",
     "step",
     "tool",
     "until_stopped",
+    "workflow",
     "write_document",
 ]
 
@@ -152,6 +158,7 @@ _NAMES = {
     "_client._ops.batches": ["Versions"],
     "_client._ops.catalog": ["ToolInfo"],
     "_client._ops.jobs": ["JobStatus"],
+    "_client._ops.questions": ["Answer", "Question"],
     "_client._ops.log": ["LogEvent"],
     "_client._ops.pools": ["Pool", "WorkerInfo"],
     "_client._ops.programs": ["Program"],
@@ -169,6 +176,7 @@ _NAMES = {
     "_local._script": ["run_as_script"],
     "_offers.service": ["AsyncService", "Service", "serve", "serve_async"],
     "_tools._durable": ["CurrentJob", "RetryLater", "current_job", "durable", "set_result"],
+    "_tools._workflow": ["sleep", "workflow"],
     "_tools._tool": ["tool"],
     "_tools._until_stopped": ["until_stopped"],
     "_values._change": ["Cause", "Update", "Version"],

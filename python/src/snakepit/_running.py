@@ -13,6 +13,8 @@ Stream = Literal["stdout", "stderr"]
 PACING_SINCE: Final = 11
 # The first `cluster_version` of an attempt that can wait for a variable.
 WAITS_SINCE: Final = 12
+# The first `cluster_version` with workflows.
+WORKFLOWS_SINCE: Final = 13
 
 
 class Attempt(Protocol):
@@ -105,3 +107,10 @@ def warn_once(message: str, *, key: str = "") -> None:
 runs_jobs: Final = threading.Event()
 # The runtime sets it for each call. Tasks and `asyncio.to_thread` inherit it, other threads do not.
 current: Final[ContextVar[Running | None]] = ContextVar("snakepit_call", default=None)
+
+# In a workflow, at most one of these is set: to the `Body` while its function runs, or to a `StepSession`.
+# Those classes are in the worker, which clients don't import.
+workflow_body: Final[ContextVar[Any]] = ContextVar("snakepit_workflow_body", default=None)
+workflow_step: Final[ContextVar[Any]] = ContextVar("snakepit_workflow_step", default=None)
+# One item for each adapter with workflows that this process serves.
+workflow_hosts: Final[set[object]] = set()

@@ -24,6 +24,7 @@ WORKER_LAYERS = (
     "_scheduling",
     "_runner",
     "_execution",
+    "_workflows",
     "_jobs",
     "_calls",
     "_wire",

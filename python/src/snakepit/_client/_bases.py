@@ -16,6 +16,7 @@ from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._traces import short_traces
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._client._views import AsyncViews, Attributes, Views
+from snakepit._running import workflow_body
 from snakepit.errors import Conflict, ProgramNotFoundError
 
 P = ParamSpec("P")
@@ -45,6 +46,9 @@ class SessionBase(Views):
         If another writer causes a conflict, the function runs again. Raises Conflict once the attempts have
         taken 5 s in total, not counting the backoff between them.
         """
+        if (body := workflow_body.get()) is not None:
+            recorded: R = self._sender.send(body.transact(self._scope, function, arguments, named))
+            return recorded
         attempts = commits.Attempts()
         while True:
             attempts.begin()
@@ -111,6 +115,8 @@ class AsyncSessionBase(AsyncViews):
         If another writer causes a conflict, the function runs again. Raises Conflict once the attempts have
         taken 5 s in total, not counting the backoff between them.
         """
+        if (body := workflow_body.get()) is not None:
+            return await self._sender.send(body.transact(self._scope, function, arguments, named))
         attempts = commits.Attempts()
         while True:
             attempts.begin()

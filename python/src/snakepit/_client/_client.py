@@ -305,6 +305,7 @@ class Client:
         session: Session | str | None = None,
         page_size: int = jobs.PAGE,
         arguments: bool = False,
+        asking: bool = False,
     ) -> Iterator[JobStatus]:
         """Iterate over the jobs of one session or of all sessions, unfinished jobs first.
 
@@ -313,8 +314,13 @@ class Client:
 
         Listings leave `value` and `error` as None. Read `reason` to see why a job failed, or call
         `client.job(id).status()` to get both fields. With `arguments`, they include each job's arguments.
+
+        With `asking`, this is your inbox: the workflows with `questions` that your principal may answer.
+        The state "blocked" selects the workflows that can't go on.
         """
-        return self._sender.pages(jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size, arguments))
+        return self._sender.pages(
+            jobs.list_jobs(_scope_for_jobs(session), state, tool, page_size, arguments, asking=asking)
+        )
 
     def pause_jobs(self, *, node: int = 0) -> None:
         """Stop starting jobs on one node, or by default on all nodes.

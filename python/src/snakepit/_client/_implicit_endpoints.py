@@ -2,7 +2,7 @@
 
 Such a client finds its cluster through the environment or the user's login, which may be production. So
 `snakepit.testing` can intercept its requests. This happens for each request, because programs often create a
-client when they are imported.
+client when they are imported. In a workflow's function, its requests go through the journal.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final
 
+from snakepit._client._workflow_transport import WorkflowTransport
+from snakepit._running import workflow_body
 from snakepit._transport._aio_endpoints import AsyncEndpoints
 from snakepit._transport._base_endpoints import BaseEndpoints
 from snakepit._transport._endpoints import Endpoints
@@ -37,6 +39,8 @@ def intercepting(interceptor: Interceptor) -> Iterator[None]:
 
 
 def _replacement(endpoints: Any) -> Any:
+    if workflow_body.get() is not None:
+        return WorkflowTransport(endpoints, is_async=isinstance(endpoints, AsyncEndpoints))
     interceptor = _current.get() or next(reversed(_active), None)
     return None if interceptor is None else interceptor(endpoints)
 

@@ -73,7 +73,8 @@ class Job(Generic[T_co]):
         - JobCancelled if the job was cancelled.
         - StillRunning if `timeout_s` elapses first.
         - Unavailable if you passed no `timeout_s` and no node responds for 30 s.
-        - Refused if you call it from a tool before the job has finished. Tools can't wait for jobs.
+        - Refused if you call it from a tool before the job has finished. Only workflows can wait for jobs.
+        - Refused if the job is a blocked workflow, unless you call it from a workflow.
         - WrongResult if you passed a function to `submit` and the result doesn't match its return type.
         """
         transport = self._checked_sender().transport
@@ -117,11 +118,24 @@ class Job(Generic[T_co]):
 
         The tool's `until_stopped` loop ends, and `result` returns what the tool then returns. The job never
         runs again. It is cancelled if it isn't running, or takes longer than `cancel_grace_ms` to return.
+
+        A workflow gets `asyncio.CancelledError` at its next wait instead, and can then compensate.
         """
         return self._checked_sender().send(jobs.stop(self._address))
 
+    def answer(self, question_id: int, value: Any) -> None:
+        """Answer one of a workflow's `JobStatus.questions`. Only True approves.
+
+        Raises Refused if the question was already answered, was withdrawn or has timed out, and Denied if
+        your principal doesn't match its `by`.
+        """
+        self._checked_sender().send(jobs.answer(self._address, question_id, value))
+
     def retry(self) -> Self:
-        """Resubmit a failed or cancelled job under the same name. Raises Refused in any other state."""
+        """Resubmit a failed or cancelled job under the same name, or give a blocked workflow another attempt.
+
+        Raises Refused in any other state.
+        """
         self._checked_sender().send(jobs.retry(self._address))
         return self
 

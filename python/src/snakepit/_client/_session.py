@@ -14,6 +14,7 @@ from snakepit._client._ops import batches, commits, exchange, jobs, locks, sessi
 from snakepit._client._ops.batches import Versions
 from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.locks import Lease
+from snakepit._client._ops.questions import Answer
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
 from snakepit._client._ops.watches import JobsWatchState, WatchState
@@ -378,14 +379,20 @@ class Session(SessionBase):
         tool: str = "",
         page_size: int = jobs.PAGE,
         arguments: bool = False,
+        asking: bool = False,
     ) -> Iterator[JobStatus]:
         """Iterate over this session's jobs, fetching pages lazily. See `Client.jobs`."""
         return self._sender.pages(
-            jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size, arguments)
+            jobs.list_jobs(jobs.of_session(self._scope), state, tool, page_size, arguments, asking=asking)
         )
 
     def wait_for(
-        self, name: str, *, timeout_s: float, by: str = "*", default: Any = variables.NO_DEFAULT
+        self,
+        name: str | Sequence[Job],
+        *,
+        timeout_s: float,
+        by: str = "*",
+        default: Any = variables.NO_DEFAULT,
     ) -> Any:
         """Suspend the current job until somebody sets a variable, and return the value.
 
@@ -395,8 +402,22 @@ class Session(SessionBase):
 
         A suspended job holds no worker. When it wakes, its function runs again from the start, so put
         earlier side effects into steps. Raises Refused outside a job.
+
+        In a workflow, each wait consumes one write, oldest first. There, you can also pass a list of this
+        session's jobs, to wait until all of them have finished and get the list back.
         """
         return self._sender.run(jobs.wait_for(self._scope, name, by, timeout_s, default))
+
+    def ask(
+        self, value: Any, *, by: str | Sequence[str], timeout_s: float, default: Any = variables.NO_DEFAULT
+    ) -> Answer:
+        """Ask a question, and suspend the current workflow until somebody calls `Job.answer`.
+
+        `value` is what the approver sees, up to 32 KiB. Only principals that match one of the globs in `by`
+        can answer, and an answer decides only this question. After `timeout_s`, this returns an `Answer` with
+        `default`, or raises TimeoutError if you omit that. Raises Refused outside a workflow.
+        """
+        return self._sender.run(jobs.ask(self._scope, value, by, timeout_s, default))
 
     # --- history and watches ---
 

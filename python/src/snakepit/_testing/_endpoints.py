@@ -120,7 +120,8 @@ class AsyncMemoryEndpoints(_Connection, AsyncEndpoints):
 
     async def unary(self, method: Method[Q, A], request: Q, **options: Any) -> A:
         """The response. Tools run on another thread, because they may use an event loop of their own."""
-        if method.runs_tool or (isinstance(request, GetJobRequest) and request.wait_ms):
+        may_run_workflow = method.name == "CommitJobs" and self._invocation is None
+        if method.runs_tool or may_run_workflow or (isinstance(request, GetJobRequest) and request.wait_ms):
             return await asyncio.to_thread(lambda: self._answer(method, request, **options))
         return self._answer(method, request, **options)
 

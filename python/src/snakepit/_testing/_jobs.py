@@ -9,7 +9,6 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from typing import Any, Final
 
 from snakepit import errors
@@ -18,14 +17,19 @@ from snakepit._client._ops.submits import OWN_SESSIONS, random_name
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import WAITS_SINCE, StopRequest, current
+from snakepit._running import WORKFLOWS_SINCE, StopRequest, current
 from snakepit._testing import _support
 from snakepit._testing._access import matches
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._call_keys import identity
-from snakepit._testing._job_streams import Items, JobStream
+from snakepit._testing._job_streams import JobStream
+from snakepit._testing._journals import Journal
 from snakepit._testing._memory import Memory
 from snakepit._testing._pool import Pool
+from snakepit._testing._stored_job import Stored
+from snakepit._testing._worker import UNSAFE_REPLAY
+from snakepit._testing._workflows import Workflows
+from snakepit._tools._workflow import MARK
 from snakepit._transport import _methods
 from snakepit._values._durations import to_ms
 
@@ -38,63 +42,11 @@ _RETRY_DELAY_MS: Final = 1000
 _RETRY_DELAY_MAX_MS: Final = 600_000
 _POSTPONEMENTS_MAX: Final = 1000
 _POSTPONED_MAX_MS: Final = 86_400_000
-_STEPS_MAX: Final = 1000
+_SUSPENDED_MAX_MS: Final = 366 * 86_400_000
 _DEPENDENTS_MAX: Final = 16
 _AWAITED_MAX: Final = 2000
 # Jobs that submit each other without an end must not hang a test.
 _ATTEMPTS_MAX: Final = 100_000
-
-
-@dataclass(eq=False)
-class Stored:
-    """A job. `shown` has all that nodes tell about it, except why it waits."""
-
-    submit: sessions.Submit
-    shown: sessions.Job
-    key: str
-    # By the clock of the jobs.
-    due_ms: int
-    awaited: list[Stored] = field(default_factory=list)
-    failures: int = 0
-    # What its last attempt has asked to wait for, if anything.
-    wait: pb.VariableWait = field(default_factory=pb.VariableWait)
-    # When it was first found due. A serial job keeps this turn between its attempts.
-    turn: int = 0
-    stop_request: StopRequest = field(default_factory=StopRequest)
-    steps: dict[bytes, sessions.StepResult] = field(default_factory=dict)
-    timeline: list[sessions.JobStep] = field(default_factory=list)
-    items: Items = field(default_factory=Items)
-
-    @property
-    def id(self) -> str:
-        """NAME@SESSION."""
-        return f"{self.shown.name}@{self.shown.session_id}"
-
-    @property
-    def is_open(self) -> bool:
-        """Whether it has not ended."""
-        return self.shown.state in ops.OPEN
-
-    def answer_step(self, request: sessions.GetStepRequest | sessions.PutStepRequest) -> Any:
-        """The response to a request about a step of this job."""
-        stored = self.steps.get(request.digest)
-        if isinstance(request, sessions.GetStepRequest):
-            return sessions.GetStepResponse(result=stored)
-        if stored is None and len(self.steps) >= _STEPS_MAX:
-            message = f"job {self.id} has stored {_STEPS_MAX} steps, which is the limit"
-            raise errors.Invalid(message, hint="use larger steps, or split the job")
-        if stored is None:
-            self.steps[request.digest] = request.result
-            self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
-        return sessions.PutStepResponse(existed=stored is not None)
-
-    def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:
-        """Raise Invalid if the job submits its own name. Only the commit that ends it can pass it on."""
-        for submit in request.submits:
-            if f"{submit.name}@{request.session_id}" == self.id and not (submit.replace and ends_job):
-                hint = "give the next job another name, or use replace_job in an atomic tool"
-                problem = f"job {submit.name} cannot submit its own name while it runs"
-                raise errors.Invalid(f"{problem}; hint: {hint}", hint=hint)
 
 
 # Runs one attempt for a principal, and returns the answer of its tool.
@@ -116,7 +68,7 @@ class Jobs:
         self._jobs: dict[tuple[str, str], Stored] = {}
         self._open: dict[Stored, None] = {}
         self._numbers = itertools.count(1)
-        self._positions = itertools.count(1)
+        self._workflows = Workflows(memory, self._jobs, lambda: _real_ms() + self._now_ms)
         # The clock begins at 0, and only `run_due` moves it.
         self._now_ms = 0
         self._is_paused = False
@@ -129,6 +81,25 @@ class Jobs:
         """The response to a request of the service for jobs."""
         if isinstance(request, sessions.GetJobRequest) and request.wait_ms:
             self.wait(request.session_id, request.name)
+        response = self._answer(request, cause)
+        if isinstance(request, sessions.CommitRequest) and current.get() is None:
+            # Otherwise a test's signal would always come first, and the workflow would never be suspended.
+            for submit in request.submits:
+                if MARK in (self._find_tool(submit.tool) or pb.ToolSpec()).metadata:
+                    self._run_next(only=self._find(request.session_id, submit.name))
+        return response
+
+    def answer_workflow(self, job: Stored, request: Any, cause: pb.ChangeCause) -> Any:
+        """The response to a running workflow's request about its journal. Hold the lock."""
+        if isinstance(request, sessions.LoadJournalRequest):
+            return self._workflows.load(job, (self._find_tool(job.submit.tool) or pb.ToolSpec()).durable)
+        if isinstance(request, sessions.PollWaitsRequest):
+            return self._workflows.poll(job, request.waits)
+        job.check_own_name(request.commit, ends_job=False)
+        changed = self._answer(request.commit, cause).changed if request.HasField("commit") else {}
+        return self._workflows.append(job, request, changed)
+
+    def _answer(self, request: Any, cause: pb.ChangeCause) -> Any:
         with self._lock:
             match request:
                 case sessions.CommitRequest():
@@ -140,18 +111,18 @@ class Jobs:
                     shown.steps.extend(job.timeline if request.with_steps else ())
                     return shown
                 case sessions.ListJobsRequest():
-                    return self._list(request)
+                    return self._list(request, cause.principal)
                 case sessions.CancelJobsRequest():
                     found = [self._find(request.session_id, name) for name in request.names]
                     cancelled = [job.shown.name for job in found if self._cancel(job, "")]
                     return sessions.CancelJobsResponse(cancelled=cancelled)
                 case sessions.StopJobRequest():
-                    job = self._find(request.session_id, request.name)
-                    if job.shown.state != "running":
-                        return sessions.StopJobResponse(stopped=self._cancel(job, "it was stopped"))
-                    job.shown.stopped, job.shown.reason = True, "it was asked to stop"
-                    job.stop_request.set()
-                    return sessions.StopJobResponse(stopped=True)
+                    return sessions.StopJobResponse(
+                        stopped=self._stop(self._find(request.session_id, request.name))
+                    )
+                case sessions.AnswerJobRequest():
+                    self._workflows.answer(self._find(request.session_id, request.name), request, cause)
+                    return sessions.AnswerJobResponse()
                 case sessions.RetryJobRequest():
                     self._retry(self._find(request.session_id, request.name), cause)
                     return sessions.RetryJobResponse()
@@ -276,7 +247,7 @@ class Jobs:
             pool=submit.pool,
             state="waiting",
             principal=cause.principal,
-            position=next(self._positions),
+            position=next(self._memory.positions),
             submitted_ms=_real_ms() + self._now_ms,
             due_ms=_real_ms() + due_ms,
         )
@@ -284,7 +255,21 @@ class Jobs:
         self._open[job] = None
         return job
 
+    def _stop(self, job: Stored) -> bool:
+        if job.is_open and job.journal.entries:
+            self._workflows.stop(job)
+        elif job.shown.state == "running":
+            job.shown.stopped, job.shown.reason = True, "it was asked to stop"
+            job.stop_request.set()
+        else:
+            return self._cancel(job, "it was stopped")
+        return True
+
     def _retry(self, job: Stored, cause: pb.ChangeCause) -> None:
+        if job.shown.blocked:
+            job.shown.blocked = False
+            job.due_ms = self._now_ms
+            return
         if job.shown.state not in ("failed", "cancelled"):
             hint = "only failed and cancelled jobs can be retried"
             raise errors.Refused(f"the job {job.id} is {self._show(job).state}", hint=hint)
@@ -292,6 +277,7 @@ class Jobs:
         awaited = [self._jobs[session_id, name] for name in job.submit.when_ended]
         again = self._add(session_id, job.submit, cause, job.key, self._now_ms)
         again.awaited, again.steps = awaited, job.steps
+        again.journal = Journal(job.journal.entries, job.journal.retries, is_retried=True)
 
     def _cancel(self, job: Stored, reason: str) -> bool:
         was_open = job.is_open
@@ -304,6 +290,9 @@ class Jobs:
     def _end(self, job: Stored, state: str) -> None:
         job.shown.state, job.shown.ended_ms = state, _real_ms() + self._now_ms
         job.shown.ClearField("progress")
+        job.shown.blocked = False
+        job.ended = next(self._memory.positions)
+        job.journal.waits.clear()
         del self._open[job]
 
     def _find(self, session_id: str, name: str) -> Stored:
@@ -315,19 +304,27 @@ class Jobs:
             raise errors.NotFound(f"job not found: {name}@{session_id or OWN_SESSION}")
         return job
 
-    def _list(self, request: sessions.ListJobsRequest) -> sessions.ListJobsResponse:
+    def _list(self, request: sessions.ListJobsRequest, principal: str) -> sessions.ListJobsResponse:
         if request.session_id:
             self._memory.require(request.session_id)
         response = sessions.ListJobsResponse()
+        # A client with the default principal acts for nobody.
+        sees_all = principal in ("", "test")
         for key in sorted(self._jobs, key=lambda key: (not self._jobs[key].is_open, key)):
             job = self._show(self._jobs[key], request.with_submit)
             is_selected = request.session_id in ("", job.session_id) and request.tool in ("", job.tool)
-            if is_selected and (not request.states or job.state in request.states):
+            questions = [
+                it for it in job.questions if sees_all or any(matches(by, principal) for by in it.by)
+            ]
+            job.ClearField("questions")
+            job.questions.extend(questions if "asking" in request.states else ())
+            is_in_state = job.state in request.states or (job.blocked and "blocked" in request.states)
+            if is_selected and (not request.states or is_in_state or job.questions):
                 response.jobs.append(job)
         return response
 
     def _show(self, job: Stored, with_submit: bool = False) -> sessions.Job:
-        shown = sessions.Job(submit=job.submit if with_submit else None)
+        shown = sessions.Job(submit=job.submit if with_submit else None, questions=job.journal.questions())
         shown.MergeFrom(job.shown)
         if shown.state == "waiting":
             self._give_turns()
@@ -343,7 +340,7 @@ class Jobs:
         for _ in self._attempts():
             with self._lock:
                 job = self._find(session_id, name)
-                if not job.is_open:
+                if not job.is_open or job.shown.blocked:
                     return
             if current.get() is not None:
                 raise ops.waiting_in_tool(job.id)
@@ -377,7 +374,7 @@ class Jobs:
 
     def _give_turns(self) -> None:
         for job in self._open:
-            if self._is_answered(job):
+            if self._is_answered(job) or self._workflows.is_woken(job):
                 job.due_ms = min(job.due_ms, self._now_ms)
             if (
                 not job.turn
@@ -396,6 +393,8 @@ class Jobs:
 
     def _why_waiting(self, job: Stored) -> str:
         if job.due_ms > self._now_ms:
+            if job.shown.blocked or job.seen is not None:
+                return job.shown.reason
             if job.wait.variable:
                 return f"it waits for variable {job.wait.variable}"
             return f"it is due in {(job.due_ms - self._now_ms) / 1000:g} s"
@@ -419,12 +418,14 @@ class Jobs:
         spec = self._find_tool(job.submit.tool)
         return job.shown.session_id != OWN_SESSION and (spec is None or spec.durable.serial)
 
-    def _run_next(self) -> bool:
+    def _run_next(self, only: Stored | None = None) -> bool:
         """Run one attempt of the job that is due longest. False if none can start."""
         with self._slot:
             with self._lock:
                 self._give_turns()
-                due = sorted((job for job in self._open if job.turn), key=lambda job: job.turn)
+                due = sorted(
+                    (job for job in self._open if job.turn and only in (None, job)), key=lambda job: job.turn
+                )
                 job = next(
                     (job for job in due if not self._why_waiting(job) + self._why_not_started(job)), None
                 )
@@ -432,6 +433,8 @@ class Jobs:
                     return False
                 shown = job.shown
                 shown.state, shown.outcome, shown.reason = "running", "", ""
+                shown.blocked = False
+                job.seen = None
                 shown.attempt += 1
                 shown.node, shown.call_id = NODE_ID, f"job:{NODE_ID}:{next(self._numbers)}"
                 shown.started_ms = _real_ms() + self._now_ms
@@ -441,8 +444,8 @@ class Jobs:
                 attempt=shown.attempt,
                 due_ms=shown.due_ms,
                 idempotency_key=job.key,
-                node_version=WAITS_SINCE,
-                cluster_version=WAITS_SINCE,
+                node_version=WORKFLOWS_SINCE,
+                cluster_version=WORKFLOWS_SINCE,
                 now_ms=_real_ms() + self._now_ms,
                 wants_items=True,
             )
@@ -458,10 +461,16 @@ class Jobs:
                 error = pb.ToolError(type="Conflict", message=conflict.message)
                 response = pb.ExecuteToolResponse(error=error)
             with self._lock:
-                if job.is_open:
+                if job.is_open and response.error.HasField("suspension"):
+                    self._suspend(job, response.error)
+                elif job.is_open:
                     self._record(job, response)
                 if job.is_open:
                     job.items.begin_run()
+            if problem := response.metadata.get(UNSAFE_REPLAY):
+                raise AssertionError(f"the workflow {shown.tool} is not safe to replay: {problem}")
+            if shown.blocked:
+                raise ops.blocked(shown)
             # These come last, because warnings may be configured to raise.
             timeout.check()
             self._check_rate(shown.tool, rules)
@@ -476,6 +485,21 @@ class Jobs:
         starts_ms.append(self._now_ms)
         if len(starts_ms) > rules.rate_runs and self._now_ms - starts_ms[0] < rules.rate_window_ms:
             _support.warn(f"let {tool} exceed its rate limit")
+
+    def _suspend(self, job: Stored, error: pb.ToolError) -> None:
+        shown, suspension = job.shown, error.suspension
+        if suspension.state == "cancelled":
+            self._cancel(job, error.message)
+            return
+        shown.state, shown.outcome, shown.reason = "waiting", "ok", error.message
+        shown.blocked = suspension.state == "blocked"
+        job.due_ms = self._now_ms + _SUSPENDED_MAX_MS
+        if not shown.blocked:
+            job.seen = suspension.seen
+            job.due_ms = min(job.due_ms, max(self._now_ms, suspension.wake_ms - _real_ms()))
+        shown.due_ms = _real_ms() + job.due_ms
+        if not self._is_serial(job):
+            job.turn = 0
 
     def _record(self, job: Stored, response: pb.ExecuteToolResponse) -> None:
         shown, submit, error = job.shown, job.submit, response.error

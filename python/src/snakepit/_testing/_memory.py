@@ -26,7 +26,7 @@ class Memory:
         self._sessions: dict[str, Stored] = {}
         # Jobs share it, because they are written together with variables.
         self.lock = threading.RLock()
-        self._positions = itertools.count(1)
+        self.positions = itertools.count(1)
         self._handlers: dict[str, Callable[[Any, pb.ChangeCause], Any]] = {
             "Ping": self._ping,
             "InitializeSession": self._initialize_session,
@@ -105,7 +105,7 @@ class Memory:
             raise errors.Invalid("the id of a session with a subject must begin with sealed:")
         created = request.session_id not in self._sessions
         if created:
-            self._sessions[request.session_id] = Stored(request, datetime.now(UTC), self._positions)
+            self._sessions[request.session_id] = Stored(request, datetime.now(UTC), self.positions)
         return pb.InitializeSessionResponse(success=True, created=created)
 
     def _cleanup_session(self, request: pb.CleanupSessionRequest, _: object) -> pb.CleanupSessionResponse:

@@ -94,6 +94,8 @@ class Node:
             return self._answer_about_state(method, request, cause)
         with self._memory.lock:
             job = self.jobs.running(invocation.job, invocation.call.call_id)
+            if method.name in ("LoadJournal", "AppendJournal", "PollWaits"):
+                return self.jobs.answer_workflow(job, request, cause)
             if isinstance(request, pb.CleanupSessionRequest) and request.session_id == job.shown.session_id:
                 raise errors.Refused("a job cannot delete its own session")
             if isinstance(request, CommitRequest):

@@ -78,6 +78,10 @@ FIELDS: Final = {
     "PauseJobsRequest": "node paused",
     "GetStepRequest": "digest",
     "PutStepRequest": "digest step result",
+    "AnswerJobRequest": "session_id name question value",
+    "LoadJournalRequest": "",
+    "AppendJournalRequest": "length entries commit",
+    "PollWaitsRequest": "waits",
     "StepResult": "value binary_value",
 }
 _HEADERS: Final = (

@@ -20,7 +20,7 @@ from snakepit._offers import process_hooks
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._proto.worker_v1_pb2 import Call, Chunk, JobAttempt, Progress, Result
-from snakepit._running import StopRequest
+from snakepit._running import StopRequest, workflow_hosts
 from snakepit._testing import _support
 from snakepit._testing._pool import Pool
 from snakepit._transport import _methods
@@ -34,6 +34,8 @@ from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._wire._item_queue import Item, fill_progress
 
+# The key in the metadata of a response that says how a workflow's replay differs from its run.
+UNSAFE_REPLAY: Final = "unsafe_replay"
 WORKER_ID: Final = "test"
 
 
@@ -50,6 +52,7 @@ class Worker:
         self._streams: dict[int, ChunkStream] = {}
         # The job that runs now. There is at most one.
         self._attempt: Invocation | None = None
+        self._unsafe_replays: list[str] = []
 
     def start(self) -> None:
         """Load and initialize the adapter."""
@@ -65,8 +68,15 @@ class Worker:
             outbox: Any = self
             # The test gets the exceptions itself.
             self._runner = Runner(
-                instances, self._node, outbox, self._loop, MESSAGE_BYTES_MAX, logs_failures=False
+                instances,
+                self._node,
+                outbox,
+                self._loop,
+                MESSAGE_BYTES_MAX,
+                logs_failures=False,
+                report_unsafe_replay=self._unsafe_replays.append,
             )
+            resources.callback(workflow_hosts.discard, id(self._host))
             instances.start_here()
             resources.callback(instances.stop_here)
             self._resources = resources.pop_all()
@@ -109,6 +119,7 @@ class Worker:
             stdout=result.stdout,
             stderr=result.stderr,
             call_id=invocation.call.call_id,
+            metadata={UNSAFE_REPLAY: self._unsafe_replays.pop()} if job and self._unsafe_replays else None,
         )
 
     def stream(self, request: pb.ExecuteToolRequest, call_id: str) -> ChunkStream:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar, overload
 
-from snakepit._running import StopRequest, current
+from snakepit._running import StopRequest, current, workflow_body, workflow_step
 from snakepit._tools._callables import is_stream
 from snakepit._tools._tool import F, ToolMetadata, attach, describe, metadata_of, refuse_second_mark
 from snakepit._values._durations import to_count, to_ms
@@ -149,6 +149,8 @@ class RetryLater(Exception):
     `seconds` is a number, a `timedelta` or the value of a `Retry-After` header, and is capped at 24 hours. If
     it is None or invalid, the job backs off exponentially. After 1,000 postponements of one job, and outside
     of jobs, this is an ordinary exception.
+
+    In a workflow, raise it in a step. Only that step runs again, as often as it takes.
     """
 
     def __init__(self, seconds: float | timedelta | str | None = None) -> None:
@@ -166,6 +168,17 @@ def mark_final(error: E) -> E:
     return error
 
 
+def require_workflow(feature: str) -> Any:
+    """The `Body` of the current workflow. Raises Refused anywhere but in a workflow's function."""
+    if (body := workflow_body.get()) is not None:
+        return body
+    if workflow_step.get() is not None:
+        raise mark_final(
+            Refused(f"a step can't use {feature}", hint="move that into the workflow's function")
+        )
+    raise mark_final(Refused(f"{feature} works only in a workflow", hint="mark the tool with @workflow"))
+
+
 class _Stoppable:
     """Holds the stop request outside the fields of `CurrentJob`, which are pickled and compared."""
 
@@ -177,7 +190,8 @@ class CurrentJob(_Stoppable):
     """The job that the current tool is running in. `attempt` starts at 1; `due_at` is when it became due.
 
     Pass `idempotency_key` to external systems so that they can deduplicate side effects. The key is stable
-    across attempts and `Job.retry`, and each run of a cron job gets a new one.
+    across attempts and `Job.retry`, and each run of a cron job gets a new one. In a workflow, each call of a
+    step has its own key.
     """
 
     id: str
@@ -188,11 +202,21 @@ class CurrentJob(_Stoppable):
     @property
     def stopped(self) -> bool:
         """Whether `Job.stop` has been called by now. Check it before you start more work."""
+        if (scope := workflow_body.get() or workflow_step.get()) is not None:
+            return bool(scope.is_stopped())
         request: StopRequest | None = getattr(self, "_stop_request", None)
         if request is None or not request.is_set:
             return False
         request.cuts += 1
         return True
+
+    def restart(self, /, **arguments: Any) -> Any:
+        """Begin a new round of a workflow with these arguments: ``return current_job().restart(page=2)``.
+
+        Once the function has returned, it runs again with an empty journal. The job stays open, and keeps
+        track of the signals that it has consumed.
+        """
+        require_workflow("restart").restart(arguments)
 
 
 @overload
@@ -208,7 +232,8 @@ def current_job(default: Any = _NO_DEFAULT) -> Any:
     job = None if call is None else call.job
     if call is not None and job is not None:
         due_at = datetime.fromtimestamp(job.due_ms / 1000, UTC)
-        found = CurrentJob(job.id, job.attempt, due_at, job.idempotency_key)
+        key = (workflow_step.get() or job).idempotency_key
+        found = CurrentJob(job.id, job.attempt, due_at, key)
         object.__setattr__(found, "_stop_request", call.stop_request)
         return found
     if default is not _NO_DEFAULT:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import grpc
 
-from snakepit._running import current
+from snakepit._running import current, workflow_body
 from snakepit._transport import _attempts, _methods, _status, _trace_context
 from snakepit._transport._absence import DefaultTargets
 from snakepit._transport._channels import LARGE_BYTES, MESSAGE_BYTES_MAX, Tls, token_header, wants_grpcio
@@ -105,6 +105,8 @@ class BaseEndpoints(ABC):
         return self._callable(target, method, streamed=True, is_patient=request.ByteSize() >= LARGE_BYTES)
 
     def _begin(self) -> int:
+        if (body := workflow_body.get()) is not None:
+            body.refuse("the workflow's function uses a client with its own endpoints, or an integration")
         if self._is_of_client and (call := current.get()) is not None:
             call.before_request()
         if not self._spread:

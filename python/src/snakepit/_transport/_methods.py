@@ -196,6 +196,18 @@ GET_STEP: Final = _jobs_method(
 PUT_STEP: Final = _jobs_method(
     "PutStep", sessions.PutStepRequest, sessions.PutStepResponse, "steps", idempotent=True
 )
+ANSWER_JOB: Final = _jobs_method(
+    "AnswerJob", sessions.AnswerJobRequest, sessions.AnswerJobResponse, "workflows"
+)
+LOAD_JOURNAL: Final = _jobs_method(
+    "LoadJournal", sessions.LoadJournalRequest, sessions.LoadJournalResponse, "workflows"
+)
+APPEND_JOURNAL: Final = _jobs_method(
+    "AppendJournal", sessions.AppendJournalRequest, sessions.AppendJournalResponse, "workflows"
+)
+POLL_WAITS: Final = _jobs_method(
+    "PollWaits", sessions.PollWaitsRequest, sessions.PollWaitsResponse, "workflows"
+)
 STREAM_JOB: Final = _jobs_method(
     "StreamJob", sessions.StreamJobRequest, sessions.JobUpdate, "streams of jobs"
 )

@@ -8,6 +8,7 @@ These are its layers. Each may import only those below it, and a test enforces t
 - `_scheduling` decides when each call runs, and on which thread.
 - `_runner` runs one call, from its arguments to its result.
 - `_execution` provides the call's instance, arguments, transaction and stream.
+- `_workflows` replays and extends the journal of a workflow.
 - `_jobs` adds what job attempts need: items, retry hints and steps.
 - `_calls` holds the state of a call, and reports its outcome.
 - `_wire` frames and batches messages.

@@ -13,7 +13,7 @@ from typing import Any
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Result
-from snakepit._running import current, runs_jobs
+from snakepit._running import current, runs_jobs, workflow_hosts
 from snakepit._tools._callables import take_places
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
@@ -49,6 +49,7 @@ class Runner:
         *,
         telemetry: Telemetry | None = None,
         logs_failures: bool = True,
+        report_unsafe_replay: Callable[[str], None] | None = None,
     ) -> None:
         self._instances = instances
         self._host = instances.host
@@ -61,6 +62,9 @@ class Runner:
         self._logs_failures = logs_failures
         self._creations = Creations(self._host.name)
         self._chains = Chains()
+        self._report_unsafe_replay = report_unsafe_replay
+        if any(entry.is_workflow for entry in self._host.entries.values()):
+            workflow_hosts.add(id(self._host))
 
     def limit_messages(self, bytes_max: int) -> None:
         """Set the node's limit, if it is lower than ours."""
@@ -103,6 +107,8 @@ class Runner:
             if is_new:
                 self._instances.run_hook(self._host.hook(instance, "initialize"))
                 ready_ns = time.perf_counter_ns()
+            if invocation.entry.is_workflow:
+                return self._run_workflow(invocation, lambda: self._call(invocation, instance, context))
             return self._streams.resolve(invocation, self._call(invocation, instance, context))
         except BaseException as error:
             if _attempts.may_finish_steps(invocation, error) and invocation.steps.running:
@@ -112,6 +118,13 @@ class Runner:
             if is_new:
                 self._creations.check(start_ns, ready_ns)
                 self._instances.run_hook(self._host.hook(instance, "cleanup"))
+
+    def _run_workflow(self, invocation: Invocation, call: Callable[[], Any]) -> Any:
+        # Workers without workflows start sooner.
+        from snakepit.worker._workflows._attempt import Attempt
+
+        attempt = Attempt(invocation, call, self._interface.encoder(invocation), self._tools, self._host.code)
+        return attempt.run(self._report_unsafe_replay)
 
     # --- on the tools' loop ---
 
@@ -232,6 +245,9 @@ class Runner:
 
     def _call(self, invocation: Invocation, instance: Any, context: Any) -> Any:
         entry, call = invocation.entry, invocation.call
+        if call.job.has_journal and not entry.is_workflow:
+            reason = "the job has a journal, but its tool is no longer a @workflow; hint: roll back"
+            raise _attempts.Unfinished.blocked(invocation, reason)
         if entry.is_durable:
             _attempts.require_job(invocation)
         try:
@@ -260,12 +276,17 @@ class Runner:
 
 
 def _exception_result(invocation: Invocation, error: BaseException, start_ns: int) -> Result:
+    if isinstance(error, _attempts.Unfinished):
+        elapsed_us = (time.perf_counter_ns() - start_ns) // 1000
+        return Result(sequence=invocation.sequence, error=error.error, execution_time_us=elapsed_us)
     invocation.error = error
     result = _outcome.exception_result(invocation.sequence, error, start_ns)
     if invocation.rejected_arguments:
         result.error.details.update(_tool_errors.REJECTED_ARGUMENTS)
     if invocation.job is not None:
         _attempts.add_wishes(result.error, error, invocation)
+        # A replay would raise it again.
+        result.error.no_retry |= invocation.entry.is_workflow
     return result
 
 

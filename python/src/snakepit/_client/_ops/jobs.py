@@ -10,11 +10,14 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from snakepit._client._ops import submits, tools
+from snakepit._client._ops.questions import Answer, Question, question_of
 from snakepit._client._ops.submits import JobOptions
+from snakepit._client._ops.variables import NO_DEFAULT
 from snakepit._client._scope import Call, Page, Pause, Scope, Steps, principal_metadata
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._running import current
+from snakepit._running import current, workflow_body, workflow_step
 from snakepit._stored_paths import _set_state
+from snakepit._tools._durable import require_workflow
 from snakepit._transport import _attempts, _methods, _status, _wording
 from snakepit._values import _tool_values
 from snakepit._values._durations import to_ms
@@ -37,6 +40,8 @@ _WAIT_S: Final = 0.6 * _attempts.ATTEMPT_TIMEOUT_S
 # The pause between requests if the node does not let them wait.
 _POLL_S: Final = 0.25
 _NAME_BYTES_MAX: Final = 256
+# About a century. Later deadlines have no `datetime`.
+_QUESTION_MS_MAX: Final = 36_500 * 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +62,7 @@ class JobStatus:
     - `arguments`: the tool's arguments by name. They are None unless you ask for them or watch the job, and
       also if you aren't allowed to see its result.
     - `position`: the log position of the submit. Sort by it to get jobs in submission order.
+    - `questions`: a workflow's open questions. Listings have them only with `asking`, and watches never.
 
     Job listings leave `progress`, `value` and `error` as None. Call `client.job(id).status()` to get them.
     """
@@ -83,6 +89,7 @@ class JobStatus:
     stopped: bool = False
     arguments: dict[str, Any] | None = None
     position: int = 0
+    questions: tuple[Question, ...] = ()
 
     @property
     def has_ended(self) -> bool:
@@ -170,20 +177,44 @@ def retry(job: Address) -> Call[None]:
     return job.scope.call(_methods.RETRY_JOB, request, lambda _: None)
 
 
+def answer(job: Address, question_id: int, value: object) -> Call[None]:
+    """Answer a question of a workflow."""
+    if type(question_id) is not int or not 0 < question_id < 2**64:
+        raise submits.wrong_type("the id of the question", question_id, "positive int", "give question.id")
+    encoded, payload = _tool_values.encode(value, name="the answer")
+    request = pb.AnswerJobRequest(
+        session_id=job.scope.session_id,
+        name=job.name,
+        question=question_id,
+        value=pb.StepResult(value=encoded, binary_value=payload),
+    )
+    return job.scope.call(_methods.ANSWER_JOB, request, lambda _: None)
+
+
 def pause(node: int, *, paused: bool) -> Call[None]:
     """Start no more jobs on a node, or on all for 0. Or start them again."""
     return Scope().call(_methods.PAUSE_JOBS, pb.PauseJobsRequest(node=node, paused=paused), lambda _: None)
 
 
 def list_jobs(
-    scope: Scope, state: str | Sequence[str], tool: str, page_size: int, arguments: bool = False
+    scope: Scope,
+    state: str | Sequence[str],
+    tool: str,
+    page_size: int,
+    arguments: bool = False,
+    *,
+    asking: bool = False,
 ) -> Call[Page[JobStatus]]:
     """The jobs of the scope's session, or of all sessions."""
     states = ([state] if state else []) if isinstance(state, str) else list(state)
     states = [each for name in states for each in (OPEN if name == "open" else [name])]
-    if unknown := [name for name in states if name not in STATES]:
+    if unknown := [name for name in states if name not in (*STATES, "blocked")]:
         hint = f"use one of {', '.join(STATES)}, or open"
         raise Invalid(f"{unknown[0]!r} is no state of a job; {hint}", hint=hint)
+    if asking:
+        if states:
+            raise Invalid("asking can't be combined with state", hint="only open jobs have questions")
+        states = ["asking"]
     request = pb.ListJobsRequest(
         session_id=scope.session_id, states=states, tool=tool, page_size=page_size, with_submit=arguments
     )
@@ -197,6 +228,7 @@ class Waiting:
         self, job: Address, timeout_s: float | None, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._job = job
+        self._timeout_s = timeout_s
         self._clock = clock
         self._deadline = math.inf if timeout_s is None else clock() + timeout_s
         self._is_in_tool = current.get() is not None
@@ -209,6 +241,9 @@ class Waiting:
 
     def ask(self) -> Steps[JobStatus | None]:
         """The ended job, or None to ask again. Raises StillRunning if the time is over."""
+        if (body := workflow_body.get()) is not None:
+            timeout_ms = None if math.isinf(self._deadline) else _timeout_ms(self._timeout_s)
+            return status_of((yield body.result(self._job, timeout_ms)))
         began, remaining_s = self._clock(), self._remaining_s()
         wait_s = 0.0 if self._is_in_tool else min(_WAIT_S, remaining_s)
         try:
@@ -218,6 +253,8 @@ class Waiting:
             job = yield _get(self._job)
         if job.state not in OPEN:
             return status_of(job)
+        if job.blocked:
+            raise blocked(job)
         if self._is_in_tool and remaining_s:
             raise waiting_in_tool(_id(job))
         if job.cron and math.isinf(self._deadline):
@@ -239,22 +276,68 @@ def wait_for(scope: Scope, name: Any, by: Any, timeout_s: object, default: objec
     if call is None or call.job is None:
         hint = "call it in a @durable tool or a submitted job; elsewhere, use watch"
         raise Refused("wait_for works only in a job", hint=hint)
-    for label, text in (("name", name), ("by", by)):
-        if not isinstance(text, str) or not 0 < len(text.encode()) <= _NAME_BYTES_MAX:
-            raise Invalid(f"{label} must be a string of 1 to {_NAME_BYTES_MAX} bytes")
+    is_workflow = workflow_body.get() is not None or workflow_step.get() is not None
+    if is_workflow and isinstance(name, list | tuple):
+        return (yield from _wait_for_jobs(scope, name, _timeout_ms(timeout_s), default))
+    _check_name("name", name)
+    _check_name("by", by)
+    if is_workflow:
+        return (yield require_workflow("wait_for").wait_for(scope, name, by, _timeout_ms(timeout_s), default))
+    return (yield from call.wait_for(scope, name, by, _timeout_ms(timeout_s), default))
+
+
+def _wait_for_jobs(scope: Scope, jobs: Sequence[object], timeout_ms: int, default: object) -> Steps[Any]:
+    names = []
+    for job in jobs:
+        if not isinstance(job_id := getattr(job, "id", None), str):
+            raise submits.wrong_type("an item of the list", job, "Job", "wait for one variable, or for jobs")
+        names.append(address(scope, job_id).name)
+    if (yield require_workflow("wait_for").wait_for_jobs(scope, names, timeout_ms)):
+        return jobs
+    if default is NO_DEFAULT:
+        raise TimeoutError(f"not all of the {len(names)} jobs have finished in time")
+    return default
+
+
+def ask(
+    scope: Scope, value: object, by: str | Sequence[str], timeout_s: object, default: object
+) -> Steps[Answer]:
+    """Suspend the current workflow until somebody answers a question."""
+    body = require_workflow("ask")
+    globs = [by] if isinstance(by, str) else list(by)
+    for glob in globs or [""]:
+        _check_name("by", glob)
+    answer: Answer = yield body.ask(
+        scope, value, globs, min(_timeout_ms(timeout_s), _QUESTION_MS_MAX), default
+    )
+    return answer
+
+
+def _check_name(label: str, text: object) -> None:
+    if not isinstance(text, str) or not 0 < len(text.encode()) <= _NAME_BYTES_MAX:
+        raise Invalid(f"{label} must be a string of 1 to {_NAME_BYTES_MAX} bytes")
+
+
+def _timeout_ms(timeout_s: object) -> int:
     # A timeout that is computed from a date is negative once the job wakes at that date.
     is_past = isinstance(timeout_s, int | float) and timeout_s < 0
-    return (
-        yield from call.wait_for(scope, name, by, 0 if is_past else to_ms("timeout_s", timeout_s), default)
-    )
+    return 0 if is_past else to_ms("timeout_s", timeout_s)
 
 
 def waiting_in_tool(job_id: str) -> Refused:
     """The error for a tool that would wait for a job."""
     return Refused(
         f"a tool cannot wait for the job {job_id}, because it may hold the slot or turn that the job needs",
-        hint="submit the next step as a job with when_ended",
+        hint="submit the next step as a job with when_ended, or wait in the function of a @workflow",
     )
+
+
+def blocked(job: pb.Job) -> Refused:
+    """The error for a caller that waits for a blocked workflow."""
+    reason, hint = _wording.split_hint(job.reason)
+    error = Refused(f"the job {_id(job)} is {reason}", maybe_done=True, hint=hint)
+    error.job_id = _id(job)
+    return error
 
 
 def still_running(job: pb.Job, hint: str | None = None) -> StillRunning:
@@ -302,6 +385,8 @@ def error_of(job: pb.Job) -> SnakepitError | None:
     if job.state == "cancelled":
         why = why.removeprefix(": it was cancelled")
         error = JobCancelled(f"{subject} was cancelled{why}", maybe_done=job.attempt > 0, hint=hint)
+    elif job.blocked:
+        return blocked(job)
     elif is_open and not job.outcome:
         return None
     elif job.refusal:
@@ -359,6 +444,7 @@ def _listed(
         stopped=job.stopped,
         arguments=_arguments(job.submit) if job.HasField("submit") and not job.refusal else None,
         position=job.position,
+        questions=tuple(map(question_of, job.questions)),
     )
 
 

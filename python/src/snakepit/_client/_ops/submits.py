@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, TypedDict, cast
 
 from snakepit._client._ops import tools
 from snakepit._proto.session_v1_pb2 import Submit
+from snakepit._running import workflow_body
 from snakepit._tools import _typed_calls
 from snakepit._tools._conversion import Reader
 from snakepit._tools._tool import F
@@ -157,8 +158,10 @@ def message(session_id: str, tool: str, arguments: Mapping[str, Any], options: J
     submit = Submit(tool=tool)
     if options is not DEFAULT_JOB_OPTIONS:
         _add_options(submit, options, session_id)
-    submit.name = submit.name or random_name()
     tools.add_arguments(submit, arguments)
+    if not submit.name:
+        body = workflow_body.get()
+        submit.name = random_name() if body is None else body.job_name(submit)
     return submit
 
 

@@ -22,6 +22,7 @@ from snakepit._client._scope import (
 )
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest, RemoveDependencyRequest, Seen, SetAccessRequest
+from snakepit._running import workflow_body, workflow_step
 from snakepit._transport import _methods
 from snakepit._values import _codec
 from snakepit._values._change import Version, decode_version
@@ -105,6 +106,8 @@ def set_value(
 
 def put(scope: Scope, name: str, value: Any) -> Steps[int]:
     """Set the value. If the variable does not exist, create one that takes values of all types."""
+    if workflow_body.get() is not None or workflow_step.get() is not None:
+        return int((yield _set_or_create(scope, name, value)))
     try:
         version: int = yield set_value(scope, name, value)
     except VariableNotFoundError:
@@ -155,7 +158,9 @@ def change(
         except (Conflict, VariableNotFoundError):
             if not remaining:
                 raise
-            yield Pause(pause_s)
+            # A random pause would differ in a replay.
+            if workflow_body.get() is None:
+                yield Pause(pause_s)
         else:
             return value
     raise Invalid("attempts must be at least 1")

@@ -11,6 +11,7 @@ from snakepit._client._draft import Draft
 from snakepit._client._scope import Scope, Steps
 from snakepit._client._sent_values import Sent
 from snakepit._client._session import Session
+from snakepit._client._workflow_transport import WorkflowTransport
 from snakepit._proto.worker_v1_pb2 import Call, JobAttempt
 from snakepit._running import StopRequest, Stream
 from snakepit._transport import _trace_context
@@ -157,6 +158,8 @@ class Invocation:
         return self._for_tool(self.callbacks.transport(self), WriteGuard)
 
     def _for_tool(self, transport: T, guard: type[WriteGuard]) -> T:
+        if self.entry.is_workflow:
+            return cast(T, WorkflowTransport(transport, is_async=guard is AsyncWriteGuard))
         if self.job is not None:
             transport = cast(T, guard(transport, self.steps))
         return transport if self.sent is None else cast(T, _BesideTransaction(transport, self))

@@ -28,6 +28,8 @@ class Trail:
     has_run_step: bool = False
     # The names of the steps that earlier attempts stored, in order. Read before the first step runs.
     earlier: list[str] = field(default_factory=list)
+    # The first hazard that was found, for the job's status.
+    warning: str = ""
 
     def add(self, effect: Effect) -> None:
         """Record an effect."""

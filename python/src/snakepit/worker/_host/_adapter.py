@@ -97,7 +97,7 @@ class Host:
     def is_async(self) -> bool:
         """Whether a tool or hook is a coroutine function, and so needs a running event loop."""
         hooks = (self.hook(self.source, name) for name in HOOKS)
-        return any(entry.is_async for entry in self.entries.values()) or any(
+        return any(entry.is_async or entry.is_workflow for entry in self.entries.values()) or any(
             inspect.iscoroutinefunction(hook) for hook in hooks
         )
 

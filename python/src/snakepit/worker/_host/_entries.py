@@ -30,6 +30,7 @@ from snakepit._tools._tool import (
 from snakepit._tools._tool_spec import tool_spec, type_name
 from snakepit._tools._typed_arguments import Parameters
 from snakepit._tools._types import Signature
+from snakepit._tools._workflow import MARK
 from snakepit._values import _unserializable
 from snakepit.errors import Invalid
 
@@ -66,6 +67,9 @@ class Entry:
     is_durable: bool = False
     is_serial: bool = False
     has_rate: bool = False
+    # A workflow always runs on a thread, so it counts as sync even if its function is async.
+    is_workflow: bool = False
+    retry_delay_ms: int | None = None
     idle_timeout_s: float | None = None
     # Has the readers for typed calls.
     parameters: Parameters | None = None
@@ -182,6 +186,9 @@ def _check_transaction(marked: _Marked, signature: Signature) -> None:
                 f"the tool {name} has a transaction as its parameter {parameter}, which no caller can pass",
                 hint="name the parameter `session`",
             )
+    if MARK in marked.metadata.metadata and is_atomic(function):
+        hint = "take a Session, and use session.transact"
+        raise Invalid(f"the workflow {name} cannot take a transaction; {hint}", hint=hint)
     is_serial = isinstance(marked.metadata, DurableMetadata) and marked.metadata.serial
     if is_atomic(function) and not is_serial and (marked.metadata.supports_streaming or is_stream(function)):
         raise Invalid(
@@ -207,10 +214,13 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         # This is no `warnings.warn`, which ends programs that treat warnings as errors.
         for warning in warnings_for(metadata.name or marked.attribute, metadata.metadata):
             logger.warning("%s", warning)
+    is_workflow = MARK in metadata.metadata
     return Entry(
         function=function,
         attribute=marked.attribute,
-        is_async=is_async(function),
+        is_async=is_async(function) and not is_workflow,
+        is_workflow=is_workflow,
+        retry_delay_ms=metadata.retry_delay_ms if isinstance(metadata, DurableMetadata) else None,
         thread_sensitive=metadata.thread_sensitive,
         supports_streaming=metadata.supports_streaming,
         session_parameter=session_parameter(function),

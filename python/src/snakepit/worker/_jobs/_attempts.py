@@ -6,13 +6,28 @@ import contextlib
 import time
 from datetime import timedelta
 
-from snakepit._proto.snakepit_bridge_pb2 import ToolError
+from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import PACING_SINCE, warn_once
 from snakepit._tools._durable import RetryLater
 from snakepit._values._durations import to_ms
 from snakepit.errors import CircuitOpen, Invalid, Refused
 from snakepit.worker._calls._invocation import Invocation
+
+
+class Unfinished(BaseException):
+    """Ends a workflow's attempt without a result or a failure. `reason` must not quote values."""
+
+    def __init__(self, state: str, reason: str, *, seen: int = 0, wake_ms: int = 0) -> None:
+        super().__init__(reason)
+        suspension = WorkflowSuspension(state=state, seen=seen, wake_ms=wake_ms)
+        self.error = ToolError(type="Suspended", message=reason, postpone=True, suspension=suspension)
+
+    @classmethod
+    def blocked(cls, invocation: Invocation, reason: str) -> Unfinished:
+        """For a job that can't go on safely."""
+        warn_once(f"a job of the workflow {invocation.call.tool} is blocked: {reason}")
+        return cls("blocked", f"blocked: {reason}")
 
 
 def require_job(invocation: Invocation) -> None:
@@ -63,16 +78,16 @@ def add_wishes(message: ToolError, error: BaseException, invocation: Invocation)
     entry = invocation.entry
     needs_session = entry.session_parameter is not None and not entry.accepts_no_session
     message.no_retry = isinstance(error, Invalid) and needs_session and not invocation.call.session_id
-    causes = _leaves(error)
+    causes = leaves(error)
     message.postpone = all(isinstance(cause, RetryLater) for cause in causes)
     for cause in causes if message.postpone else [error]:
         _add_attributes(message, cause)
 
 
-def _leaves(error: BaseException) -> list[BaseException]:
+def leaves(error: BaseException) -> list[BaseException]:
     """The exceptions in a group, such as that of a `TaskGroup`, or else the exception itself."""
     if isinstance(error, BaseExceptionGroup):
-        return [leaf for member in error.exceptions for leaf in _leaves(member)]
+        return [leaf for member in error.exceptions for leaf in leaves(member)]
     return [error]
 
 

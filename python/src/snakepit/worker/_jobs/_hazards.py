@@ -32,6 +32,8 @@ def warn(invocation: Invocation, kind: str, problem: str) -> None:
     tool = invocation.call.tool
     message = f"a job of the tool {tool} {problem}; hint: use @workflow, which {_REMEDIES[kind]}"
     warn_once(message, key=f"{kind} in {tool}")
+    trail = invocation.steps.trail
+    trail.warning = trail.warning or message
 
 
 def check(invocation: Invocation, result: Result) -> None:
@@ -51,6 +53,8 @@ def check(invocation: Invocation, result: Result) -> None:
     if (result.success or is_suspended) and (unused := _run_despite_result(trail)):
         problem = f"ran {_list(unused)} anew, and left the result of an earlier attempt unused"
         warn(invocation, "divergence", problem)
+    if trail.warning:
+        result.metadata["snakepit.warning"] = trail.warning
 
 
 def before_step(invocation: Invocation) -> Steps[None]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
 
+from snakepit._client._bases import AsyncSessionBase, SessionBase
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._running import warn_once
 from snakepit._tools import _ambiguity, _results
@@ -67,6 +68,15 @@ class StepValues:
             return self._digest(positional, named, _key_form, None)
         # `each_call` numbers its keys, so it couldn't look up a second form.
         return self._digest(positional, named, _key_form_0_5, _default_form_0_5)
+
+    def arguments(self, positional: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
+        """The JSON that identifies a call in a workflow. It leaves out sessions and unpassed defaults."""
+        parts = {}
+        for name, value in self._parameters.bind(*positional, **named).arguments.items():
+            if not isinstance(value, SessionBase | AsyncSessionBase):
+                label = f"argument {name} of the step {self._name}"
+                parts[name] = json.loads(_encoding.encode_json(value, name=label, hook=_key_form))
+        return parts
 
     def earlier_digests(self, positional: tuple[Any, ...], named: dict[str, Any]) -> set[bytes]:
         """The keys that 0.4.0 and 0.5.0 gave a call. They differ only if it has objects of an SDK."""

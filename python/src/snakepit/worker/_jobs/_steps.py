@@ -14,13 +14,14 @@ from snakepit._client._draft import Draft, Operation
 from snakepit._client._scope import CLUSTER_SCOPE, Apply, Call, Steps
 from snakepit._client._transaction import Transaction
 from snakepit._proto import session_v1_pb2 as pb
-from snakepit._running import current, runs_jobs, warn_once
+from snakepit._running import current, runs_jobs, warn_once, workflow_body, workflow_hosts, workflow_step
 from snakepit._tools._annotations import signature_of
 from snakepit._tools._callables import BOUND
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import close, close_async
 from snakepit._transport import _methods
-from snakepit.errors import Exhausted, Invalid
+from snakepit._values._durations import to_count, to_ms
+from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._step_writes import StoredWrites
 from snakepit.worker._jobs import _hazards
@@ -37,10 +38,32 @@ _END: Final = object()
 
 
 @overload
-def step(function: F, /, *, name: str = "", each_call: bool | None = None) -> F: ...
+def step(
+    function: F,
+    /,
+    *,
+    name: str = "",
+    each_call: bool | None = None,
+    retries: int | None = None,
+    retry_delay_s: float | None = None,
+) -> F: ...
 @overload
-def step(*, name: str = "", each_call: bool | None = None) -> Callable[[F], F]: ...
-def step(function: Any = None, /, *, name: str = "", each_call: bool | None = None) -> Any:
+def step(
+    *,
+    name: str = "",
+    each_call: bool | None = None,
+    retries: int | None = None,
+    retry_delay_s: float | None = None,
+) -> Callable[[F], F]: ...
+def step(
+    function: Any = None,
+    /,
+    *,
+    name: str = "",
+    each_call: bool | None = None,
+    retries: int | None = None,
+    retry_delay_s: float | None = None,
+) -> Any:
     """Store the results of a function or generator in the current job, so that later attempts replay them.
 
     A result is keyed by the function's arguments and by `name`, which defaults to the function's module and
@@ -60,22 +83,36 @@ def step(function: Any = None, /, *, name: str = "", each_call: bool | None = No
 
     A replay repeats the step's changes to the tool's transaction. If a variable that the transaction had read
     has changed since, the step runs again instead.
+
+    In a workflow, every call runs once, and its exception is stored too. Its session writes commit with its
+    result. `retries` and `retry_delay_s` apply only there, and default to those of the workflow.
     """
     if function is None:
-        return functools.partial(step, name=name, each_call=each_call)
-    new_call = functools.partial(_Call, _Step(function, name, each_call))
+        return functools.partial(
+            step, name=name, each_call=each_call, retries=retries, retry_delay_s=retry_delay_s
+        )
+    definition = Step(function, name, each_call, retries, retry_delay_s)
 
     def run(*positional: Any, **named: Any) -> Any:
-        return new_call(positional, named).run()
+        if (body := workflow_body.get()) is not None:
+            return body.call_step(definition, positional, named)
+        if workflow_step.get() is not None:
+            return function(*positional, **named)
+        return _Call(definition, positional, named).run()
 
     def run_generator(*positional: Any, **named: Any) -> Generator[Any, None, Any]:
-        return (yield from new_call(positional, named).run())
+        return (yield from run(*positional, **named))
 
     async def run_async(*positional: Any, **named: Any) -> Any:
-        return await new_call(positional, named).run_async()
+        if (body := workflow_body.get()) is not None:
+            return await body.call_step_async(definition, positional, named)
+        if workflow_step.get() is not None:
+            value = function(*positional, **named)
+            return await value if inspect.isawaitable(value) else value
+        return await _Call(definition, positional, named).run_async()
 
     async def run_async_generator(*positional: Any, **named: Any) -> AsyncIterator[Any]:
-        async with contextlib.aclosing(await new_call(positional, named).run_async()) as items:
+        async with contextlib.aclosing(await run_async(*positional, **named)) as items:
             async for item in items:
                 yield item
 
@@ -88,10 +125,17 @@ def step(function: Any = None, /, *, name: str = "", each_call: bool | None = No
     return wrap(run_generator if inspect.isgeneratorfunction(plain) else run)
 
 
-class _Step:
+class Step:
     """A function that can be a step, with its options."""
 
-    def __init__(self, function: Callable[..., Any], name: str, each_call: bool | None) -> None:
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        name: str,
+        each_call: bool | None,
+        retries: int | None,
+        retry_delay_s: float | None,
+    ) -> None:
         if not callable(function):
             raise Invalid(f"step got {function!r}, not a function", hint='write @step or @step(name="…")')
         own_name = getattr(function, "__qualname__", "<lambda>")
@@ -110,16 +154,29 @@ class _Step:
                 hint='use a function, or name the step of each object: step(gpt.ask, name="gpt")',
             )
         self.values = StepValues(function, self.name, converts=each_call is None)
+        # Workflows leave out the module, so that a step can move.
+        self.short_name = name or own_name.rpartition(".")[2]
+        plain = inspect.unwrap(function)
+        self.is_generator = inspect.isgeneratorfunction(plain) or inspect.isasyncgenfunction(plain)
+        self.retries = None if retries is None else to_count("retries", retries)
+        self.retry_delay_ms = None if retry_delay_s is None else to_ms("retry_delay_s", retry_delay_s)
+
+    def changed_argument(self) -> Invalid:
+        """The error for a run that has changed one of its arguments."""
+        message = f"an argument of the step {self.name} changed while it ran, which a replay would skip"
+        return mark_final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
 
 
 class _Call:
     """One call of a step. Outside a job, it converts and checks the same, but sends no requests."""
 
-    def __init__(self, step: _Step, positional: tuple[Any, ...], named: dict[str, Any]) -> None:
+    def __init__(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> None:
         self._step, self._values = step, step.values
         self._positional, self._named = positional, named
-        self._digest = self._values.digest(positional, named)
         self._job = _job_call(step.name)
+        self._digest = self._values.digest(positional, named)
+        if self._job is not None and (step.retries is not None or step.retry_delay_ms is not None):
+            warn_once(f"the retry options of the step {step.name} have no effect; hint: they need @workflow")
         self._runs = StepRuns() if self._job is None else self._job.steps
         self._run = self._runs.begin(self._digest, each_call=bool(step.each_call), name=step.name)
         self._cuts = self._count_cuts()
@@ -265,10 +322,7 @@ class _Call:
     def _store(self, result: pb.StepResult) -> Steps[pb.StepResult | None] | None:
         """The requests that store a result, if a replay can stand for this run."""
         if self._values.digest(self._positional, self._named) != self._digest:
-            message = (
-                f"an argument of the step {self._step.name} changed while it ran, which a replay would skip"
-            )
-            raise mark_final(Invalid(message, hint="return the new value instead, or pass the step a copy"))
+            raise self._step.changed_argument()
         if self._run.unstorable:
             self._warn(f"{self._run.unstorable}, so it is not stored and runs in every attempt")
         if self._run.unstorable or self._run.is_suspended or self._count_cuts() != self._cuts:
@@ -345,7 +399,15 @@ async def _async_items(items: Iterator[Any]) -> AsyncGenerator[Any, None]:
 def _job_call(name: str) -> Invocation | None:
     """The running call, if it is a job."""
     call = current.get()
-    if call is None and runs_jobs.is_set() and threading.current_thread() is not threading.main_thread():
+    is_stray = call is None and threading.current_thread() is not threading.main_thread()
+    if (is_stray and workflow_hosts) or (call is not None and cast("Invocation", call).entry.is_workflow):
+        problem = (
+            f"the step {name} did not run, because it can't be recorded in this thread, hook or transaction"
+        )
+        raise mark_final(
+            Refused(problem, hint="call it from the tool's own function, or call a plain function")
+        )
+    if is_stray and runs_jobs.is_set():
         warn_once(
             f"the step {name} stores no result, because its thread has no job; hint: in a job, run it with "
             "asyncio.to_thread, or with executor.submit(contextvars.copy_context().run, function, ...)"

@@ -1,0 +1,159 @@
+"""The journals of workflows in memory, with their waits and questions. The engine is the worker's own."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from snakepit import errors
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.events_v1_pb2 import JobEntryRecorded
+from snakepit._running import workflow_body
+from snakepit._testing import _access, _commits
+from snakepit._values._codec import type_name
+
+# The defaults of a node.
+_ENTRIES_MAX: Final = 10_000
+_BYTES_MAX: Final = (4 << 20) + (32 << 10)
+_IO_EVENTS: Final = frozenset(
+    ("socket.connect", "socket.getaddrinfo", "socket.sendto", "subprocess.Popen", "os.system")
+)
+
+
+@dataclass
+class Wait:
+    """An open wait. `position` is the id of a question."""
+
+    entry: JobEntryRecorded
+    position: int
+    answer: sessions.WaitEvent | None = None
+
+
+@dataclass
+class Journal:
+    """The state of one workflow. Its events have no times, because the test's clock stands still between them."""
+
+    entries: list[sessions.JournalEntry] = field(default_factory=list)
+    retries: dict[int, sessions.JournalEntry] = field(default_factory=dict)
+    waits: dict[int, Wait] = field(default_factory=dict)
+    stop: sessions.WaitEvent | None = None
+    is_stop_delivered: bool = False
+    is_retried: bool = False
+
+    def load(self) -> sessions.LoadJournalResponse:
+        """The parts of the response that don't depend on the job."""
+        return sessions.LoadJournalResponse(
+            entries=[*self.entries, *self.retries.values()],
+            open_waits=self.waits,
+            is_retried=self.is_retried,
+            entries_max=_ENTRIES_MAX,
+            bytes_max=_BYTES_MAX,
+        )
+
+    def append(self, entry: JobEntryRecorded, position: int, changed: Mapping[str, sessions.Changed]) -> None:
+        """Add an entry, and open or close its wait."""
+        self.is_retried = False
+        self.retries.pop(entry.start, None)
+        self.waits.pop(entry.start, None)
+        if entry.phase == "stop":
+            self.is_stop_delivered = True
+        elif entry.phase == "restart":
+            pending_stop = None if self.is_stop_delivered else self.stop
+            vars(self).update(vars(Journal(stop=pending_stop)))
+        entry.number = 0 if entry.phase == "retry" else len(self.entries) + 1
+        stored = sessions.JournalEntry(entry=entry.SerializeToString(), changed=changed)
+        if entry.phase == "retry":
+            self.retries[entry.start] = stored
+        else:
+            self.entries.append(stored)
+        if entry.HasField("wait"):
+            self.waits[entry.number or entry.start] = Wait(entry, position)
+
+    def poll(
+        self, cursors: Mapping[int, int], find: Callable[[Wait, int], sessions.WaitEvent | None]
+    ) -> list[sessions.WaitEvent]:
+        """The events that end these waits, in order. `find` looks for signals and for the ends of jobs."""
+        events = []
+        for start, cursor in cursors.items():
+            wait = self.waits[start]
+            if (event := wait.answer if wait.entry.kind == "ask" else find(wait, cursor)) is not None:
+                event.start = start
+                events.append(event)
+        return sorted(events, key=lambda event: (event.position, event.start))
+
+    def questions(self) -> list[sessions.Question]:
+        """The open questions."""
+        return [
+            sessions.Question(
+                id=wait.position,
+                value=sessions.StepResult.FromString(wait.entry.arguments),
+                by=wait.entry.wait.by,
+                deadline_ms=wait.entry.deadline_ms,
+            )
+            for wait in self._asking()
+        ]
+
+    def answer(self, request: sessions.AnswerJobRequest, principal: str, position: int) -> None:
+        """Answer a question. Raises Refused or Denied."""
+        wait = next((wait for wait in self._asking() if wait.position == request.question), None)
+        if wait is None or (self.stop is not None and not self.is_stop_delivered):
+            raise errors.Refused(
+                f"question {request.question} is not open", hint="see job.status().questions"
+            )
+        if not any(_access.matches(by, principal) for by in wait.entry.wait.by):
+            problem = (
+                f"the question is for {' or '.join(wait.entry.wait.by)}, but the caller is {principal!r}"
+            )
+            raise errors.Denied(problem, hint="use session.with_options(principal=…).job(name)")
+        wait.answer = sessions.WaitEvent(position=position, principal=principal, value=request.value)
+
+    def _asking(self) -> Iterator[Wait]:
+        return (wait for wait in self.waits.values() if wait.entry.kind == "ask" and wait.answer is None)
+
+
+def find_signal(
+    session: _commits.Stored, wait: Wait, after: int, job: sessions.Job
+) -> sessions.WaitEvent | None:
+    """The first write after a position. Those of deleted variables count only since the job's submit."""
+    name, [by] = wait.entry.wait.variable, wait.entry.wait.by
+    variable = session.variables.get(name)
+    for variable_id, versions in session.history.items():
+        if variable_id.rpartition("_")[0] != f"var_{name}":
+            continue
+        is_current = variable is not None and variable.id == variable_id
+        for version in versions:
+            is_new = version.position > (after if is_current else max(after, job.position))
+            is_chosen = by == "*" or version.update_type != "rollback"
+            if (
+                is_new
+                and is_chosen
+                and _access.matches(by, version.cause.principal)
+                and type_name(version.value) != "null"
+            ):
+                if variable is not None and not _access.allows(
+                    variable, "read", pb.ChangeCause(principal=job.principal, tool=job.tool)
+                ):
+                    return sessions.WaitEvent(
+                        position=version.position,
+                        refusal=f"the job may not read {name}",
+                        refusal_kind="denied",
+                    )
+                shown = _commits.shown_version(session, version)
+                value = sessions.StepResult(value=shown.value, binary_value=shown.binary_value)
+                return sessions.WaitEvent(position=version.position, value=value)
+    return None
+
+
+@functools.cache
+def reject_io_in_workflows() -> None:
+    """Block any workflow whose own function opens a connection or starts a process. This can't be undone."""
+
+    def check(event: str, _arguments: object) -> None:
+        if event in _IO_EVENTS and (body := workflow_body.get()) is not None:
+            body.refuse(f"the workflow's function calls {event}, which every replay would repeat")
+
+    sys.addaudithook(check)

@@ -1,0 +1,73 @@
+"""The state of one job in memory."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from snakepit import errors
+from snakepit._client._ops import jobs as ops
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._running import StopRequest
+from snakepit._testing._job_streams import Items
+from snakepit._testing._journals import Journal
+
+_STEPS_MAX: Final = 1000
+
+
+@dataclass(eq=False)
+class Stored:
+    """A job. `shown` has all that nodes tell about it, except why it waits."""
+
+    submit: sessions.Submit
+    shown: sessions.Job
+    key: str
+    # By the clock of the jobs.
+    due_ms: int
+    awaited: list[Stored] = field(default_factory=list)
+    failures: int = 0
+    # What its last attempt has asked to wait for, if anything.
+    wait: pb.VariableWait = field(default_factory=pb.VariableWait)
+    # When it was first found due. A serial job keeps this turn between its attempts.
+    turn: int = 0
+    stop_request: StopRequest = field(default_factory=StopRequest)
+    steps: dict[bytes, sessions.StepResult] = field(default_factory=dict)
+    timeline: list[sessions.JobStep] = field(default_factory=list)
+    items: Items = field(default_factory=Items)
+    journal: Journal = field(default_factory=Journal)
+    # While a workflow is suspended: the position up to which it has polled its waits.
+    seen: int | None = None
+    # The position of its end.
+    ended: int = 0
+
+    @property
+    def id(self) -> str:
+        """NAME@SESSION."""
+        return f"{self.shown.name}@{self.shown.session_id}"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it has not ended."""
+        return self.shown.state in ops.OPEN
+
+    def answer_step(self, request: sessions.GetStepRequest | sessions.PutStepRequest) -> Any:
+        """The response to a request about a step of this job."""
+        stored = self.steps.get(request.digest)
+        if isinstance(request, sessions.GetStepRequest):
+            return sessions.GetStepResponse(result=stored)
+        if stored is None and len(self.steps) >= _STEPS_MAX:
+            message = f"job {self.id} has stored {_STEPS_MAX} steps, which is the limit"
+            raise errors.Invalid(message, hint="use larger steps, or split the job")
+        if stored is None:
+            self.steps[request.digest] = request.result
+            self.timeline.append(sessions.JobStep(name=request.step, attempt=self.shown.attempt))
+        return sessions.PutStepResponse(existed=stored is not None)
+
+    def check_own_name(self, request: sessions.CommitRequest, *, ends_job: bool) -> None:
+        """Raise Invalid if the job submits its own name. Only the commit that ends it can pass it on."""
+        for submit in request.submits:
+            if f"{submit.name}@{request.session_id}" == self.id and not (submit.replace and ends_job):
+                hint = "give the next job another name, or use replace_job in an atomic tool"
+                problem = f"job {submit.name} cannot submit its own name while it runs"
+                raise errors.Invalid(f"{problem}; hint: {hint}", hint=hint)

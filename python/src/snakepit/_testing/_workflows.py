@@ -1,0 +1,99 @@
+"""Answers the requests of workflows in memory, and finds out when they wake. Hold the memory's lock."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping
+
+from snakepit import errors
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._proto.events_v1_pb2 import JobEntryRecorded
+from snakepit._testing._journals import Wait, find_signal, reject_io_in_workflows
+from snakepit._testing._memory import Memory
+from snakepit._testing._stored_job import Stored
+
+
+class Workflows:
+    """`jobs` has the current job of each session and name. `now_ms` is the cluster's clock."""
+
+    def __init__(
+        self, memory: Memory, jobs: Mapping[tuple[str, str], Stored], now_ms: Callable[[], int]
+    ) -> None:
+        self._memory = memory
+        self._jobs = jobs
+        self._now_ms = now_ms
+        # The jobs that workflows refer to, by the position of their submit.
+        self._pinned: dict[int, Stored] = {}
+
+    def load(self, job: Stored, rules: pb.Durable) -> sessions.LoadJournalResponse:
+        """The whole journal."""
+        reject_io_in_workflows()
+        response = job.journal.load()
+        response.seed = job.key.encode()
+        response.now_ms = self._now_ms()
+        response.retries = job.submit.retries if job.submit.HasField("retries") else rules.retries
+        if job.submit.HasField("retry_delay_ms"):
+            response.retry_delay_ms = job.submit.retry_delay_ms
+        return response
+
+    def append(
+        self, job: Stored, request: sessions.AppendJournalRequest, changed: Mapping[str, sessions.Changed]
+    ) -> sessions.AppendJournalResponse:
+        """Add the entries of a request whose changes have been committed."""
+        entries = [JobEntryRecorded.FromString(entry) for entry in request.entries]
+        for submit in request.commit.submits:
+            entries[-1].children[submit.name] = self._pin(job, submit.name)
+        for entry in entries:
+            for name, position in dict(entry.wait.jobs).items():
+                entry.wait.jobs[name] = position or self._pin(job, name)
+            job.journal.append(entry, next(self._memory.positions), changed if entry is entries[-1] else {})
+        return sessions.AppendJournalResponse(last=job.journal.entries[-1])
+
+    def poll(self, job: Stored, cursors: Mapping[int, int]) -> sessions.PollWaitsResponse:
+        """The events that end a job's waits."""
+        return sessions.PollWaitsResponse(
+            position=next(self._memory.positions),
+            now_ms=self._now_ms(),
+            events=job.journal.poll(cursors, functools.partial(self._find_event, job)),
+            stop=job.journal.stop,
+            is_stop_delivered=job.journal.is_stop_delivered,
+        )
+
+    def is_woken(self, job: Stored) -> bool:
+        """Whether a job is suspended, and something has happened that it hasn't seen."""
+        if job.seen is None:
+            return False
+        poll = self.poll(job, dict.fromkeys(job.journal.waits, job.seen))
+        return any(event.position > job.seen for event in (*poll.events, poll.stop))
+
+    def stop(self, job: Stored) -> None:
+        """Ask a workflow to stop."""
+        job.shown.stopped = True
+        job.journal.stop = job.journal.stop or sessions.WaitEvent(position=next(self._memory.positions))
+
+    def answer(self, job: Stored, request: sessions.AnswerJobRequest, cause: pb.ChangeCause) -> None:
+        """Answer a question."""
+        if cause.call_id and cause.call_id == job.shown.call_id:
+            raise errors.Denied("a job cannot answer its own question", hint="answer from a client")
+        job.journal.answer(request, cause.principal, next(self._memory.positions))
+
+    def _pin(self, parent: Stored, name: str) -> int:
+        job = self._jobs.get((parent.shown.session_id, name))
+        if job is None:
+            return 0
+        self._pinned[job.shown.position] = job
+        return job.shown.position
+
+    def _find_event(self, job: Stored, wait: Wait, cursor: int) -> sessions.WaitEvent | None:
+        if wait.entry.kind == "signal":
+            return find_signal(self._memory.find(job.shown.session_id), wait, cursor, job.shown)
+        event = sessions.WaitEvent()
+        for name, position in wait.entry.wait.jobs.items():
+            if (awaited := self._pinned.get(position)) is None:
+                return sessions.WaitEvent(refusal=f"job not found: {name}", refusal_kind="not_found")
+            if awaited.is_open:
+                return None
+            if awaited.ended > event.position:
+                event = sessions.WaitEvent(position=awaited.ended, job=awaited.shown)
+        return event

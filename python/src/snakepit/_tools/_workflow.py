@@ -1,0 +1,67 @@
+"""The `workflow` decorator, and durable sleep."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, overload
+
+from snakepit._tools._callables import is_stream
+from snakepit._tools._durable import durable, require_workflow
+from snakepit._tools._tool import F
+from snakepit._values._durations import to_ms
+from snakepit.errors import Invalid
+
+# The key in a tool's metadata by which nodes and workers recognize a workflow.
+MARK: Final = "snakepit.workflow"
+
+
+@overload
+def workflow(function: F, /) -> F: ...
+@overload
+def workflow(
+    description: str = "",
+    *,
+    serial: bool = False,
+    running_max: int = 0,
+    rate: str | None = None,
+    retries: int = 0,
+    retry_delay_s: float | None = None,
+    timeout_s: float | None = None,
+    name: str = "",
+    required_variables: Sequence[str] = (),
+    thread_sensitive: bool = False,
+    annotations: object = None,
+    metadata: Mapping[str, object] | None = None,
+) -> Callable[[F], F]: ...
+def workflow(description: Any = "", *, metadata: Mapping[str, object] | None = None, **options: Any) -> Any:
+    """Define a workflow: a durable tool that has the same effects and result however often it is interrupted.
+
+    Its steps, session operations and waits are recorded in a journal. After a crash or a wait, the function
+    runs again from the start, and gets the recorded outcomes. So put I/O, threads, clocks and randomness in
+    steps. If the function no longer makes the recorded calls, the job is blocked before any new effect.
+
+    The options are those of `durable`. `retries` and `retry_delay_s` are the defaults for each step; an
+    uncaught exception fails the job. `timeout_s`, `rate` and `running_max` apply to attempts, so they don't
+    count the time that the job is suspended. A workflow can't be a generator or take a `Transaction`.
+    """
+    is_bare = not isinstance(description, str) and description is not None
+    mark_durable = durable(
+        "" if is_bare else description, metadata={**(metadata or {}), MARK: "true"}, **options
+    )
+
+    def mark(function: F) -> F:
+        if is_stream(function):
+            hint = "stream from a child job, or keep its progress in a variable"
+            raise Invalid(f"the workflow {function.__name__} can't yield; {hint}", hint=hint)
+        return mark_durable(function)
+
+    return mark(description) if is_bare else mark
+
+
+def sleep(seconds: float) -> None:
+    """Suspend the current sync workflow for this long, without holding a worker.
+
+    `seconds` must be the same in every attempt. In an async workflow, use `asyncio.sleep`.
+    """
+    body = require_workflow("sleep")
+    body.sleep(to_ms("seconds", max(0, seconds)) / 1000)

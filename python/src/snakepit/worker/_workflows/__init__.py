@@ -1,0 +1,12 @@
+"""Runs workflows: jobs whose interrupted runs equal an uninterrupted one.
+
+- `_attempt` runs one attempt, and turns its verdict into the call's result.
+- `_body` and `_requests` turn what the workflow's function does into operations.
+- `_step_runner` runs steps, and `_step_session` buffers their writes.
+- `_journal` stores entries and polls waits through the node.
+- `_engine` replays the journal and decides on new entries, without I/O. `_loop` runs async functions on it.
+- `_model` has their shared types, and `_outcomes` and `_failures` the stored forms of results and exceptions.
+
+Open workflows outlive releases. So the kinds, names and arguments that make up the keys of operations must
+never change, and neither must the requests that a session's method sends.
+"""

@@ -1,0 +1,258 @@
+"""What a workflow's function reaches through `workflow_body`. Every call here becomes an operation."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NoReturn
+
+from snakepit._client._ops import jobs, tools
+from snakepit._client._ops.questions import Answer
+from snakepit._client._ops.variables import NO_DEFAULT
+from snakepit._client._scope import Call, Scope
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._proto.events_v1_pb2 import WaitCondition
+from snakepit._tools._durable import mark_final
+from snakepit._transport._methods import Method
+from snakepit.errors import Invalid, StillRunning
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._jobs._steps import Step
+from snakepit.worker._workflows import _outcomes
+from snakepit.worker._workflows._engine import Engine
+from snakepit.worker._workflows._journal import ClusterJournal, Condition
+from snakepit.worker._workflows._loop import ReplayLoop, timer
+from snakepit.worker._workflows._model import NEVER, RUNS_CODE, Operation, Outcome
+from snakepit.worker._workflows._outcomes import Plan, Recorded, canonical
+from snakepit.worker._workflows._requests import Requests, arguments_of, plain
+from snakepit.worker._workflows._step_runner import StepCode
+
+# Its request is a function that makes a `Plan`. It passes through the session's transport, which knows
+# whether the caller is async, and comes back to `send` or `send_async`.
+_PERFORM: Final[Method[Any, Any]] = Method("Perform", pb.StepResult, pb.StepResult)
+_QUESTION_BYTES_MAX: Final = 32 << 10
+_STREAM_HINT: Final = "return a list, or stream from a child job"
+
+
+class Body:
+    """The workflow's function in one attempt."""
+
+    def __init__(self, invocation: Invocation, journal: ClusterJournal, engine: Engine) -> None:
+        self._journal = journal
+        self._engine = engine
+        self._requests = Requests(invocation, journal, engine)
+        self._retry_delay_ms = invocation.entry.retry_delay_ms
+        if journal.settings.HasField("retry_delay_ms"):
+            self._retry_delay_ms = journal.settings.retry_delay_ms
+        self._submits: Counter[str] = Counter()
+        # The log positions of the jobs that it has submitted, so that nobody else can replace their results.
+        self._children: dict[str, int] = {}
+        self.next_arguments: pb.Submit | None = None
+        self.last_step = ""
+        self.result_waits = 0
+
+    def refuse(self, problem: str, hint: str = "move that into a step") -> NoReturn:
+        """Block the job."""
+        self._engine.block(problem, hint)
+
+    # --- steps ---
+
+    def call_step(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        """Run or replay a sync step."""
+        return self._perform(self._plan_step(step, positional, named, is_async=False))
+
+    async def call_step_async(self, step: Step, positional: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        """Run or replay an async step."""
+        return await self._perform_async(self._plan_step(step, positional, named, is_async=True))
+
+    def _plan_step(
+        self, step: Step, positional: tuple[Any, ...], named: dict[str, Any], *, is_async: bool
+    ) -> Plan:
+        name = step.short_name
+        if step.is_generator:
+            self.refuse(f"step {name} is a generator, whose items can't be recorded", _STREAM_HINT)
+        self.last_step = name
+        arguments = canonical(step.values.arguments(positional, named))
+
+        def record(value: object) -> Recorded:
+            if isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value):
+                problem = f"the step {name} returned a {type(value).__name__}, which can't be stored"
+                raise mark_final(Invalid(problem, hint="read or await it inside the step"))
+            if canonical(step.values.arguments(positional, named)) != arguments:
+                raise step.changed_argument()
+            return Recorded(step.values.encode(value)[0])
+
+        code = StepCode(functools.partial(step.function, *positional, **named), record, is_async)
+        operation = Operation("step", name, arguments, code)
+        operation.retries = self._journal.settings.retries if step.retries is None else step.retries
+        delay_ms = self._retry_delay_ms if step.retry_delay_ms is None else step.retry_delay_ms
+        if delay_ms is not None:
+            operation.retry_delay_ms = delay_ms
+        return Plan(operation, lambda recorded: step.values.read(recorded.result or pb.StepResult()))
+
+    # --- waits ---
+
+    def sleep(self, seconds: float) -> None:
+        """Wait for a timer."""
+        self._perform(Plan(timer(seconds), lambda _: None))
+
+    def wait_for(self, scope: Scope, name: str, by: str, timeout_ms: int, default: object) -> Call[Any]:
+        """Wait for a signal."""
+        self._require_own(scope)
+
+        def read(recorded: Recorded) -> Any:
+            assert recorded.result is not None  # noqa: S101
+            value = scope.decode(recorded.result.value, recorded.result.binary_value)
+            # Nodes store a boolean that replaces a string as text, and "false" would be true.
+            return value == "true" if isinstance(value, str) and value in ("true", "false") else value
+
+        condition = Condition(WaitCondition(variable=name, by=[by]))
+        operation = Operation(
+            "signal", name, canonical({"by": by}), condition=condition, timeout_ms=timeout_ms
+        )
+        return _call(
+            lambda **_: Plan(operation, read, lambda: _or_raise(default, f"nobody set the variable {name}"))
+        )
+
+    def ask(
+        self, scope: Scope, value: object, by: list[str], timeout_ms: int, default: object
+    ) -> Call[Answer]:
+        """Ask a question, and wait for its answer."""
+        self._require_own(scope)
+        question = _outcomes.encode(value, "the question")
+        if question.ByteSize() > _QUESTION_BYTES_MAX:
+            raise Invalid(f"a question has at most {_QUESTION_BYTES_MAX} bytes", hint="link to the details")
+        arguments = canonical({"value": plain(question.value, question.binary_value), "by": sorted(by)})
+        condition = Condition(WaitCondition(by=by), question)
+        plan = Plan(
+            Operation("ask", "ask", arguments, condition=condition, timeout_ms=timeout_ms),
+            lambda recorded: Answer(recorded.decode(), recorded.data.decode()),
+            lambda: Answer(_or_raise(default, "nobody answered the question"), ""),
+        )
+        return _call(lambda **_: plan)
+
+    def wait_for_jobs(self, scope: Scope, names: list[str], timeout_ms: int) -> Call[bool]:
+        """Wait for the end of several jobs. False after the timeout."""
+        self._require_own(scope)
+        operation = self._join("wait_for", names, timeout_ms)
+        return _call(lambda **_: Plan(operation, lambda _: True, lambda: False))
+
+    def result(self, job: jobs.Address, timeout_ms: int | None) -> Call[pb.Job]:
+        """Wait for the end of a job."""
+        timeout_ms = NEVER if timeout_ms is None else timeout_ms
+        if not self._requests.is_own(job.scope.session_id):
+            return _call(functools.partial(self._requests.remote_result, job, timeout_ms))
+
+        def on_timeout() -> NoReturn:
+            error = StillRunning(f"the job {job.id} has not finished in time")
+            error.job_id = job.id
+            raise error
+
+        self.result_waits += 1
+        operation = self._join("result", [job.name], timeout_ms)
+        return _call(
+            lambda **_: Plan(operation, lambda recorded: pb.Job.FromString(recorded.data), on_timeout)
+        )
+
+    def _join(self, name: str, names: Sequence[str], timeout_ms: int) -> Operation:
+        condition = Condition(WaitCondition(jobs={child: self._children.get(child, 0) for child in names}))
+        return Operation(
+            "jobs", name, canonical({"jobs": sorted(names)}), condition=condition, timeout_ms=timeout_ms
+        )
+
+    def _require_own(self, scope: Scope) -> None:
+        if not self._requests.is_own(scope.id):
+            raise Invalid(
+                "a workflow can wait only in its own session", hint="submit a job, and get its result"
+            )
+
+    # --- the session and the job ---
+
+    def send(self, method: Method[Any, Any], request: Any) -> Any:
+        """Run or replay a request."""
+        return self._perform(self._plan_request(method, request, is_async=False))
+
+    async def send_async(self, method: Method[Any, Any], request: Any) -> Any:
+        """Run or replay a request."""
+        return await self._perform_async(self._plan_request(method, request, is_async=True))
+
+    def _plan_request(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Plan:
+        if method is _PERFORM:
+            plan: Plan = request(is_async=is_async)
+            return plan
+        if isinstance(request, pb.RetryJobRequest) and self._requests.is_own(request.session_id):
+            self._children.pop(request.name, None)
+        return self._requests.plan(method, request, is_async=is_async)
+
+    def transact(
+        self, scope: Scope, function: Callable[..., Any], positional: tuple[Any, ...], named: dict[str, Any]
+    ) -> Call[Any]:
+        """Run or replay a transaction."""
+        return _call(functools.partial(self._requests.transact, scope, function, positional, named))
+
+    def job_name(self, submit: pb.Submit) -> str:
+        """A name for a job, which is the same in every attempt."""
+        call = canonical([submit.tool, arguments_of(submit)])
+        self._submits[call] += 1
+        return self._journal.derive(f"{call}#{self._submits[call]}")
+
+    def is_stopped(self) -> bool:
+        """Read or replay whether the job has been asked to stop."""
+
+        def run() -> Outcome:
+            return Outcome("ok", Recorded(_outcomes.encode(self._journal.is_stopped())))
+
+        return bool(
+            self._perform(Plan(self._requests.session_operation("stopped", {}, run), Recorded.decode))
+        )
+
+    def restart(self, arguments: Mapping[str, Any]) -> None:
+        """Begin a new round with these arguments, once the function has returned."""
+        submit = pb.Submit()
+        tools.add_arguments(submit, arguments)
+        self.next_arguments = submit
+
+    # --- performing operations ---
+
+    def _perform(self, plan: Plan) -> Any:
+        if self._engine.cancel_main is not None and plan.operation.kind not in ("session", *RUNS_CODE):
+            self.refuse("an async workflow waits without await", "use AsyncSession and asyncio.sleep")
+        return self._unwrap(plan, self._engine.call(plan.operation))
+
+    async def _perform_async(self, plan: Plan) -> Any:
+        if not isinstance(asyncio._get_running_loop(), ReplayLoop):
+            self.refuse("the workflow runs its own event loop", "define it with async def")
+        return self._unwrap(plan, await self._engine.call_async(plan.operation))
+
+    def _unwrap(self, plan: Plan, outcome: Outcome) -> Any:
+        """The first run also gets what was stored, so a replay can't differ from it."""
+        if outcome.status == "cancelled":
+            raise asyncio.CancelledError
+        if outcome.status == "timeout":
+            return plan.on_timeout()
+        recorded = outcome.value or Recorded()
+        self._children.update(recorded.children)
+        try:
+            if outcome.status == "ok":
+                return plan.read(recorded)
+            error = _outcomes.exception_of(recorded)
+        except Exception:
+            what = "result" if outcome.status == "ok" else "exception"
+            author = f"step {plan.operation.name}" if plan.operation.kind == "step" else "an operation"
+            self.refuse(
+                f"the stored {what} of {author} no longer fits its class or annotation",
+                "restore that, or roll back",
+            )
+        raise error
+
+
+def _call(plan: Callable[..., Plan]) -> Call[Any]:
+    return Call(_PERFORM, plan, lambda result: result)
+
+
+def _or_raise(default: object, problem: str) -> object:
+    if default is NO_DEFAULT:
+        raise TimeoutError(f"{problem} in time")
+    return default

@@ -1,0 +1,198 @@
+"""Stores exceptions as JSON, and rebuilds them without pickle or their own constructors."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import io
+import json
+import pkgutil
+from typing import Any, Final
+
+from snakepit._running import warn_once
+from snakepit._values import _encoding, _snapshots
+
+Stored = dict[str, Any]
+
+# Limits for a message, an argument, an attribute or a response body; for nesting; and for a group's members.
+_VALUE_BYTES_MAX: Final = 64 << 10
+_DEPTH_MAX: Final = 4
+_MEMBERS_MAX: Final = 100
+# Built-in exceptions keep these outside `vars`.
+_BUILT_IN_ATTRIBUTES: Final = {
+    OSError: ("errno", "strerror", "filename", "filename2"),
+    ImportError: ("name", "path"),
+}
+_VALIDATION_ERROR: Final = "pydantic_core._pydantic_core:ValidationError"
+_URLLIB_ERROR: Final = "urllib.error:HTTPError"
+
+
+def describe(error: BaseException, depth: int = 0) -> Stored:
+    """The stored form. Attributes that can't be encoded are left out, and such arguments become text."""
+    stored: Stored = {"message": message_of(error), "attributes": {}}
+    stored["args"] = [_encode(it, depth) or {"value": message_of(it)} for it in error.args]
+    for name, value in _attributes(error).items():
+        if (encoded := _encode(value, depth)) is not None:
+            stored["attributes"][name] = encoded
+    if isinstance(error, BaseExceptionGroup):
+        stored["args"] = [{"value": error.message}]
+        stored["members"] = [describe(it, depth + 1) for it in error.exceptions[:_MEMBERS_MAX]]
+    for kind in type(error).__mro__:
+        stored["class"] = f"{kind.__module__}:{kind.__qualname__}"
+        with contextlib.suppress(Exception):
+            stored["details"] = _details(error, stored["class"])
+            if isinstance(rebuild(stored), kind):
+                break
+    if kind is not type(error):
+        warn_once(
+            f"a workflow gets the exception {type(error).__qualname__} as {kind.__qualname__}, because it "
+            "can't be imported by name; hint: define it at the top level of a module, or catch it in the step"
+        )
+    return stored
+
+
+def rebuild(stored: Stored) -> BaseException:
+    """The exception. Raises ImportError or AttributeError if its class is gone."""
+    kind = pkgutil.resolve_name(stored["class"])
+    if stored["details"] is not None:
+        return _from_details(kind, stored)
+    error = _instantiate(kind, stored)
+    if message_of(error) == stored["message"]:
+        return error
+    # Its text depends on something that wasn't stored.
+    members = {
+        "__str__": lambda _: stored["message"],
+        "__module__": kind.__module__,
+        "__qualname__": kind.__qualname__,
+    }
+    return _instantiate(type(kind.__name__, (kind,), members), stored)
+
+
+def message_of(value: object) -> str:
+    """`str`, shortened, valid as UTF-8, and without the exceptions of a broken `__str__`."""
+    try:
+        return str(value)[:_VALUE_BYTES_MAX].encode(errors="backslashreplace").decode()
+    except Exception:
+        return f"<{type(value).__name__}>"
+
+
+def _instantiate(kind: Any, stored: Stored) -> BaseException:
+    args = [_decode(argument) for argument in stored["args"]]
+    if "members" in stored:
+        args.append([rebuild(member) for member in stored["members"]])
+    # `__base__` follows the memory layout, so it finds the `__new__` that can create the class.
+    base = kind
+    while base.__module__ != "builtins":
+        base = base.__base__
+    error: BaseException = base.__new__(kind, *args)
+    with contextlib.suppress(TypeError):
+        base.__init__(error, *args)
+    BaseException.__setattr__(error, "args", tuple(args))
+    for name, value in stored["attributes"].items():
+        with contextlib.suppress(AttributeError):
+            BaseException.__setattr__(error, name, _decode(value))
+    return error
+
+
+def _attributes(error: BaseException) -> dict[str, Any]:
+    names = ["__cause__"]
+    for kind in type(error).__mro__:
+        names += _BUILT_IN_ATTRIBUTES.get(kind) or vars(kind).get("__slots__", ())
+    found = dict(vars(error))
+    for name in names:
+        with contextlib.suppress(Exception):
+            if (value := getattr(error, name)) is not None:
+                found[name] = value
+    return found
+
+
+def _details(error: Any, name: str) -> Any:
+    """What the constructor needs, for the classes that don't work without it."""
+    if name == _VALIDATION_ERROR:
+        return [error.title, json.loads(error.json(include_url=False))[:_MEMBERS_MAX]]
+    if name == _URLLIB_ERROR:
+        return [error.filename, error.code, error.msg, _headers(error.headers or {})]
+    return None
+
+
+def _from_details(kind: Any, stored: Stored) -> BaseException:
+    error: BaseException
+    if stored["class"] == _VALIDATION_ERROR:
+        title, problems = stored["details"]
+        custom = importlib.import_module("pydantic_core").PydanticCustomError
+        lines = [
+            {
+                "type": custom(it["type"], it["msg"], it.get("ctx")),
+                "loc": tuple(it["loc"]),
+                "input": it["input"],
+            }
+            for it in problems
+        ]
+        error = kind.from_exception_data(title, lines)
+    else:
+        url, status, reason, pairs = stored["details"]
+        headers = importlib.import_module("http.client").HTTPMessage()
+        for name, value in pairs:
+            headers[name] = value
+        error = kind(url, status, reason, headers, io.BytesIO())
+    return error
+
+
+def _encode(value: Any, depth: int) -> Stored | None:
+    package = type(value).__module__.partition(".")[0]
+    with contextlib.suppress(Exception):
+        if isinstance(value, BaseException):
+            return {"error": describe(value, depth + 1)} if depth < _DEPTH_MAX else None
+        if package.startswith(("httpx", "requests")):
+            encoded = _encode_http(value, package)
+        else:
+            text = _encoding.encode_json(_snapshots.take(value, set()), hook=_encoding.mark_array)
+            if len(text) > _VALUE_BYTES_MAX:
+                return None
+            encoded = {"snapshot": text.decode()}
+        _decode(encoded)
+        return encoded
+    return None
+
+
+def _decode(stored: Stored) -> Any:
+    if "error" in stored:
+        return rebuild(stored["error"])
+    if "snapshot" in stored:
+        return _snapshots.restore(_encoding.decode_json(stored["snapshot"].encode()))
+    return _decode_http(stored) if "package" in stored else stored["value"]
+
+
+def _encode_http(message: Any, package: str) -> Stored:
+    """A request or a response of httpx or requests. A request's headers and body may hold credentials."""
+    request = getattr(message, "request", message)
+    stored = {"package": package, "method": getattr(request, "method", "GET"), "url": str(message.url)}
+    if hasattr(message, "status_code"):
+        # A body that is still on the wire stays there.
+        body = getattr(message, "_content", None) or b""
+        stored["response"] = [
+            message.status_code,
+            _headers(message.headers),
+            body[:_VALUE_BYTES_MAX].decode("latin-1"),
+        ]
+    return stored
+
+
+def _decode_http(stored: Stored) -> Any:
+    package = importlib.import_module(stored["package"])
+    request = package.Request(stored["method"], stored["url"])
+    if "response" not in stored:
+        return request
+    status, headers, body = stored["response"]
+    if stored["package"] != "requests":
+        return package.Response(status, headers=headers, content=body.encode("latin-1"), request=request)
+    response = package.Response()
+    vars(response).update(
+        status_code=status, url=stored["url"], request=request, _content=body.encode("latin-1")
+    )
+    response.headers.update(headers)
+    return response
+
+
+def _headers(headers: Any) -> list[tuple[str, str]]:
+    return [pair for pair in headers.items() if pair[0].lower() not in ("set-cookie", "content-encoding")]

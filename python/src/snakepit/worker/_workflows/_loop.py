@@ -1,0 +1,192 @@
+"""The event loop of an async workflow. It has no I/O: its timers are operations, and its clock the journal's."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterator
+from contextvars import Context
+from types import FrameType
+from typing import Any, Final, NoReturn
+
+from snakepit._running import warn_once
+from snakepit.worker._workflows._engine import Engine
+from snakepit.worker._workflows._model import NEVER, Closed, Operation
+
+# How often tasks that ignore their cancellation get another one, after the attempt is over.
+_CANCELLATIONS_MAX: Final = 100
+
+
+def timer(seconds: float) -> Operation:
+    """The operation for a sleep or a timeout, which its duration identifies."""
+    duration_ms = round(min(max(0, seconds) * 1000, NEVER))
+    return Operation("timer", "sleep", f'{{"seconds":{duration_ms / 1000}}}', timeout_ms=duration_ms)
+
+
+@contextlib.contextmanager
+def running_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
+    """Replace this thread's running loop. The task that is running on the outer one pauses meanwhile."""
+    outer = asyncio._get_running_loop()
+    task = None if outer is None else asyncio.current_task(outer)
+    if task is not None:
+        asyncio._leave_task(task.get_loop(), task)
+    asyncio._set_running_loop(loop)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(outer)
+        if task is not None:
+            asyncio._enter_task(task.get_loop(), task)
+
+
+class _Task(asyncio.Task[Any]):
+    """Hashed by creation order, so that the sets of `asyncio.wait` and `TaskGroup` iterate alike in replays."""
+
+    def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
+        self._number = number
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+class _Future(asyncio.Future[Any]):
+    """Hashed like a task."""
+
+    number = 0
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+class ReplayLoop(asyncio.BaseEventLoop):
+    """Runs tasks until all are blocked, and then asks the engine for the next entry."""
+
+    def __init__(self, engine: Engine) -> None:
+        super().__init__()
+        self._engine = engine
+        self._callbacks: deque[asyncio.Handle] = deque()
+        self._numbers = itertools.count()
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+        # By the id of the handle, because equal handles can be different timers.
+        self._timers: dict[int, Operation] = {}
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Like `asyncio.run`, which also cancels and awaits the tasks that are left behind."""
+        main = self.create_task(coroutine)
+        self._engine.cancel_main = main.cancel
+        try:
+            awaited = [main]
+            while awaited:
+                self._drain()
+                for task in awaited:
+                    while not task.done():
+                        self._engine.advance()
+                        self._drain()
+                awaited = self._cancel_all()
+            return main.result()
+        except Closed:
+            for _ in range(_CANCELLATIONS_MAX):
+                if not self._cancel_all():
+                    break
+                self._drain()
+            raise
+        finally:
+            self.close()
+
+    def _drain(self) -> None:
+        with running_loop(self):
+            while self._callbacks:
+                handle = self._callbacks.popleft()
+                # The task keeps the exception, for whoever awaits it.
+                with contextlib.suppress(SystemExit):
+                    if not handle.cancelled():
+                        handle._run()
+
+    def _cancel_all(self) -> list[asyncio.Task[Any]]:
+        return [task for task in self._tasks if task.cancel()]
+
+    def call_soon(
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.Handle:  # type: ignore[override]
+        """Queue a callback."""
+        handle = asyncio.Handle(callback, args, self, context)
+        if threading.get_ident() == self._engine.thread:
+            self._callbacks.append(handle)
+        else:
+            # The other thread may run another job, which must not get this one's `Closed`.
+            with contextlib.suppress(Closed):
+                self._refuse()
+        return handle
+
+    def call_later(
+        self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:  # type: ignore[override]
+        """Start a durable timer."""
+        handle = asyncio.TimerHandle(self.time() + delay, callback, args, self, context)
+        operation = timer(delay)
+        operation.wake = lambda: self._callbacks.append(handle)
+        self._engine.issue(operation)
+        self._timers[id(handle)] = operation
+        return handle
+
+    def call_at(
+        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:  # type: ignore[override]
+        """Start a durable timer."""
+        return self.call_later(when - self.time(), callback, *args, context=context)
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        self._engine.cancel(self._timers.pop(id(handle)))
+
+    def create_task(
+        self, coro: Any, *, name: object = None, context: Context | None = None, **_: Any
+    ) -> asyncio.Task[Any]:
+        """Start a task. It is never eager."""
+        if _is_in_as_completed(sys._getframe(1)):
+            self._engine.block("as_completed starts coroutines in a random order", "pass it tasks")
+        task = _Task(next(self._numbers), coro, loop=self, name=name, context=context)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
+
+    def create_future(self) -> asyncio.Future[Any]:
+        """Create a future."""
+        future = _Future(loop=self)
+        future.number = next(self._numbers)
+        return future
+
+    def time(self) -> float:
+        """The journal's clock, in seconds."""
+        return self._engine.elapsed_ms / 1000
+
+    def is_running(self) -> bool:
+        """Whether the caller runs on this loop."""
+        return asyncio._get_running_loop() is self
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Report an exception that nobody has awaited. Its message may be sealed."""
+        if isinstance(error := context.get("exception"), Exception):
+            warn_once(f"a task of a workflow raised {type(error).__name__}, and nothing awaited it")
+
+    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
+        self._engine.block(
+            "the workflow's function uses a thread, a socket or a process", "move that into a step"
+        )
+
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+    run_in_executor = getaddrinfo = subprocess_exec = subprocess_shell = _refuse
+    create_connection = create_unix_connection = create_server = create_datagram_endpoint = _refuse
+    add_reader = add_writer = sock_connect = sock_recv = sock_sendall = _refuse
+
+
+def _is_in_as_completed(frame: FrameType | None) -> bool:
+    while frame is not None and frame.f_globals.get("__name__") == "asyncio.tasks":
+        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompleted")):
+            return True
+        frame = frame.f_back
+    return False

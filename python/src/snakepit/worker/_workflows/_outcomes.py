@@ -1,0 +1,94 @@
+"""What the outcomes of operations contain, and which errors are no outcome at all."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from snakepit._client._ops.commits import Attempts
+from snakepit._proto import session_v1_pb2 as pb
+from snakepit._values import _tool_values
+from snakepit.errors import DataLoss, Exhausted, SnakepitError, Unavailable
+from snakepit.worker._runtime._tracebacks import format_error
+from snakepit.worker._workflows import _failures
+from snakepit.worker._workflows._model import Operation, Outcome, Retry
+
+# The log shows this much of a value that it doesn't need for a replay.
+PREVIEW_BYTES_MAX: Final = 4 << 10
+_TRACEBACK_CHARS_MAX: Final = 8 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class Recorded:
+    """The value of an outcome. Readers of the log see `result`, while `data` is only for replays."""
+
+    result: pb.StepResult | None = None
+    data: bytes = b""
+    # The node's response to the operation's changes, and the log positions of the jobs among them.
+    changed: Mapping[str, pb.Changed] = field(default_factory=dict)
+    children: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def size(self) -> int:
+        """Its size in an entry, in bytes."""
+        return len(self.data) + (0 if self.result is None else self.result.ByteSize())
+
+    def decode(self) -> Any:
+        """The value in `result`."""
+        assert self.result is not None  # noqa: S101
+        return _tool_values.decode(self.result.value, self.result.binary_value or None)
+
+
+class Changes(NamedTuple):
+    """The writes and submits of an operation. With `attempts`, it runs again after a conflict."""
+
+    request: pb.CommitRequest
+    attempts: Attempts | None = None
+
+
+class Plan(NamedTuple):
+    """An operation, and how its caller gets a result from it. `on_timeout` returns or raises instead."""
+
+    operation: Operation
+    read: Callable[[Recorded], Any]
+    on_timeout: Callable[[], Any] = lambda: None
+
+
+def canonical(arguments: object) -> str:
+    """The text of JSON arguments in a key."""
+    return json.dumps(arguments, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+
+
+def encode(value: object, name: str = "value") -> pb.StepResult:
+    """A value as the log stores it."""
+    encoded, payload = _tool_values.encode(value, name=name)
+    return pb.StepResult(value=encoded, binary_value=payload or b"")
+
+
+def failure(error: BaseException, retry: Retry | None = None, *, with_traceback: bool = False) -> Outcome:
+    """The outcome for an exception."""
+    stored = _failures.describe(error)
+    if with_traceback:
+        stored["traceback"] = "".join(format_error(error))[-_TRACEBACK_CHARS_MAX:]
+    summary = f"{type(error).__name__}: {stored['message']}"[:PREVIEW_BYTES_MAX]
+    return Outcome("raised", Recorded(encode(summary), json.dumps(stored).encode()), retry=retry)
+
+
+def exception_of(recorded: Recorded) -> BaseException:
+    """The exception of a `failure`."""
+    stored = json.loads(recorded.data)
+    error = _failures.rebuild(stored)
+    if "traceback" in stored:
+        vars(error).setdefault("__notes__", []).append(f"Raised in a step:\n{stored['traceback'].rstrip()}")
+    return error
+
+
+def is_transient(error: BaseException) -> bool:
+    """Whether a request has failed because of the cluster's condition, and not because of what it asked."""
+    if not isinstance(error, SnakepitError):
+        return False
+    is_overloaded = isinstance(error, Exhausted) and error.reason not in ("too_large", "full")
+    is_internal = type(error) is SnakepitError
+    return error.maybe_done or is_overloaded or is_internal or isinstance(error, Unavailable | DataLoss)

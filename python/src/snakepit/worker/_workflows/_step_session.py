@@ -1,0 +1,186 @@
+"""The session inside a step. Writes and submits wait for the step's result, and reads already see them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from typing import Any, Final
+
+from snakepit._client._draft import Draft
+from snakepit._client._ops import batches, lists, variables
+from snakepit._client._scope import Call, Scope, Steps
+from snakepit._proto import session_v1_pb2 as sessions
+from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._tools._durable import mark_final
+from snakepit._transport._methods import Method
+from snakepit._values import _encoding
+from snakepit._values._codec import type_name
+from snakepit.errors import Invalid, Refused
+from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._workflows import _writes
+from snakepit.worker._workflows._journal import ClusterJournal
+
+_MISSING: Final = object()
+
+
+class StepSession:
+    """One try of a step. Requests that aren't about variables or submits take effect at once."""
+
+    def __init__(self, invocation: Invocation, journal: ClusterJournal, key: str) -> None:
+        self._journal = journal
+        self._key = key
+        self._scope = Scope(invocation.call.session_id)
+        # The changes of each variable. Reads aren't validated, so these are merged on an empty session.
+        self._drafts: dict[str, Draft] = {}
+        self._deleted: set[str] = set()
+        # The variables whose stored value no longer matters.
+        self._replaced: set[str] = set()
+        self._submits: list[sessions.Submit] = []
+        self._is_closed = False
+
+    @property
+    def idempotency_key(self) -> str:
+        """The same for all tries of this step, and for no other."""
+        return self._journal.derive(self._key)
+
+    def is_stopped(self) -> bool:
+        """Whether the job has been asked to stop."""
+        return self._journal.is_stopped()
+
+    def close(self) -> sessions.CommitRequest | None:
+        """End the try, and return its changes."""
+        self._is_closed = True
+        if not self._drafts and not self._submits:
+            return None
+        request = sessions.CommitRequest(session_id=self._scope.session_id, submits=self._submits)
+        for name, draft in self._drafts.items():
+            if name in self._deleted:
+                request.changes.add(name=name, delete=True)
+            request.changes.extend((draft.request() or sessions.CommitRequest()).changes)
+        return request
+
+    def handle(self, method: Method[Any, Any], request: Any) -> Steps[Any]:
+        """The requests that stand for one request of the step."""
+        if method.name in _writes.WRITES:
+            return _writes.response(method, self._scope.session_id, (yield from self._write(request)))
+        name = getattr(request, "variable_identifier", None)
+        if name in self._drafts:
+            return (yield from self._read_changed(request, name))
+        response = yield Call(method, request, lambda response: response)
+        if isinstance(request, pb.BatchGetVariablesRequest):
+            for name, variable in (yield from self._changed(request.variable_identifiers)).items():
+                response.variables.pop(name, None)
+                if variable is not None:
+                    response.variables[name].CopyFrom(variable)
+        elif isinstance(request, pb.ListVariablesRequest):
+            listed = [variable for variable in response.variables if variable.name not in self._drafts]
+            if not response.next_page_token:
+                pattern = request.pattern.replace("[", "[[]") or "*"
+                changed = yield from self._changed(it for it in self._drafts if fnmatchcase(it, pattern))
+                listed += filter(None, changed.values())
+            listed.sort(key=lambda variable: variable.name)
+            return pb.ListVariablesResponse(
+                variables=listed, next_page_token=response.next_page_token, state=response.state
+            )
+        return response
+
+    def _read_changed(self, request: Any, name: str) -> Steps[Any]:
+        variable = (yield from self._changed([name]))[name]
+        if not isinstance(request, pb.GetVariableRequest | sessions.ReadListRequest):
+            raise _refusal(f"the step has changed the variable {name}, but that isn't committed yet")
+        if variable is None:
+            raise batches.not_found([name])
+        if isinstance(request, pb.GetVariableRequest):
+            return pb.GetVariableResponse(variable=variable)
+        items = self._scope.decode(variable.value, variable.binary_value)
+        if not isinstance(items, list):
+            raise Invalid(f"variable {name} is not a list")
+        ordered = reversed(items) if request.newest_first else items
+        return sessions.ReadListResponse(items=map(_encoding.encode_item, ordered), length=len(items))
+
+    def _changed(self, names: Iterable[str]) -> Steps[dict[str, pb.Variable | None]]:
+        """Those of the variables that the step has changed, as it sees them. None if it has deleted one."""
+        found: dict[str, pb.Variable | None] = {}
+        for name in self._drafts.keys() & set(names):
+            value = yield from self._value(name)
+            found[name] = None
+            if value is not _MISSING:
+                encoded, payload = self._scope.codec.encode(value)
+                found[name] = pb.Variable(
+                    name=name, type=type_name(encoded), value=encoded, binary_value=payload
+                )
+        return found
+
+    def _value(self, name: str) -> Steps[Any]:
+        draft = self._drafts[name]
+        if name in self._replaced:
+            return draft.value(name, _MISSING)
+        return (yield from draft.peek(name, _MISSING))
+
+    def _write(self, request: Any) -> Steps[dict[str, sessions.Changed]]:
+        write = _writes.as_commit(request)
+        if write is None:
+            raise mark_final(Refused(_writes.UNSUPPORTED, hint="leave that option out"))
+        commit = write.commit
+        if (
+            commit.seen
+            or commit.whole
+            or any(write.required.values())
+            or any(map(_is_conditional, commit.changes))
+        ):
+            raise _refusal(
+                "a step's writes can't depend on its reads, because a conflict would repeat the step"
+            )
+        for name in write.required:
+            is_stored = name not in self._drafts and (yield from variables.exists(self._scope, name))
+            if not is_stored and (name not in self._drafts or (yield from self._value(name)) is _MISSING):
+                raise batches.not_found([name])
+        changed = {}
+        for change in commit.changes:
+            changed[change.name] = yield from self._apply(change)
+        self._check_open()
+        self._submits += commit.submits
+        return changed
+
+    def _apply(self, change: sessions.Change) -> Steps[sessions.Changed]:
+        """Buffer a change. Its sum or length is what it would be if it committed now."""
+        name = change.name
+        kind = change.WhichOneof("change")
+        if kind == "delete" and (yield from variables.exists(self._scope, name)):
+            self._deleted.add(name)
+        self._check_open()
+        if kind in ("set", "delete"):
+            self._replaced.add(name)
+            self._drafts[name] = Draft(self._scope, {})
+        draft = self._drafts.setdefault(name, Draft(self._scope))
+        if kind == "set":
+            draft.set(name, self._scope.decode(change.set, change.binary))
+        elif kind == "add":
+            draft.add(name, self._scope.decode(change.add, b""))
+            return sessions.Changed(sum=_encoding.encode((yield from self._value(name)))[0])
+        elif kind != "delete":
+            keep_last = change.trimmed_list.keep_last if kind == "trimmed_list" else None
+            draft.extend(name, lists.decode(_list_change(change).items[:]), keep_last)
+            items = yield from self._value(name)
+            return sessions.Changed(length=0 if items is _MISSING else len(items))
+        return sessions.Changed()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise Refused(
+                "nothing was written, because the step has ended",
+                hint="wait for threads and tasks before it returns",
+            )
+
+
+def _list_change(change: sessions.Change) -> sessions.ListChange:
+    return change.trimmed_list.list if change.HasField("trimmed_list") else change.list
+
+
+def _is_conditional(change: sessions.Change) -> bool:
+    end = _list_change(change)
+    return end.remove_last > 0 or end.HasField("expected_length")
+
+
+def _refusal(problem: str) -> Refused:
+    return mark_final(Refused(problem, hint="do that in the workflow, after the step"))

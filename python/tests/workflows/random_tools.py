@@ -1,0 +1,141 @@
+"""Runs random programs as real workflows. Each job notes its calls and effects in a file, for the oracle."""
+
+import asyncio
+import contextvars
+import inspect
+import json
+import os
+import random
+import time
+from pathlib import Path
+
+import snakepit
+from snakepit import AsyncSession, RetryLater, Session, current_job, durable, step, workflow
+from snakepit._running import current, workflow_step
+from snakepit.worker._workflows import _journal
+from snakepit.worker._workflows._engine import Engine
+from tests.workflows import programs
+
+CALL = contextvars.ContextVar("call")
+FOLDER = contextvars.ContextVar("folder")
+
+
+def note(kind, **fields):
+    line = json.dumps({"type": kind, "attempt": current.get().call.call_id, **fields})
+    with open(Path(FOLDER.get(), "notes"), "ab", buffering=0) as file:
+        file.write(f"{line}\n".encode())
+
+
+def initialize():
+    """Note which call each entry stands for. The log doesn't show that in a sealed session."""
+    issue, encode = Engine.issue, _journal._encode
+    calls = {}
+
+    def noting_issue(engine, operation):
+        call = ["sleep", operation.timeout_ms] if operation.kind == "timer" else CALL.get()
+        calls[operation] = (call, FOLDER.get())
+        issue(engine, operation)
+
+    def noting_encode(entry, operation):
+        if operation is not None and not entry.start:
+            call, folder = calls.pop(operation) if entry.phase == "start" else calls[operation]
+            FOLDER.set(folder)
+            note("call", number=entry.number, entry_key=entry.key, call=call)
+        return encode(entry, operation)
+
+    Engine.issue = noting_issue
+    _journal._encode = noting_encode
+
+
+def call_service(call):
+    verdict = random.choice(["ok"] * 6 + ["fails"] * 3 + ["later"])
+    value = random.randrange(10**6)
+    key = current_job().idempotency_key
+    note("effect", entry_key=workflow_step.get()._key, call=call, key=key, verdict=verdict, value=value)
+    if random.random() < 0.02:
+        os._exit(1)
+    if verdict != "ok":
+        raise RetryLater(0.4) if verdict == "later" else programs.Declined(code=value)
+    return value
+
+
+def service(call):
+    if programs.writes_in_step(call):
+        snakepit.current_session().add("x")
+    time.sleep(random.choice((0, 0.1)))
+    return call_service(call)
+
+
+async def service_async(session, call):
+    if programs.writes_in_step(call):
+        await session.add("x")
+    await asyncio.sleep(random.choice((0, 0.1, 0.6)))
+    return call_service(call)
+
+
+async def move_async(transaction):
+    variables = {"x": await transaction.get("x", 0)}
+    result = programs.move(variables)
+    transaction["y"] = variables["y"]
+    transaction["x"] = variables["x"]
+    return result
+
+
+@durable(idempotent=True, retries=20)
+def child(tag: str) -> str:
+    time.sleep(random.choice((0, 0.2)))
+    return tag
+
+
+async def run_program(session, folder, seen, rounds):
+    FOLDER.set(folder)
+    # The test changes this file to simulate a deploy.
+    program = json.loads(Path(folder, "program").read_text())  # noqa: ASYNC240
+    note("program", program=program)
+    is_async = isinstance(session, AsyncSession)
+    client = snakepit.connect_async() if is_async else snakepit.connect()
+    children = {}
+
+    def run_step(call):
+        options = {"retries": programs.retries_of(call), "retry_delay_s": 0.05}
+        if is_async and call[0] == "step":
+            return step(service_async, **options)(session, call)
+        return step(service, **options)(call)
+
+    async def perform(call):
+        CALL.set(call)
+        kind, *arguments = call
+        functions = {
+            "get": lambda: session.get("y", 0),
+            "set": session.put,
+            "add": session.add,
+            "transact": lambda: session.transact(move_async if is_async else programs.move),
+            "signal": lambda name: session.wait_for(name, timeout_s=3600),
+            "ask": lambda tag: session.ask(tag, by="staff-*", timeout_s=3600),
+            "sleep": lambda ms: (asyncio if is_async else snakepit).sleep(ms / 1000),
+            "child": lambda tag: session.submit("child", tag=tag),
+            "remote": lambda tag: client.session(f"other-{session.id}").submit("child", tag=tag),
+            "result": lambda tag: children[tag].result(),
+        }
+        value = functions[kind](*arguments) if kind in functions else run_step(call)
+        if inspect.isawaitable(value):
+            value = await value
+        if kind == "child":
+            children[call[1]] = value
+        if kind in ("child", "remote", "set"):
+            return None
+        return value.value if kind == "ask" else value
+
+    seen = await programs.Interpreter(perform, seen).result_of(program)
+    return current_job().restart(folder=folder, seen=seen, rounds=rounds - 1) if rounds > 1 else seen
+
+
+# `retries` raises the number of crashes in a row that a job survives.
+@workflow(retries=20)
+def sync_program(session: Session, folder: str, seen: list, rounds: int):
+    return programs.run_without_loop(run_program(session, folder, seen, rounds))
+
+
+@workflow(retries=20)
+async def async_program(session: AsyncSession, folder: str, seen: list, rounds: int):
+    return await run_program(session, folder, seen, rounds)

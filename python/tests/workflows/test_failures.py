@@ -1,0 +1,98 @@
+"""A workflow gets a step's exception from the journal, even on its first run."""
+
+import dataclasses
+import json
+import subprocess
+import threading
+import urllib.error
+
+import pytest
+
+from snakepit.errors import Denied, ToolError, VariableNotFoundError
+from snakepit.worker._workflows._outcomes import exception_of, failure
+from tests.workflows.programs import Declined
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen(Exception):
+    amount: int
+
+
+class NeedsItsLock(Exception):
+    def __init__(self):
+        self.lock = threading.Lock()
+        self.status = 503
+
+    def __str__(self):
+        return f"locked: {self.lock.locked()}"
+
+
+def replayed(error):
+    rebuilt = exception_of(failure(error, with_traceback=True).value)
+    assert isinstance(rebuilt, type(error))
+    return rebuilt
+
+
+@pytest.mark.parametrize(
+    ("error", "attributes"),
+    [
+        (Declined(code=(7, b"x")), "code args"),
+        (KeyError("name"), "args"),
+        (FileNotFoundError(2, "missing", "a.txt"), "errno filename args"),
+        (UnicodeDecodeError("utf-8", b"\xff", 0, 1, "bad"), "object start"),
+        (json.JSONDecodeError("bad", "{", 1), "pos"),
+        (subprocess.CalledProcessError(3, ["ls"], b"out"), "returncode output"),
+        (SystemExit(2), "code"),
+        (Frozen(5), "amount"),
+        (NeedsItsLock(), "status"),
+        (Denied("no", hint="ask"), "hint maybe_done"),
+        (VariableNotFoundError("x"), "message"),
+        (ToolError("ValueError", "bad", "trace"), "type traceback"),
+    ],
+)
+def test_an_exception_keeps_its_class_message_and_attributes(error, attributes):
+    rebuilt = replayed(error)
+    assert str(rebuilt) == str(error)
+    for name in attributes.split():
+        assert getattr(rebuilt, name) == getattr(error, name)
+
+
+def test_groups_and_causes_are_kept():
+    member = ValueError("outer")
+    member.__cause__ = Declined(code=1)
+    assert replayed(ExceptionGroup("both", [member, OSError()])).exceptions[0].__cause__.code == 1
+
+
+def test_a_local_class_becomes_its_base(caplog):
+    class Local(LookupError):
+        pass
+
+    assert type(exception_of(failure(Local("x")).value)) is LookupError
+    assert "can't be imported" in caplog.text
+
+
+def test_a_validation_error_keeps_its_details():
+    pydantic = pytest.importorskip("pydantic")
+    with pytest.raises(pydantic.ValidationError) as caught:
+        pydantic.TypeAdapter(list[pydantic.PositiveInt]).validate_python([0, "x"])
+    assert replayed(caught.value).errors(include_url=False) == caught.value.errors(include_url=False)
+
+
+def test_http_errors_keep_their_response_but_no_credentials():
+    httpx = pytest.importorskip("httpx")
+    request = httpx.Request("POST", "http://shop.test/pay", headers={"authorization": "secret"})
+    response = httpx.Response(
+        402, json={"code": "declined"}, headers={"set-cookie": "secret"}, request=request
+    )
+    error = httpx.HTTPStatusError("declined", request=request, response=response)
+    assert (replayed(error).response.status_code, replayed(error).response.json()) == (
+        402,
+        {"code": "declined"},
+    )
+    assert b"secret" not in failure(error).value.data
+
+    with (
+        urllib.error.HTTPError("http://shop.test", 429, "Busy", {"Retry-After": "3"}, None) as error,
+        replayed(error) as rebuilt,
+    ):
+        assert (rebuilt.code, rebuilt.headers["retry-after"]) == (429, "3")

@@ -1,0 +1,285 @@
+"""A simulated cluster and outside world for the engine, driven by a seed. It can crash around every commit."""
+
+import asyncio
+import json
+import random
+from collections import ChainMap
+
+from snakepit.worker._workflows._loop import ReplayLoop, timer
+from snakepit.worker._workflows._model import (
+    CANCELLED,
+    NEVER,
+    Abort,
+    Event,
+    History,
+    Operation,
+    Outcome,
+    Poll,
+    Rejected,
+    Retry,
+    Verdict,
+)
+from tests.workflows import programs
+from tests.workflows.programs import Declined, Interpreter
+from tests.workflows.reference import Observed, Violation
+
+TIMEOUT_MS = 1500
+KINDS = {
+    "step": "step",
+    "blocking": "step",
+    "remote": "relay",
+    "signal": "signal",
+    "ask": "ask",
+    "result": "jobs",
+}
+
+
+def call_of(operation):
+    return ["sleep", operation.timeout_ms] if operation.kind == "timer" else json.loads(operation.arguments)
+
+
+class World:
+    """Both the `Journal` and the `Steps` of an engine. `crashes` has the numbers of the fatal boundaries."""
+
+    def __init__(self, seed, crashes):
+        self.dice = random.Random(seed)
+        self.crashes = crashes
+        self.boundaries = 0
+        self.may_stop = seed % 3 == 0
+        self.observed = Observed()
+        self.clock_ms = 0
+        self.position = 0
+        self.variables = {}
+        self.replies = {}
+        self.relayed = set()
+        self.stop = None
+        self.last_wake = 0
+        self.round = 0
+        self.staged = []
+        self.tries = {}
+        self.restart({})
+
+    def restart(self, cursors):
+        self.round += 1
+        self.entries = []
+        self.retries = {}
+        self.open_waits = {}
+        self.cursors = cursors
+
+    def history(self):
+        return History(list(self.entries), dict(self.retries), set(self.open_waits), self.cursors)
+
+    def emit(self, kind, **fields):
+        self.clock_ms += 1
+        self.position += 1
+        self.observed.log.append({"type": kind, "time": self.clock_ms, "position": self.position, **fields})
+        return self.observed.log[-1]
+
+    def boundary(self):
+        self.boundaries += 1
+        if self.boundaries not in self.crashes:
+            return
+        for _, event in self.staged:
+            self.observed.log.remove(event)
+        self.staged = []
+        self.tries = {}
+        self.emit("crash")
+        for _ in range(self.dice.choice((0, 0, 12))):
+            self.act()
+        raise Abort(Verdict("interrupted"))
+
+    # --- other people ---
+
+    def act(self):
+        self.clock_ms += self.dice.randrange(150)
+        action = self.dice.choice(["a", "b", "x", "answer", "answer", "child", "child", "stop"])
+        if action == "stop":
+            if self.may_stop and self.entries:
+                self.may_stop = False
+                self.stop = self.emit("stop_request")
+                self.last_wake = self.position
+            return
+        if action in ("answer", "child"):
+            asked = [it["position"] for it in self.open_waits.values() if it["call"][0] == "ask"]
+            unanswered = [
+                it
+                for it in (asked if action == "answer" else self.observed.children)
+                if it not in self.replies
+            ]
+            if not unanswered:
+                return
+            subject = self.dice.choice(unanswered)
+            self.replies[subject] = self.emit("reply", to=subject, value=self.dice.randrange(100))
+        else:
+            subject = action
+            self.variables[action] = self.emit("write", name=action, value=self.dice.randrange(100))["value"]
+        if any(subject in (wait["position"], wait["call"][1]) for wait in self.open_waits.values()):
+            self.last_wake = self.position
+
+    def sleep_until_woken(self, verdict):
+        """Wakes can be late."""
+        while (
+            self.last_wake <= verdict.seen and self.clock_ms < verdict.wake_ms
+        ) or self.dice.random() < 0.5:
+            if self.clock_ms > 1_000_000:
+                raise Violation("stuck: a wake was lost")
+            self.act()
+
+    # --- the journal ---
+
+    def now_ms(self):
+        return self.clock_ms
+
+    def stage(self, entry, operation):
+        call = operation and call_of(operation)
+        event = self.emit(
+            entry.phase, number=entry.number, start=entry.start, call=call, deadline=entry.deadline_ms
+        )
+        self.staged.append((entry, event))
+
+    def flush(self, apply=None):
+        if not self.staged:
+            return
+        self.boundary()
+        if apply:
+            apply()
+        for entry, event in self.staged:
+            self.open_waits.pop(entry.start, None)
+            if entry.phase == "retry":
+                self.retries[entry.start] = entry
+            else:
+                self.entries.append(entry)
+            if entry.phase == "stop":
+                self.stop = None
+            elif entry.phase == "start" and entry.kind in ("signal", "ask", "jobs"):
+                self.open_waits[entry.number] = event
+        self.staged = []
+        if self.dice.random() < 0.3:
+            self.act()
+        self.boundary()
+
+    def commit(self, entry, operation, changes):
+        if entry.name == "transact" and self.dice.random() < 0.2:
+            self.variables["x"] = self.emit("write", name="x", value=self.dice.randrange(100))["value"]
+            raise Rejected(None)
+        self.stage(entry, operation)
+        self.flush(changes)
+        return entry
+
+    def poll(self, waits, cursors):
+        found = [
+            (event, wait) for wait in waits if (event := self.find_event(wait, cursors.get(wait.channel, 0)))
+        ]
+        events = {}
+        for event, wait in sorted(found, key=lambda pair: pair[0]["position"]):
+            outcome = None if events else Outcome("ok", event["value"], event["position"])
+            events[wait] = Event(event["time"], event["position"], outcome)
+        stop = self.stop and Event(self.stop["time"], self.stop["position"])
+        return Poll(self.position, self.clock_ms, events, stop)
+
+    def find_event(self, wait, cursor):
+        start = self.open_waits[wait.number]
+        kind, subject = start["call"]
+        if kind == "signal":
+            return next(
+                (it for it in self.observed.log if it.get("name") == subject and it["position"] > cursor),
+                None,
+            )
+        return self.replies.get(start["position"] if kind == "ask" else subject)
+
+    # --- steps ---
+
+    def launch(self, step):
+        """An async step has its effect at some moment before it is collected."""
+        self.tries[step] = self.run_step(step) if step.wake is None or self.dice.random() < 0.5 else None
+
+    def cancel(self, step):
+        if self.dice.random() < 0.7:
+            self.tries[step] = self.tries[step] or CANCELLED
+
+    def collect(self, timeout_ms):
+        if self.staged:
+            self.emit("effect", call="the engine waits before it has committed")
+        if not self.tries or self.dice.random() < 0.3:
+            self.clock_ms += timeout_ms
+            self.act()
+            return []
+        ended = self.dice.sample(list(self.tries), self.dice.randint(1, len(self.tries)))
+        return [(step, self.tries.pop(step) or self.run_step(step)) for step in ended]
+
+    def run_step(self, step):
+        call = call_of(step)
+        key = f"{self.round}/{step.key}"
+        if step.kind == "relay":
+            if key not in self.relayed:
+                self.observed.children.append(call[1])
+            self.relayed.add(key)
+            return Outcome("ok")
+        verdict = self.dice.choice(["ok"] * 6 + ["fails"] * 3 + ["later"])
+        value = self.emit(
+            "effect", start=step.number, call=call, key=key, verdict=verdict, value=self.position
+        )["value"]
+        if verdict != "ok":
+            return Outcome(
+                "raised", value, retry=Retry(450, is_polling=True) if verdict == "later" else Retry()
+            )
+        if not programs.writes_in_step(call):
+            return Outcome("ok", value)
+        return Outcome("ok", value, changes=lambda: self.write({"x": self.variables.get("x", 0) + 1}))
+
+    # --- the workflow ---
+
+    def write(self, values):
+        for name, value in values.items():
+            self.variables[name] = value
+            self.observed.writes[name].append(value)
+
+    def run_request(self, kind, *arguments):
+        if kind == "get":
+            return Outcome("ok", self.variables.get("y", 0))
+        if kind == "child":
+            return Outcome("ok", changes=lambda: self.observed.children.extend(arguments))
+        draft = ChainMap({}, self.variables)
+        if kind == "transact":
+            try:
+                result = programs.move(draft)
+            except Declined as error:
+                return Outcome("raised", error.code)
+        else:
+            name, number = arguments
+            draft[name] = number if kind == "set" else draft.get(name, 0) + number
+            result = None if kind == "set" else draft[name]
+        return Outcome("ok", result, changes=lambda: self.write(draft.maps[0]))
+
+    def operation(self, call):
+        if call[0] == "sleep":
+            return timer(call[1] / 1000)
+        operation = Operation(
+            KINDS.get(call[0], "session"), call[0], json.dumps(call), lambda: self.run_request(*call)
+        )
+        if operation.kind == "step":
+            operation.retries = programs.retries_of(call)
+            operation.retry_delay_ms = 50
+        elif operation.kind in ("signal", "ask", "jobs"):
+            operation.condition = call
+            operation.timeout_ms = NEVER if operation.kind == "jobs" else TIMEOUT_MS
+        return operation
+
+    def run_attempt(self, engine, program, seen, is_async):
+        async def perform(call):
+            if call[0] == "sleep" and is_async:
+                return await asyncio.sleep(call[1] / 1000)
+            operation = self.operation(call)
+            blocks = call[0] == "blocking" or not is_async
+            outcome = engine.call(operation) if blocks else await engine.call_async(operation)
+            errors = {
+                "raised": Declined(code=outcome.value),
+                "timeout": TimeoutError,
+                "cancelled": asyncio.CancelledError,
+            }
+            if outcome.status in errors:
+                raise errors[outcome.status]
+            return outcome.value
+
+        run = ReplayLoop(engine).run if is_async else programs.run_without_loop
+        return engine.run(lambda: run(Interpreter(perform, seen).result_of(program)))

@@ -60,6 +60,7 @@ nav:
       - Sessions: docs/guides/sessions.md
       - Tools: docs/guides/tools.md
       - Jobs: docs/guides/jobs.md
+      - Workflows: docs/guides/workflows.md
       - Stream, stop and watch jobs: docs/guides/streaming.md
       - Testing: docs/guides/testing.md
       - Build a web service: docs/guides/web-service.md
@@ -102,6 +103,7 @@ nav:
           - Sessions in detail: docs/reference/session-details.md
           - Tools in detail: docs/reference/tool-details.md
           - Jobs in detail: docs/reference/job-details.md
+          - Workflows in detail: docs/reference/workflow-details.md
           - Workers and scheduling: docs/reference/workers.md
           - Failure handling: docs/reference/failures.md
           - Backup reference: docs/reference/backups.md

@@ -215,6 +215,14 @@ groups:
           summary: "{{ $value }} jobs for tool {{ $labels.tool }} in {{ $labels.job }} are ready, but none is running"
           runbook: docs/operations/operating.md#jobs-do-not-start
 
+      - alert: SnakepitWorkflowsBlocked
+        expr: max by (job) (snakepit_workflows_blocked) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} workflows in {{ $labels.job }} are blocked; roll back the release, or deploy a fix"
+          runbook: docs/operations/operating.md#workflows-are-blocked
+
       # Is the upgrade complete?
       - alert: SnakepitUpgradeIncomplete
         expr: count by (job) (count by (job, version) (snakepit_build_info)) > 1

@@ -240,6 +240,7 @@ def use_pools_and_workers(laptop: Laptop) -> None:
     bob = Laptop(laptop.machine, re.sub(r"sp_eva_[\w-]+", token, laptop.environment["SNAKEPIT_ENDPOINTS"]))
     assert "teal" not in bob.run("pool show demo")
     assert "admin" in bob.run(f"worker kill {bob.workers()[3]}", code=1)
+    assert "not found" in laptop.run("job answer missing@nowhere 1 true", code=1)
 
 
 def inspect_all_nodes(laptop: Laptop) -> None:

@@ -12,6 +12,7 @@ from playwright.sync_api import expect
 from snakepit import ToolError
 from tests.console.finding import cell, column
 from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import wait_until
 
 pytestmark = needs_nodes
 
@@ -119,3 +120,18 @@ def test_calls_are_listed_while_they_run_and_afterwards(page, client, session):
     column(page, "Call").get_by_role("link").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("need")
     assert page.goto("/calls?outcome=failed").status == 400
+
+
+def test_a_question_is_answered_once_from_the_inbox(page, session):
+    job = session.submit("confirm", text="<b>40</b>")
+    wait_until(lambda: job.status().questions)
+    page.goto("/jobs?state=asking")
+    expect(column(page, "Question")).to_have_text(['"<b>40</b>"'])
+    page.get_by_role("link", name="Answer").click()
+    second = page.context.new_page()
+    second.goto(page.url)
+    page.get_by_role("button", name="Approve").click()
+    expect(page.locator("#journal")).to_contain_text(f"answered by {getpass.getuser()}")
+    second.get_by_role("button", name="Deny").click()
+    expect(second.locator("#problem")).to_contain_text("is not open")
+    assert job.result() is True

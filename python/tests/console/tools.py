@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import Literal
 
-from snakepit import Session, Transaction, tool
+from snakepit import Session, Transaction, tool, workflow
 
 
 @tool
@@ -77,3 +77,9 @@ def work(session: Session) -> Iterator[str]:
     while "go" not in session:
         yield "begun"
         time.sleep(0.02)
+
+
+@workflow
+def confirm(session: Session, text: str) -> bool:
+    session["asked"] = text
+    return bool(session.ask(text, by="*", timeout_s=3600))

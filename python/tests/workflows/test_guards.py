@@ -114,6 +114,10 @@ def names_a_cluster():
     connect("unix:/nonexistent/snakepit.sock").ping()
 
 
+def changes_a_list(session: Session):
+    session.transact(lambda _, found: found.append(1), [])
+
+
 def never_waits():
     while not current_job().stopped:
         pass
@@ -137,6 +141,7 @@ def never_waits():
         (watches, "WatchVariables"),
         (writes_elsewhere, "another session"),
         (names_a_cluster, "own endpoints"),
+        (changes_a_list, "changes an argument"),
         (never_waits, "journal_entries_max"),
     ],
 )
@@ -316,3 +321,54 @@ def test_ten_steps_take_one_load_and_eleven_commits(start, monkeypatch):
     start(run)
     # The second load is for the check of the replay.
     assert [len(getattr(request, "entries", ())) for request in requests] == [0, 1, *[2] * 9, 1, 0]
+
+
+def test_a_step_gets_its_arguments_as_they_were_when_it_was_called(start):
+    async def run():
+        payment = {}
+        async with asyncio.TaskGroup() as group:
+            for payment["amount"] in (40, 400):
+                group.create_task(do_async(payment))
+                await asyncio.sleep(0)
+
+    start(run).result()
+    assert done == [{"amount": 40}, {"amount": 400}]
+
+
+def test_a_cancellation_without_a_stop_is_a_failure(start):
+    async def run():
+        task = asyncio.create_task(asyncio.sleep(DAY))
+        task.cancel()
+        await task
+
+    with pytest.raises(ToolError, match="nobody stopped it"):
+        start(run).result()
+
+
+def test_a_retry_by_somebody_else_changes_neither_the_caller_nor_the_due_time(start):
+    def run(session: Session):
+        do([session.caller, current_job().due_at])
+        return session.wait_for("go", timeout_s=DAY)
+
+    start(run).cancel()
+    start.client.run_jobs(advance_s=60)
+    start.session["go"] = 1
+    assert start.session.with_options(principal="admin").job("job").retry().result() == 1
+
+
+def test_a_failing_hook_blocks_the_job():
+    failures = [ConnectionError()]
+
+    class Adapter:
+        def cleanup(self):
+            if failures:
+                raise failures.pop()
+
+        @workflow
+        def run(self):
+            sleep(1)
+
+    with testing.connect(Adapter) as client:
+        with pytest.raises(Refused, match="hook"):
+            client.submit("run")
+        assert len(list(client.jobs(state="blocked"))) == 1

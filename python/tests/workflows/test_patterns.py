@@ -203,6 +203,15 @@ def a_retry_asks_again(stage):
 
 
 @scenario
+def a_retry_keeps_an_answer_that_the_job_has_not_read(stage):
+    job = stage.suspended(stage.submit("refunds", amounts=[5]))
+    with stage.paused():
+        stage.acting_as("boss").job(job.name).answer(job.status().questions[0].id, True)
+        job.cancel()
+    assert stage.result(job.retry()) == ["boss"]
+
+
+@scenario
 def a_retry_reruns_only_a_final_failure(stage):
     jobs = [stage.submit("trip", compensates=compensates) for compensates in (False, True)]
     assert [stage.ended(job) for job in jobs] == ["failed"] * 2

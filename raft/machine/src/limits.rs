@@ -86,7 +86,7 @@ pub const JOB_STEPS_MAX: usize = 1_000;
 pub const JOURNAL_ENTRIES_MAX: u32 = 100_000;
 /// Maximum number of journal entries in one command.
 pub(crate) const JOURNAL_BATCH_MAX: usize = 256;
-/// Maximum number of variables, questions and jobs that one workflow waits for at a time.
+/// Maximum number of variables, questions and jobs that one workflow waits for at a time. A question counts once per glob.
 pub(crate) const WORKFLOW_WAITS_MAX: usize = 4_000;
 /// Maximum number of workflows that wait for one job.
 pub(crate) const JOB_JOINERS_MAX: usize = 100;

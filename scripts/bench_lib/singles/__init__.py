@@ -22,6 +22,7 @@ MODULES = {
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
     "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
     "web": "calls over HTTP and MCP, and the pages of the console",
+    "workflows": "the time of a workflow with ten times the steps or children",
 }
 STORAGE = ("--package=snakepit-storage", "--features=jemalloc")
 # Examples of the Rust crates: the options of Cargo, the arguments, and the subject.

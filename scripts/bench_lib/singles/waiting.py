@@ -10,7 +10,7 @@ import time
 from contextlib import ExitStack
 from statistics import median
 
-from snakepit import Client, LocalCluster, Session, durable
+from snakepit import Client, LocalCluster, Session, durable, workflow
 
 from bench_lib.host.processes import used_s
 from bench_lib.singles import add_binary
@@ -31,12 +31,18 @@ def wait(session: Session, name: str) -> float:
     return began
 
 
-def fill(client: Client, count: int) -> None:
+@workflow
+def suspend(session: Session, name: str) -> None:
+    """Wait as a workflow."""
+    session.wait_for(name, timeout_s=86400)
+
+
+def fill(client: Client, tool: str, count: int) -> None:
     """Submit jobs, and return when all of them are waiting."""
     for first in range(0, count, JOBS_PER_SESSION):
         with client.create_session(f"s{first}").transaction() as transaction:
             for number in range(first, min(count, first + JOBS_PER_SESSION)):
-                last = transaction.submit("wait", name=f"v{number}")
+                last = transaction.submit(tool, name=f"v{number}")
         while last.status().state in ("ready", "running"):
             time.sleep(0.05)
     while next(client.jobs(state=("ready", "running")), None):
@@ -75,6 +81,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--jobs", type=int, default=100_000, help="the number of waiting jobs (100000)")
     parser.add_argument("--nodes", type=int, default=3, help="the nodes of each cluster (3)")
     parser.add_argument("--rounds", type=int, default=20, help="the rounds of sets (20)")
+    parser.add_argument("--workflows", action="store_true", help="make the waiting jobs workflows")
     options = parser.parse_args()
     with ExitStack() as stack:
         clusters, sessions = {}, {}
@@ -82,7 +89,7 @@ def main(parser: argparse.ArgumentParser) -> None:
             cluster = LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=1)
             clusters[name] = stack.enter_context(cluster)
             client = stack.enter_context(cluster.connect(timeout_s=120))
-            fill(client, count)
+            fill(client, "suspend" if options.workflows else "wait", count)
             sessions[name] = client.create_session("s0")
             sessions[name]["x"] = 0
             busy = sum(worker.state == "busy" for worker in client.workers())

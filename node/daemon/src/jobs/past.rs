@@ -42,7 +42,13 @@ pub(crate) fn row_after_event(state: &StateStore, event: &Event) -> io::Result<O
             jobs => (event.position, JobPlace::Awaiting { jobs }, None),
         },
         Payload::JobStarted(start) => (start.submitted, running, None),
-        Payload::JobStopRequested(stop) => (stop.submitted, running, None),
+        Payload::JobStopRequested(stop) => match event_at(state, stop.previous)?.payload {
+            Payload::JobStarted(_) | Payload::JobStopRequested(_) => {
+                (stop.submitted, running, None)
+            }
+            // It wakes a workflow.
+            _ => (stop.submitted, JobPlace::Ready, None),
+        },
         Payload::JobPostponed(end) if end.why == Postponement::Returned.name() => {
             (end.submitted, queued_place(end.due_ms), None)
         }

@@ -88,6 +88,10 @@ impl JobExecutor {
         let request = std::mem::take(&mut call.request);
         call.request.session_id.clone_from(&request.session_id);
         call.request.tool_name.clone_from(&request.tool_name);
+        if self.has_lost_its_workflow(attempt) {
+            let reason = "blocked: the job has a journal, but its tool is no longer a @workflow; hint: roll back";
+            return Ok(AttemptOutcome::blocked(call, reason));
+        }
         let with_arguments = ToolCall {
             request,
             ..call.clone()
@@ -152,6 +156,22 @@ impl JobExecutor {
             // Drop the pool's hint, which tells direct callers to retry.
             Err(failure) => Err(Stop::Postponed(without_hint(&failure.to_string()).into())),
         }
+    }
+
+    /// Workers check this too, but not those of 0.5.0, which would repeat the job's first step.
+    fn has_lost_its_workflow(&self, attempt: &Attempt) -> bool {
+        let (row, pool) = (&attempt.job.row, &attempt.job.pool);
+        let is_workflow = |tool: Provider<'_>| tool.mark("snakepit.workflow") == Some("true");
+        let workflow = self
+            .replica
+            .state
+            .rows()
+            .workflow(&row.session_id, &row.name);
+        matches!(workflow, Ok(Some(_)))
+            && self
+                .pools
+                .providers(&row.tool, pool, is_workflow)
+                .contains(&false)
     }
 
     /// Builds the call for an attempt. Also returns whether its variables can be prefetched, and whether its tool is a

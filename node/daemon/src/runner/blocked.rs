@@ -87,6 +87,10 @@ fn has_new_release(
     let Payload::CallEnded(attempt) = event_at(state, ending.call_position)?.payload else {
         return Ok(false);
     };
+    // The node has blocked it, without asking a worker.
+    if attempt.code.is_empty() {
+        return Ok(releases.last_ended > job.position);
+    }
     let current = releases
         .pools
         .get(&attempt.pool)

@@ -48,6 +48,17 @@ fn read_suspension(error: &ToolError) -> Option<(Suspension, String)> {
 }
 
 impl AttemptOutcome {
+    /// The outcome of a workflow that must not run.
+    pub(super) fn blocked(call: ToolCall, reason: &str) -> Self {
+        let response = ExecuteToolResponse {
+            success: true,
+            ..ExecuteToolResponse::default()
+        };
+        let mut outcome = Self::from_response(call, response);
+        outcome.suspension = Some((Suspension::Blocked, reason.into()));
+        outcome
+    }
+
     pub(super) fn from_response(call: ToolCall, mut response: ExecuteToolResponse) -> Self {
         let mut changes = std::mem::take(&mut response.commit);
         if !response.success {

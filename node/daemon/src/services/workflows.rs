@@ -1,7 +1,7 @@
 //! The handlers of the `Jobs` service that concern workflows.
 
 use prost::Message as _;
-use snakepit_machine::CommitJobs;
+use snakepit_machine::{Answer, CommitJobs};
 use snakepit_proto::session::*;
 
 use super::sessions::variables::commit_response;
@@ -93,11 +93,21 @@ fn encode_entry(
     session_id: &str,
     loaded: LoadedEntry,
 ) -> Result<JournalEntry, Failure> {
+    let has_popped = matches!(&loaded.answer, Some(Answer::Committed { lists, .. })
+        if lists.values().any(|list| !list.removed.is_empty()));
     let response = loaded
         .answer
         .map(|answer| commit_response(scope, session_id, answer));
+    let changed = response.transpose()?.unwrap_or_default().changed;
+    // The replay would take the list for empty, and lose the item.
+    if has_popped && changed.values().all(|change| change.removed.is_empty()) {
+        return Err(Failure::Invalid(
+            "the job may not read a list whose item it has removed; hint: let it read the variable"
+                .into(),
+        ));
+    }
     Ok(JournalEntry {
         entry: loaded.entry.encode_to_vec().into(),
-        changed: response.transpose()?.unwrap_or_default().changed,
+        changed,
     })
 }

@@ -277,7 +277,7 @@ class Jobs:
         awaited = [self._jobs[session_id, name] for name in job.submit.when_ended]
         again = self._add(session_id, job.submit, cause, job.key, self._now_ms)
         again.awaited, again.steps = awaited, job.steps
-        again.journal = Journal(job.journal.entries, job.journal.retries, is_retried=True)
+        again.journal = Journal(job.journal.entries, job.journal.retries, job.journal.waits, is_retried=True)
 
     def _cancel(self, job: Stored, reason: str) -> bool:
         was_open = job.is_open
@@ -292,7 +292,9 @@ class Jobs:
         job.shown.ClearField("progress")
         job.shown.blocked = False
         job.ended = next(self._memory.positions)
-        job.journal.waits.clear()
+        job.journal.waits = {
+            start: wait for start, wait in job.journal.waits.items() if wait.answer is not None
+        }
         del self._open[job]
 
     def _find(self, session_id: str, name: str) -> Stored:

@@ -35,7 +35,7 @@ class Wait:
 
 @dataclass
 class Journal:
-    """The state of one workflow. Its events have no times, because the test's clock stands still between them."""
+    """The state of one workflow. Its events have no times, because the test's clock stands still."""
 
     entries: list[sessions.JournalEntry] = field(default_factory=list)
     retries: dict[int, sessions.JournalEntry] = field(default_factory=dict)

@@ -87,7 +87,12 @@ class Runner:
         try:
             # Encoding the result can still run queries, so it is part of the request.
             with request_scope(is_async=False):
-                value = self._run_with_instance(invocation, self._interface.context(invocation))
+                run = (
+                    self._run_workflow_with_instance
+                    if invocation.entry.is_workflow
+                    else self._run_with_instance
+                )
+                value = run(invocation, self._interface.context(invocation))
                 if invocation.stop_reason is not None:
                     result = _outcome.stopped_result(invocation.sequence, *invocation.stop_reason, start_ns)
                 else:
@@ -119,12 +124,28 @@ class Runner:
                 self._creations.check(start_ns, ready_ns)
                 self._instances.run_hook(self._host.hook(instance, "cleanup"))
 
+    def _run_workflow_with_instance(self, invocation: Invocation, context: Any) -> Any:
+        """A hook's failure blocks the job, which would otherwise end without a chance to compensate."""
+        try:
+            return self._run_with_instance(invocation, context)
+        except Exception as error:
+            if error is invocation.error or invocation.job is None:
+                raise
+            reason = (
+                f"a hook of its adapter has raised {type(error).__name__}; hint: fix it, and retry the job"
+            )
+            raise _attempts.Unfinished.blocked(invocation, reason) from None
+
     def _run_workflow(self, invocation: Invocation, call: Callable[[], Any]) -> Any:
         # Workers without workflows start sooner.
         from snakepit.worker._workflows._attempt import Attempt
 
         attempt = Attempt(invocation, call, self._interface.encoder(invocation), self._tools, self._host.code)
-        return attempt.run(self._report_unsafe_replay)
+        try:
+            return attempt.run(self._report_unsafe_replay)
+        except Exception as error:
+            invocation.error = error
+            raise
 
     # --- on the tools' loop ---
 
@@ -256,6 +277,9 @@ class Runner:
             mark_final(error)
             invocation.rejected_arguments = True
             raise
+        if entry.is_workflow:
+            # The order of a protobuf map differs between processes.
+            arguments = dict(sorted(arguments.items()))
         if entry.dispatches:
             return instance.execute_tool(tool_name=call.tool, arguments=arguments, context=context)
         if entry.session_parameter is not None:

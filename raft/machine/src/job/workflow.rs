@@ -75,6 +75,10 @@ impl OpenWait {
         self.variable.is_empty() && !self.by.is_empty()
     }
 
+    pub(crate) fn is_answered(&self) -> bool {
+        self.is_question() && self.fired > 0
+    }
+
     /// Whether this principal may signal or answer.
     pub fn accepts(&self, principal: &str) -> bool {
         self.by.iter().any(|by| glob::matches(by, principal))

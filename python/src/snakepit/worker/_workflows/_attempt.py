@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final, NamedTuple
@@ -113,6 +114,10 @@ class Attempt:
             value = self._call()
             if inspect.isawaitable(value):
                 value = ReplayLoop(engine).run(_await(value))
+        except asyncio.CancelledError as error:
+            if engine.is_stopped:
+                raise
+            raise RuntimeError("the workflow has raised CancelledError, but nobody stopped it") from error
         except Exception as error:
             for cause in leaves(error):
                 if isinstance(cause, RetryLater):

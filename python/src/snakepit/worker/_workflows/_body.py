@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import copy
+import dataclasses
 import functools
 import inspect
 from collections import Counter
@@ -24,7 +27,7 @@ from snakepit.worker._workflows import _outcomes
 from snakepit.worker._workflows._engine import Engine
 from snakepit.worker._workflows._journal import ClusterJournal, Condition
 from snakepit.worker._workflows._loop import ReplayLoop, timer
-from snakepit.worker._workflows._model import NEVER, RUNS_CODE, Operation, Outcome
+from snakepit.worker._workflows._model import NEVER, RUNS_CODE, Abort, Operation, Outcome, Verdict
 from snakepit.worker._workflows._outcomes import Plan, Recorded, canonical
 from snakepit.worker._workflows._requests import Requests, arguments_of, plain
 from snakepit.worker._workflows._step_runner import StepCode
@@ -75,6 +78,15 @@ class Body:
             self.refuse(f"step {name} is a generator, whose items can't be recorded", _STREAM_HINT)
         self.last_step = name
         arguments = canonical(step.values.arguments(positional, named))
+        # Other tasks can change the originals before or while the step runs.
+        positional = tuple(map(_copy_data, positional))
+        named = {key: _copy_data(value) for key, value in named.items()}
+
+        def run() -> Any:
+            if canonical(step.values.arguments(positional, named)) != arguments:
+                problem = f"an argument of step {name} has changed since its call; hint: pass it a copy"
+                raise Abort(Verdict("blocked", problem))
+            return step.function(*positional, **named)
 
         def record(value: object) -> Recorded:
             if isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value):
@@ -84,7 +96,7 @@ class Body:
                 raise step.changed_argument()
             return Recorded(step.values.encode(value)[0])
 
-        code = StepCode(functools.partial(step.function, *positional, **named), record, is_async)
+        code = StepCode(run, record, is_async)
         operation = Operation("step", name, arguments, code)
         operation.retries = self._journal.settings.retries if step.retries is None else step.retries
         delay_ms = self._retry_delay_ms if step.retry_delay_ms is None else step.retry_delay_ms
@@ -246,6 +258,18 @@ class Body:
                 "restore that, or roll back",
             )
         raise error
+
+
+def _copy_data(value: Any) -> Any:
+    """A copy of a container or a record. Sessions, clients and whatever can't be copied stay shared."""
+    if (
+        isinstance(value, list | dict | set | tuple)
+        or dataclasses.is_dataclass(value)
+        or hasattr(value, "model_dump")
+    ):
+        with contextlib.suppress(Exception):
+            return copy.deepcopy(value)
+    return value
 
 
 def _call(plan: Callable[..., Plan]) -> Call[Any]:

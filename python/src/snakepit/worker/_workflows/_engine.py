@@ -45,7 +45,8 @@ _WAIT_MS_MIN: Final = 5
 _BACKOFF_MS_MAX: Final = 600_000
 _WAITS_FOR: Final = {"timer": "a timer", "signal": "a variable", "ask": "an answer", "jobs": "other jobs"}
 _DIVERGENCE_HINT: Final = (
-    "roll back, or restore that call and run `snakepit job retry`; clocks and random values belong in steps"
+    "roll back, or restore that call and run `snakepit job retry`; "
+    "put clocks and random values in steps, and sort sets"
 )
 
 
@@ -84,6 +85,7 @@ class Engine:
         self.elapsed_ms = 0
         # Set while an async function runs. It delivers a stop.
         self.cancel_main: Callable[[], object] | None = None
+        self.is_stopped = False
         self.verdict: Verdict | None = None
 
     def run(self, function: Callable[[], Any]) -> Verdict:
@@ -222,6 +224,7 @@ class Engine:
         if entry.key != _digest(sorted(self._pending)) or (only is None) == (self.cancel_main is None):
             self._diverge(entry, self._describe_reached(entry, only))
         self._poll = None
+        self.is_stopped = True
         if self.cancel_main is not None:
             self.cancel_main()
         elif only is not None:

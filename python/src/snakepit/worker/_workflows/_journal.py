@@ -17,7 +17,7 @@ from snakepit._running import warn_once, workflow_body
 from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values._encoding import URL_PREFIX
-from snakepit.errors import Conflict, Invalid, SnakepitError
+from snakepit.errors import Conflict, DataLoss, Invalid, SnakepitError
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._workflows import _outcomes
 from snakepit.worker._workflows._loop import running_loop
@@ -52,6 +52,7 @@ _STATE_FIELDS: Final = (
     "failures",
     "is_polling",
     "release",
+    "origin",
 )
 
 
@@ -90,6 +91,8 @@ class ClusterJournal:
         self.round = 0
         self.arguments: pb.Submit | None = None
         first = next(iter(self.history.entries), None)
+        if first is not None:
+            invocation.call.principal, invocation.call.job.due_ms = first.origin
         if first is not None and first.phase == "restart" and first.outcome is not None:
             self.round, self.history.cursors = first.options
             self.arguments = pb.Submit.FromString(first.outcome.value.data)
@@ -140,14 +143,21 @@ class ClusterJournal:
         self._staged.append(message)
         self._staged_bytes += message.ByteSize()
         if entry.kind == "ask" and message.outcome == "timeout":
-            # A last-moment answer rejects this entry, and that must not look like a conflict of later changes.
+            # A last-moment answer rejects this entry, which must not look like a conflict of later changes.
             self.flush()
 
     def flush(self) -> None:
         """Commit the staged entries."""
-        if self._staged:
-            with self._aborting():
-                self._append(self._staged, None)
+        if not (entries := self._staged):
+            return
+        with self._aborting():
+            try:
+                self._append(entries, None)
+            except Invalid:
+                # A step would run again if its end were lost with a later entry that exceeds a limit.
+                self._staged = []
+                for entry in entries:
+                    self._append([entry], None)
 
     def commit(self, entry: Entry, operation: Operation, changes: Changes) -> Entry:
         """Commit the staged entries and this one with its changes."""
@@ -181,6 +191,8 @@ class ClusterJournal:
             problem = f"its journal has reached limits.journal_entries_max, which is {entries_max}"
             raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
         entry.release = self._release
+        if entry.number == 1:
+            entry.origin = [self._invocation.call.principal, self._invocation.call.job.due_ms]
         message = _encode(entry, operation)
         bytes_max = min(_BATCH_BYTES_MAX, self.settings.bytes_max)
         if len(self._staged) == _BATCH_ENTRIES_MAX or self._staged_bytes + message.ByteSize() > bytes_max:
@@ -235,7 +247,7 @@ class ClusterJournal:
     def _aborting(self) -> Iterator[None]:
         try:
             yield
-        except Invalid as error:
+        except (Invalid, DataLoss) as error:
             raise Abort(Verdict("blocked", error.message)) from None
         except SnakepitError as error:
             raise self.interruption(error) from None

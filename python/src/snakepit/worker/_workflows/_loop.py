@@ -1,4 +1,4 @@
-"""The event loop of an async workflow. It has no I/O: its timers are operations, and its clock the journal's."""
+"""The event loop of an async workflow. It has no I/O, and takes its timers and clock from the journal."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def running_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
 
 
 class _Task(asyncio.Task[Any]):
-    """Hashed by creation order, so that the sets of `asyncio.wait` and `TaskGroup` iterate alike in replays."""
+    """Hashed by creation order, so that the sets of `asyncio.wait` and `TaskGroup` replay alike."""
 
     def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
         self._number = number

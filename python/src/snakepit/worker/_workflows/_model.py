@@ -138,6 +138,8 @@ class Entry:
     is_polling: bool = False
     # The code that wrote it, if that is known.
     release: str = ""
+    # In the first entry: the job's caller and due time, which `Job.retry` would otherwise change.
+    origin: Any = None
 
 
 @dataclass(slots=True)
@@ -189,7 +191,7 @@ class Journal(Protocol):
         ...
 
     def commit(self, entry: Entry, operation: Operation, changes: Any) -> Entry:
-        """Commit the staged entries and this one with its changes. Returns it as stored, or raises `Rejected`."""
+        """Commit the staged entries and this one with its changes. Returns it, or raises `Rejected`."""
         ...
 
     def poll(self, waits: Sequence[Operation], cursors: Mapping[str, int]) -> Poll:

@@ -200,6 +200,9 @@ class Requests:
                     if not transaction.draft.is_outdated:
                         raise
                     time.sleep(attempts.pause_s(conflict))
+            if values.arguments((None, *positional), named) != arguments:
+                problem = f"the transaction {name} changes an argument, which a replay would skip"
+                raise Abort(Verdict("blocked", f"{problem}; hint: return the new value"))
             transaction.draft.warn_of_lost_changes()
             changes = None if request is None else Changes(request, attempts)
             return Outcome("ok", Recorded(values.encode(value)[0]), changes=changes)
@@ -246,7 +249,8 @@ class Requests:
         unknown = Abort(
             Verdict(
                 "blocked",
-                "a submit to another session was interrupted, and its job would be gone by now; hint: look for it in the event log, and cancel this job",
+                "a submit to another session was interrupted, and its job would be gone by now; "
+"hint: look for it in the event log, and cancel this job",
             )
         )
 

@@ -1,4 +1,4 @@
-"""Runs a workflow's steps: sync ones on its own thread, and async ones on the worker's ordinary event loop."""
+"""Runs a workflow's steps: sync ones on its own thread, and async ones on the worker's event loop."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ class Unwinder:
 
 
 def _raise_in_next_handler() -> None:
-    """A trace function can raise at any line. Python then turns tracing off, which also disarms the others."""
+    """A trace function can raise at any line. Python then turns tracing off, which disarms the others."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_qualname != "Engine.run":
         if not frame.f_globals.get("__name__", "").startswith(_RUNTIME):

@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -10,8 +10,8 @@ use crate::commands::{CommandBody, Context, DecideError, Decision};
 use crate::limits::{JOB_JOINERS_MAX, JOURNAL_BATCH_MAX, QUESTION_GLOBS_MAX, WORKFLOW_WAITS_MAX};
 use crate::stored::{JobEntryRecorded, WaitCondition};
 use crate::{
-    EntryPhase, JOB_WAITERS_MAX, JOURNAL_ENTRIES_MAX, JobRow, JobRows as _, OPEN_EPOCH, Payload,
-    Reason, Rejection, Row, RowKey, Rows, WORKFLOWS_SINCE, WorkflowRow,
+    EntryPhase, JOB_WAITERS_MAX, JOURNAL_ENTRIES_MAX, JobRow, JobRows as _, OPEN_EPOCH, OpenWait,
+    Payload, Reason, Rejection, Row, RowKey, Rows, WORKFLOWS_SINCE, WorkflowRow,
 };
 
 /// Append entries to the journal of the workflow whose attempt sends this, and commit the writes and submits of the last one.
@@ -131,10 +131,15 @@ impl AppendJournal {
                 job.id()
             )));
         }
+        let closed: BTreeSet<_> = self.entries.iter().map(|entry| entry.start).collect();
+        let open = workflow
+            .waits
+            .iter()
+            .filter(|(start, _)| !closed.contains(start));
+        let open = open.map(|(_, wait)| wait.jobs.len() + wait.by.len());
         let new = self.entries.iter().filter_map(|entry| entry.wait.as_ref());
-        let open = workflow.waits.values().map(|wait| wait.jobs.len());
-        let sizes = open.chain(new.map(|wait| wait.jobs.len()));
-        let awaited = sizes.map(|jobs| jobs.max(1)).sum();
+        let sizes = open.chain(new.map(|wait| wait.jobs.len() + wait.by.len()));
+        let awaited = sizes.map(|size| size.max(1)).sum();
         check_limit(
             "open waits and awaited jobs of a workflow",
             awaited,
@@ -214,7 +219,7 @@ fn check_entry(
     let is_answered = workflow
         .waits
         .get(&entry.start)
-        .is_some_and(|wait| wait.is_question() && wait.fired > 0);
+        .is_some_and(OpenWait::is_answered);
     if is_answered && entry.outcome == "timeout" {
         return Err(Rejection::conflict(
             "a question was answered just before its deadline; hint: poll the waits again",

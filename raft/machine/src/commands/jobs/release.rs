@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use super::check_name_length;
 use crate::commands::checks::check_id;
 use crate::commands::{CommandBody, Context, DecideError, Decision};
-use crate::{Answer, ISOLATION_SINCE, JobRows as _, Payload, Rows, stored};
+use crate::{Answer, ISOLATION_SINCE, JobPlace, JobRows as _, Payload, Rows, stored};
 
 /// A job that was only guessed to be serial stops being so, because its tool is known now. It leaves the line of its
 /// session, and otherwise stays where it is. A copy does no harm, however late it is.
@@ -30,7 +30,8 @@ impl CommandBody for ReleaseJob {
         check_name_length(&self.name)?;
         let job = rows.open_job(&self.session_id, &self.name)?.filter(|job| {
             // For such a job, the event would mean that its time has come. It is released after that.
-            let is_due = job.place.is_due(context.time_ms);
+            let is_due =
+                job.place.is_due(context.time_ms) || matches!(job.place, JobPlace::Blocked { .. });
             job.tool == self.tool && job.pool == self.pool && !is_due
         });
         match job {

@@ -158,7 +158,9 @@ impl Jobs<'_> {
     pub(super) fn due(&mut self, body: &stored::JobDue) -> Result<(), RowsError> {
         let event = self.event;
         let mut job = self.take(&body.name)?;
-        let is_guess = self.rows.is_serial_guess(&job)?;
+        // A blocked workflow can be woken at any time.
+        let is_blocked = matches!(job.place, JobPlace::Blocked { .. });
+        let is_guess = !is_blocked && self.rows.is_serial_guess(&job)?;
         let is_time = job
             .place
             .is_due(if is_guess { event.time_ms } else { u64::MAX });

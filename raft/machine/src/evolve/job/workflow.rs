@@ -75,9 +75,12 @@ impl Jobs<'_> {
     /// The event writes a variable that the workflow waits for.
     pub(super) fn signal_workflow(&mut self, name: &str, variable: &str) -> Result<(), RowsError> {
         let principal = &self.event.principal.name;
-        self.fire(name, |wait| {
-            wait.variable == variable && wait.accepts(principal)
-        })
+        let is_signal = |wait: &OpenWait| wait.variable == variable && wait.accepts(principal);
+        let workflow = self.rows.workflow(&self.event.session_id, name)?;
+        if workflow.is_some_and(|workflow| workflow.waits.values().any(is_signal)) {
+            self.fire(name, |wait| is_signal(wait))?;
+        }
+        Ok(())
     }
 
     /// The event ends the job that was submitted at this position.
@@ -108,7 +111,11 @@ impl Jobs<'_> {
             return Ok(false);
         }
         self.change_workflow(name, |jobs, workflow| {
+            // An acknowledged answer still counts if the job is retried.
+            let mut answered = workflow.waits.clone();
+            answered.retain(|_, wait| wait.is_answered());
             jobs.close_waits(name, workflow)?;
+            workflow.waits = answered;
             workflow.is_stop_delivered = false;
             Ok(take(&mut workflow.stop) > 0)
         })

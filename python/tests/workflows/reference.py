@@ -1,8 +1,8 @@
 """The oracle: one uninterrupted run on asyncio's own loop. It shares no code with the engine.
 
 From an observed run, it takes only what the world decides: the order of completions, what outside services
-returned, and what other people did. It never reads a stored outcome. If it can follow that schedule to the same
-writes, jobs and result, then it is the uninterrupted run that the law asks for.
+returned, and what other people did. It never reads a stored outcome. If it can follow that schedule to the
+same writes, jobs and result, then it is the uninterrupted run that the law asks for.
 """
 
 import asyncio

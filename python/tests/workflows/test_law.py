@@ -1,5 +1,5 @@
-"""However often it is interrupted, a workflow has the effects and result of some uninterrupted run, apart from
-repeating a step that was in flight. Otherwise it stops before any new effect.
+"""However often it is interrupted, a workflow has the effects and result of some uninterrupted run, apart
+from repeating a step that was in flight. Otherwise it stops before any new effect.
 
 SNAKEPIT_PROGRAMS sets the number of random programs, and SNAKEPIT_SEED the first one.
 """

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import urllib.request
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.api.client import Api
 from tests.deploy.projects import Deployer
 from tests.deploy.test_deploy import running
 from tests.jobs import nodes
-from tests.support.real_nodes import needs_nodes
+from tests.support.real_nodes import metric, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 from tests.workflows import pattern_tools
 
@@ -87,12 +86,7 @@ def test_a_deploy_blocks_a_job_and_a_rollback_resumes_it(shop, old, new, reason)
     report, _ = shop.deployer.start("doctor").communicate()
     assert job.id in report
     assert "roll back" in report
-
-    def metrics():
-        with urllib.request.urlopen(f"{shop.cluster.nodes[0].http}/metrics") as response:
-            return response.read().decode()
-
-    wait_until(lambda: "snakepit_workflows_blocked 1" in metrics())
+    wait_until(lambda: metric(shop.cluster, "snakepit_workflows_blocked") == 1)
     shop.deployer.ask("release", "rollback")
     assert nodes.state_at_end(job) == "succeeded"
 

@@ -1,4 +1,4 @@
-"""A simulated cluster and outside world for the engine, driven by a seed. It can crash around every commit."""
+"""A simulated cluster and outside world for the engine, driven by a seed. It can crash at every commit."""
 
 import asyncio
 import json

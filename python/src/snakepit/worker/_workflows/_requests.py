@@ -250,7 +250,7 @@ class Requests:
             Verdict(
                 "blocked",
                 "a submit to another session was interrupted, and its job would be gone by now; "
-"hint: look for it in the event log, and cancel this job",
+                "hint: look for it in the event log, and cancel this job",
             )
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import decimal
 import os
 import subprocess
 import sys
@@ -114,8 +115,9 @@ def test_tools_run_with_the_settings_of_the_project(client: Client) -> None:
     client.call("buy", item="a")
     result = client.call("buy", item="b")
     assert (result.value, result.stdout, result.pool) == (["a", "b"], "sold for EUR\n", "corner-shop")
-    with pytest.raises(errors.ToolError, match="ProgrammingError"):
+    with pytest.raises(errors.ToolError, match="ProgrammingError") as raised:
         client.call("query")
+    assert "thread_sensitive=True" in raised.value.hint
     assert client.call("careful_query").value == 1
     with pytest.raises(errors.ToolError, match="result"):
         client.call("price")
@@ -323,3 +325,12 @@ def test_unlisted_fields_and_settings_warn(monkeypatch: pytest.MonkeyPatch, tmp_
     (tmp_path / "pyproject.toml").write_text(f"{MANIFEST}recycle_calls = 1")
     with pytest.warns(RuntimeWarning, match="ignores the setting recycle_calls"):
         testing.connect([slow], project=tmp_path).close()
+
+
+def test_decimal_settings_do_not_outlive_a_call() -> None:
+    def lower_precision() -> int:
+        decimal.getcontext().prec -= 1
+        return decimal.getcontext().prec
+
+    with decimal.localcontext(prec=10), testing.connect([lower_precision]) as client:
+        assert [client.call("lower_precision").value for _ in range(2)] == [9, 9]

@@ -8,15 +8,17 @@ from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from snakepit import tool
 from tests.support.waiting import WAIT_S
+from tests.worker.misbehaving_tools import Frozen
 
 URL = f"postgresql+psycopg://postgres@/postgres?host={os.environ['DATABASE_FOLDER']}"
 ONE = text("select 1")
 engine = create_engine(URL, pool_pre_ping=True)
 async_engine = create_async_engine(URL, pool_pre_ping=True)
+thread_session = scoped_session(sessionmaker(engine))
 app = Flask(__name__)
 app.config["SQLALCHEMY_DATABASE_URI"] = URL
 db = SQLAlchemy(app)
@@ -58,3 +60,13 @@ _everyone = threading.Barrier(3, timeout=WAIT_S)
 def transaction_id() -> int:
     _everyone.wait()
     return db.session.scalar(text("select txid_current()"))
+
+
+@tool
+def scoped(query: str = "select 1") -> int:
+    return thread_session.scalar(text(query))
+
+
+@tool
+def frozen() -> None:
+    raise Frozen(1)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +15,7 @@ import pytest
 from tests.mcp.clients import packages
 from tests.support.fake_node import FakeNode, Link
 from tests.support.postgres import Postgres
-from tests.support.waiting import wait_until
+from tests.support.waiting import WAIT_S, wait_until
 from tests.worker.test_misbehaving import CROWD, JOB, MODES
 
 ROUNDS = 20
@@ -93,3 +95,42 @@ def test_concurrent_flask_calls_have_their_own_transactions(node: FakeNode, post
     link = start(node, postgres, "flask_tools", "thread")
     assert len({link.value(call) for call in link.call_many([("transaction_id", {})] * 3)}) == 3
     assert not failures(link, "pushes_again")
+
+
+@pytest.mark.parametrize("mode", ["one slot", "thread"])
+def test_an_error_reaches_its_caller_and_no_later_call(node: FakeNode, postgres: Postgres, mode: str) -> None:
+    link = start(node, postgres, "flask_tools", mode)
+    assert link.error(link.call("frozen")).type == "Frozen"
+    assert link.error(link.call("scoped", query="select 1/0")).type == "DataError"
+    assert not failures(link, "scoped")
+    connections = postgres.connections()
+    postgres.restart()
+    assert len(failures(link, "scoped")) <= connections
+
+
+DJANGO_TEST = """
+from django.db import connection
+from django.test import TestCase
+from snakepit import testing
+from tests.frameworks.django_tools import Role
+
+def count():
+    return Role.objects.filter(rolname="ada").count()
+
+class Test(TestCase):
+    def test(self):
+        connection.cursor().execute("create role ada")
+        with testing.connect([count], project=".") as client:
+            assert client.call("count").value == client.submit("count").result() == count() == 1
+"""
+
+
+def test_tools_share_the_transaction_of_a_django_test(postgres: Postgres, tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").write_text('[tool.snakepit]\nadapter = "test_roles"')
+    (tmp_path / "test_roles.py").write_text(DJANGO_TEST)
+    environment = os.environ | {
+        "PYTHONPATH": f"{packages.pip('databases')}{os.pathsep}{Path(__file__).parents[2]}",
+        "DATABASE_FOLDER": postgres.folder,
+    }
+    command = [sys.executable, "-m", "unittest", "test_roles.Test"]
+    subprocess.run(command, cwd=tmp_path, env=environment, check=True, timeout=WAIT_S)

@@ -15,9 +15,10 @@ import weakref
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from snakepit import durable, tool, until_stopped
+from snakepit import durable, errors, tool, until_stopped
 from tests.support.waiting import FOREVER_S, WAIT_S
 
 DATABASE = sqlite3.connect(":memory:")
@@ -28,6 +29,11 @@ tenant.set("from the import")
 class Unprintable(Exception):
     def __str__(self) -> str:
         raise SystemExit(2)
+
+
+@dataclass(frozen=True)
+class Frozen(Exception):
+    code: int
 
 
 def _raise(error: BaseException) -> NoReturn:
@@ -49,6 +55,8 @@ def misbehave(how: str) -> Any:
             raise asyncio.CancelledError
         case "unprintable":
             raise Unprintable
+        case "frozen cause":
+            raise errors.Invalid("declined") from Frozen(1)
         case "recursion":
             return misbehave(how)
         case "exit in own loop":

@@ -33,6 +33,7 @@ ANY_TOOL = {
     "interrupt": "KeyboardInterrupt",
     "cancelled": "CancelledError",
     "unprintable": "Unprintable",
+    "frozen cause": "Invalid",
     "recursion": "RecursionError",
     "set context": "",
 }

@@ -68,16 +68,17 @@ def shorten(error: BaseException) -> None:
     current: BaseException | None = error
     while current is not None and current not in visited:
         visited.append(current)
-        current.__traceback__ = _without_ours(current.__traceback__)
+        # A cause can be a frozen dataclass, which rejects ordinary assignments.
+        current.with_traceback(_without_ours(current.__traceback__))
         if _is_internal(current.__cause__):
-            current.__cause__ = None
-            current.__suppress_context__ = False
+            BaseException.__setattr__(current, "__cause__", None)
+            BaseException.__setattr__(current, "__suppress_context__", False)
         context = current.__context__
         while _is_internal(context):
             next_context = None if context in visited else context.__context__
             visited.append(context)
             context = next_context
-        current.__context__ = context
+        BaseException.__setattr__(current, "__context__", context)
         current = current.__cause__
 
 

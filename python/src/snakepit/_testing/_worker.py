@@ -23,12 +23,14 @@ from snakepit._proto.worker_v1_pb2 import Call, Chunk, JobAttempt, Progress, Res
 from snakepit._running import StopRequest
 from snakepit._testing import _support
 from snakepit._testing._pool import Pool
+from snakepit._tools import _django
 from snakepit._transport import _methods
 from snakepit._transport._channels import MESSAGE_BYTES_MAX
 from snakepit._values import _tool_errors
 from snakepit.worker._calls import _outcome
 from snakepit.worker._calls._invocation import CHUNK_CREDITS_DEFAULT, Invocation, SyncCredits
 from snakepit.worker._calls._outcome import CANCELLED
+from snakepit.worker._execution._call_context import CallContexts
 from snakepit.worker._execution._instances import Instances
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
@@ -172,10 +174,13 @@ class Worker:
         context = contextvars.Context() if self._pool.project is None else self._runner.new_context()
         for variable, value in contextvars.copy_context().items():
             context.run(variable.set, value)
-        return context
+        return context.run(CallContexts).new()
 
     def _needs_slot_thread(self, invocation: Invocation) -> bool:
         if self._pool.slots == 1 or invocation.entry.is_async:
+            return False
+        # Another thread has another connection, which would miss the test's rows and commit its own.
+        if _django.is_in_transaction():
             return False
         return self._pool.concurrency == "asyncio" or not invocation.thread_sensitive
 

@@ -37,6 +37,13 @@ def close_connections(*, keep_reusable: bool = True) -> None:
                 connection.close()
 
 
+def is_in_transaction() -> bool:
+    """Whether this thread is inside `transaction.atomic`, as it is during a Django `TestCase`."""
+    if _BACKEND not in sys.modules or not sys.modules["django.conf"].settings.configured:
+        return False
+    return any(connection.in_atomic_block for connection in sys.modules["django.db"].connections.all())
+
+
 class _HealthChecks:
     """Lets connections recover on threads that we don't control, such as that of the async ORM.
 

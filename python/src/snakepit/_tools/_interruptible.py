@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from snakepit import _threads
 from snakepit._running import StopRequest
+from snakepit._tools import _scopes
 
 T = TypeVar("T")
 
@@ -63,7 +64,7 @@ class InterruptibleReader:
             finally:
                 self._reading_since = None
 
-    @contextlib.contextmanager
+    @_scopes.scope
     def _handling_signal(self) -> Iterator[None]:
         outer = signal.getsignal(signal.SIGURG)
 

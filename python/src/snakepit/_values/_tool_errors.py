@@ -13,6 +13,12 @@ from snakepit.errors import ToolError
 HINT_CHARS_MAX: Final = 16 * 1024
 # The details of an error in the arguments, after which the tool did not start.
 REJECTED_ARGUMENTS: Final = {"stage": "arguments"}
+# Errors of code that works in a script, but not on a slot's thread.
+_THREAD_HINTS: Final = {
+    "There is no current event loop in thread 'snakepit-slot": "use asyncio.run, or make the tool async",
+    "signal only works in main thread": "use a sync tool with thread_sensitive=True to get the main thread",
+    "SQLite objects created in a thread": "connect in each call, or set thread_sensitive=True on a sync tool",
+}
 
 
 def explain(message: Message, error: BaseException) -> None:
@@ -21,6 +27,7 @@ def explain(message: Message, error: BaseException) -> None:
     own_hint = getattr(error, "hint", "")
     hint = own_hint if isinstance(own_hint, str) and own_hint else problem.hint
     hint = hint or _hidden_modules.explain(error)
+    hint = hint or next((advice for text, advice in _THREAD_HINTS.items() if text in message.message), "")
     message.hint = redact(hint[:HINT_CHARS_MAX]).encode(errors="backslashreplace").decode()
     message.kind = problem.kind or message.hint
     message.details.update(problem.details)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import itertools
 import threading
@@ -18,6 +17,7 @@ from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._running import current
+from snakepit._tools import _scopes
 from snakepit.errors import Refused
 from snakepit.worker._calls._step_writes import StepWrites
 from snakepit.worker._calls._suspension import Suspended, causes, is_unwinding, suspension
@@ -104,7 +104,7 @@ class StepRuns:
             self._keys.add(run.key)
         return run
 
-    @contextlib.contextmanager
+    @_scopes.scope
     def inside(self, run: StepRun) -> Iterator[None]:
         """Run code of a step. A generator is inside only while it computes an item."""
         token = _innermost.set(run)

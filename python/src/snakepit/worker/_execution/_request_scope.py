@@ -1,4 +1,4 @@
-"""Makes a call look like a request to Django and Flask, if the adapter has loaded them."""
+"""Makes a call look like a request to Django, Flask and SQLAlchemy, if the adapter has loaded them."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
-from snakepit._tools import _django
-from snakepit.worker._execution import _children
+from snakepit._tools import _django, _scopes
+from snakepit.worker._execution import _children, _sqlalchemy
 from snakepit.worker._runtime._main_thread import is_main_thread
 
 _NO_SCOPE: Final = contextlib.nullcontext()
@@ -17,12 +17,12 @@ _NO_SCOPE: Final = contextlib.nullcontext()
 
 def request_scope(*, is_async: bool) -> AbstractContextManager[None]:
     """The context manager to run a call in."""
-    if "django" in sys.modules or "flask" in sys.modules:
+    if "django" in sys.modules or "flask" in sys.modules or "sqlalchemy.orm" in sys.modules:
         return _scope(is_async=is_async)
     return _NO_SCOPE
 
 
-@contextlib.contextmanager
+@_scopes.scope
 def _scope(*, is_async: bool) -> Iterator[None]:
     _django.close_connections()
     _django.HEALTH_CHECKS.request()
@@ -33,6 +33,11 @@ def _scope(*, is_async: bool) -> Iterator[None]:
             finally:
                 # A forked child must not close the connections that it shares with the worker.
                 _children.end_if_child(sys.exception())
+    except Exception as error:
+        # Async tools share their thread, and so its sessions, with calls that are still running.
+        if not is_async:
+            _sqlalchemy.roll_back_failed_sessions(error)
+        raise
     finally:
         _django.close_connections()
 
@@ -48,7 +53,7 @@ def _flask_scope(*, is_async: bool) -> AbstractContextManager[None]:
     return _own_app_context(flask)
 
 
-@contextlib.contextmanager
+@_scopes.scope
 def _shared_app_context(app: Any) -> Iterator[None]:
     """Use the adapter's context, like a script. After a database error, its session needs a rollback."""
     try:
@@ -61,7 +66,7 @@ def _shared_app_context(app: Any) -> Iterator[None]:
         raise
 
 
-@contextlib.contextmanager
+@_scopes.scope
 def _own_app_context(flask: Any) -> Iterator[None]:
     """Push a new context. Concurrent calls would otherwise share `g`, and one database transaction."""
     context = flask.current_app.app_context()

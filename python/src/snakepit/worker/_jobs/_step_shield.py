@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from types import FrameType
 from typing import Any
 
+from snakepit._tools import _scopes
 from snakepit.worker._calls._step_runs import WAIT_MAX_S, StepRun, StepRuns, enclosing_steps
 
 Task = asyncio.Task[Any]
@@ -21,7 +22,7 @@ Task = asyncio.Task[Any]
 _Handler = Callable[[FrameType], bool]
 
 
-@contextlib.asynccontextmanager
+@_scopes.async_scope
 async def survive_siblings(runs: StepRuns, run: StepRun) -> AsyncIterator[None]:
     """Delay a cancellation that another step's failure has caused until the block ends."""
     task = asyncio.current_task()
@@ -114,7 +115,7 @@ class _Interceptor:
         return is_held or type(self._task).cancel(self._task, msg)
 
 
-@contextlib.contextmanager
+@_scopes.scope
 def _intercept(task: Task, handler: _Handler) -> Iterator[None]:
     interceptor = task.cancel if isinstance(task.cancel, _Interceptor) else _Interceptor(task)
     task.cancel = interceptor  # type: ignore[method-assign]

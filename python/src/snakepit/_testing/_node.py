@@ -232,12 +232,12 @@ class Node:
         return Session(
             self.transport(invocation),
             invocation.call.session_id,
-            caller=self._callers[invocation.call.call_id],
+            caller=invocation.call.principal or self._callers[invocation.call.call_id],
         )
 
     def async_session(self, invocation: Invocation) -> AsyncSession:
         """The caller's session for asyncio."""
-        caller = self._callers[invocation.call.call_id]
+        caller = invocation.call.principal or self._callers[invocation.call.call_id]
         return AsyncSession(AsyncMemoryEndpoints(self, invocation), invocation.call.session_id, caller=caller)
 
     def _accept(self, method: Method[Any, Any], request: pb.ExecuteToolRequest) -> str:

@@ -186,7 +186,7 @@ def answer(job: Address, question_id: int, value: object) -> Call[None]:
         session_id=job.scope.session_id,
         name=job.name,
         question=question_id,
-        value=pb.StepResult(value=encoded, binary_value=payload),
+        value=pb.StepResult(value=encoded, binary_value=payload or b""),
     )
     return job.scope.call(_methods.ANSWER_JOB, request, lambda _: None)
 

@@ -7,7 +7,7 @@ import importlib
 import io
 import json
 import pkgutil
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from snakepit._running import warn_once
 from snakepit._values import _encoding, _snapshots
@@ -116,7 +116,6 @@ def _details(error: Any, name: str) -> Any:
 
 
 def _from_details(kind: Any, stored: Stored) -> BaseException:
-    error: BaseException
     if stored["class"] == _VALIDATION_ERROR:
         title, problems = stored["details"]
         custom = importlib.import_module("pydantic_core").PydanticCustomError
@@ -135,7 +134,7 @@ def _from_details(kind: Any, stored: Stored) -> BaseException:
         for name, value in pairs:
             headers[name] = value
         error = kind(url, status, reason, headers, io.BytesIO())
-    return error
+    return cast("BaseException", error)
 
 
 def _encode(value: Any, depth: int) -> Stored | None:

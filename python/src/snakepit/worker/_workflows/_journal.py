@@ -192,7 +192,8 @@ class ClusterJournal:
             raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
         entry.release = self._release
         if entry.number == 1:
-            entry.origin = [self._invocation.call.principal, self._invocation.call.job.due_ms]
+            invocation = self._invocation
+            entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
         message = _encode(entry, operation)
         bytes_max = min(_BATCH_BYTES_MAX, self.settings.bytes_max)
         if len(self._staged) == _BATCH_ENTRIES_MAX or self._staged_bytes + message.ByteSize() > bytes_max:

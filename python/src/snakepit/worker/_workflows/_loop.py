@@ -110,9 +110,9 @@ class ReplayLoop(asyncio.BaseEventLoop):
     def _cancel_all(self) -> list[asyncio.Task[Any]]:
         return [task for task in self._tasks if task.cancel()]
 
-    def call_soon(
+    def call_soon(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.Handle:  # type: ignore[override]
+    ) -> asyncio.Handle:
         """Queue a callback."""
         handle = asyncio.Handle(callback, args, self, context)
         if threading.get_ident() == self._engine.thread:
@@ -123,9 +123,9 @@ class ReplayLoop(asyncio.BaseEventLoop):
                 self._refuse()
         return handle
 
-    def call_later(
+    def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.TimerHandle:  # type: ignore[override]
+    ) -> asyncio.TimerHandle:
         """Start a durable timer."""
         handle = asyncio.TimerHandle(self.time() + delay, callback, args, self, context)
         operation = timer(delay)
@@ -134,9 +134,9 @@ class ReplayLoop(asyncio.BaseEventLoop):
         self._timers[id(handle)] = operation
         return handle
 
-    def call_at(
+    def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
-    ) -> asyncio.TimerHandle:  # type: ignore[override]
+    ) -> asyncio.TimerHandle:
         """Start a durable timer."""
         return self.call_later(when - self.time(), callback, *args, context=context)
 
@@ -179,9 +179,9 @@ class ReplayLoop(asyncio.BaseEventLoop):
         )
 
     call_soon_threadsafe = call_soon  # type: ignore[assignment]
-    run_in_executor = getaddrinfo = subprocess_exec = subprocess_shell = _refuse
+    run_in_executor = getaddrinfo = subprocess_exec = subprocess_shell = _refuse  # type: ignore[assignment]
     create_connection = create_unix_connection = create_server = create_datagram_endpoint = _refuse
-    add_reader = add_writer = sock_connect = sock_recv = sock_sendall = _refuse
+    add_reader = add_writer = sock_connect = sock_recv = sock_sendall = _refuse  # type: ignore[assignment]
 
 
 def _is_in_as_completed(frame: FrameType | None) -> bool:

@@ -19,6 +19,7 @@ from snakepit._client._sender import AsyncSender, Sender
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
+from snakepit._tools import _scopes
 from snakepit._tools._durable import RetryLater
 from snakepit._transport import _methods
 from snakepit._transport._methods import Method, Transport
@@ -303,7 +304,7 @@ class Requests:
     def _age_ms(self, operation: Operation) -> int:
         return 0 if operation.start is None else self._journal.now_ms() - operation.start.time_ms
 
-    @contextlib.contextmanager
+    @_scopes.scope
     def _unless_transient(self) -> Iterator[None]:
         try:
             yield
@@ -370,7 +371,7 @@ def _describe_commit(commit: sessions.CommitRequest) -> tuple[str, dict[str, Any
     """The name and the arguments of a commit's operation. They leave out line numbers and timing options."""
     parts: dict[str, dict[str, Any]] = {}
     for change in commit.changes:
-        kind = change.WhichOneof("change") or ""
+        kind: str = change.WhichOneof("change") or ""
         if kind in ("set", "add"):
             value = plain(getattr(change, kind), change.binary)
         elif kind == "delete" or change.list.remove_last:

@@ -107,7 +107,7 @@ class StepSession:
             if value is not _MISSING:
                 encoded, payload = self._scope.codec.encode(value)
                 found[name] = pb.Variable(
-                    name=name, type=type_name(encoded), value=encoded, binary_value=payload
+                    name=name, type=type_name(encoded), value=encoded, binary_value=payload or b""
                 )
         return found
 

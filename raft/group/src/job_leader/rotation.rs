@@ -111,7 +111,7 @@ impl Rotation {
             return Ok(None);
         };
         let ranges_before = backlog.ranges.len();
-        let place = backlog.take(read, &session)?;
+        let place = backlog.take(read, &session);
         self.bytes -= (ranges_before - backlog.ranges.len()) * RANGE_BYTES;
         if backlog.ranges.is_empty() {
             self.backlogs.remove(&session);
@@ -119,7 +119,7 @@ impl Rotation {
         } else {
             self.turns.push_back(session);
         }
-        Ok(place)
+        place
     }
 
     /// Add the next keys of the queue to the index.

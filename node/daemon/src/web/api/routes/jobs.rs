@@ -16,12 +16,13 @@ use snakepit_proto::session::{
 use super::calls::CallResult;
 use super::submits::{Submitted, accepted};
 use super::{
-    Accepted, Body, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default,
+    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default,
     page, parse_id,
 };
 use crate::failure::{ErrorKind, unavailable};
 use crate::jobs::{JobExt as _, get_job_request, job_to_response, parse_job_id};
 use crate::services::{jobs, workflows};
+use crate::web::api::input::Body;
 
 /// How often to poll a running job's progress, and a waiting job's state. A job's end is noticed immediately.
 const RUNNING_POLL_MS: u64 = 250;

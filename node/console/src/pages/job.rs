@@ -5,7 +5,7 @@ use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_proto::session::{JobStep, Submit};
 use snakepit_report::format::human_ms;
 
-use super::{ROWS, call, journal, values};
+use super::{ROWS, call, journal, step_values, values};
 use crate::events::{call_link, who};
 use crate::html::{Block, Page, Result, Table, Text, plural};
 use crate::links::{self, link, session_link};
@@ -27,27 +27,28 @@ pub(crate) async fn page(request: Request) -> Result {
     let attempts = attempts(&job).into_iter().chain(retried);
     let questions = journal::questions(std::slice::from_ref(&job))?;
     let questions = (!job.0.questions.is_empty()).then(|| questions.into());
+    let timeline = (!job.steps.is_empty()).then(|| match job.has_journal() {
+        true => journal::timeline(&job),
+        false => stored_steps(&job),
+    });
+    // An empty part stays on the page, so that a live update can fill it.
+    let heading = |text: &'static str, is_shown: bool| if is_shown { text } else { "" };
     Ok(Page::new(&job.name)
         .above(above(&job))
         .live(live)
-        .part("questions", "Open questions", questions)
         .part(
-            "journal",
-            "Timeline",
-            job.has_journal().then(|| journal::timeline(&job)),
+            "questions",
+            heading("Open questions", !job.0.questions.is_empty()),
+            questions,
         )
+        .part("journal", heading("Timeline", timeline.is_some()), timeline)
         .part("facts", "", summary)
         .part("values", "Arguments and result", values)
-        .part("attempts", "Attempts", attempts)
-        .part(
-            "steps",
-            "Steps",
-            (!job.has_journal()).then(|| timeline(&job)),
-        ))
+        .part("attempts", "Attempts", attempts))
 }
 
 /// The stored steps, the oldest one first.
-fn timeline(job: &Job) -> Block {
+fn stored_steps(job: &Job) -> Block {
     let row = |step: &JobStep| {
         vec![
             Text::time(step.stored_ms),
@@ -55,19 +56,12 @@ fn timeline(job: &Job) -> Block {
             Text::plain(&step.name),
             match step.result.as_str() {
                 "" => Text::dim(plural(step.result_bytes, "byte")),
-                json => Text::plain(json).code(),
+                _ => step_values::result(step).unwrap_or_else(Text::none),
             },
         ]
     };
-    let table = Table::new(
-        "Steps",
-        &["Stored", "Attempt", "Step", "Result"],
-        job.steps.iter().map(row),
-    );
-    table.or(match job.has_values() {
-        true => "The job has stored no steps.",
-        false => "Steps are visible only to those who can see the result.",
-    })
+    let columns = ["Stored", "Attempt", "Step", "Result"];
+    Table::new("Timeline", &columns, job.steps.iter().map(row)).into()
 }
 
 /// The job that the address or the form names.

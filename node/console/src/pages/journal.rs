@@ -4,7 +4,7 @@ use snakepit_client::Job;
 use snakepit_proto::session::JobStep;
 use snakepit_report::format::{cut, cut_middle};
 
-use super::call;
+use super::{call, step_values};
 use crate::html::{Block, Result, Table, Text};
 use crate::links::{self, link, session_link};
 
@@ -15,10 +15,6 @@ const NAME_CHARS: usize = 16;
 
 /// The operations of a journal, in the order in which they began.
 pub(super) fn timeline(job: &Job) -> Block {
-    let json = |text: &str| match text {
-        "" | "null" | "{}" => None,
-        text => Some(Text::plain(text).code()),
-    };
     let child = |name: &String| {
         Text::link(
             cut_middle(name, NAME_CHARS),
@@ -30,14 +26,14 @@ pub(super) fn timeline(job: &Job) -> Block {
             name if name.is_empty() || name == step.kind => Text::plain(&step.kind),
             name => Text::dim(&step.kind) + " " + Text::plain(name),
         };
-        let result = json(&step.result)
+        let result = step_values::result(step)
             .into_iter()
             .chain(step.children.iter().map(child));
         vec![
             Text::time(step.started_ms),
             Text::duration(step.stored_ms.checked_sub(step.started_ms)),
             name,
-            json(&step.arguments).unwrap_or_else(Text::none),
+            step_values::arguments(step).unwrap_or_else(Text::none),
             outcome(job, step),
             Text::join(result),
             Text::or_none(&step.code),

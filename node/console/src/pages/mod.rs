@@ -11,6 +11,7 @@ pub(crate) mod log;
 pub(crate) mod nodes;
 mod reads;
 pub(crate) mod session;
+mod step_values;
 pub(crate) mod tools;
 pub(crate) mod values;
 pub(crate) mod variable;

@@ -27,6 +27,7 @@ mod keys;
 mod list;
 mod past;
 mod permissions;
+mod preview;
 mod read;
 mod resubmit;
 mod steps;

@@ -5,10 +5,10 @@ use prost::Message as _;
 use snakepit_keys::Key;
 use snakepit_machine::{Event, JOB_STEPS_MAX, JobRow, JobRows as _, Payload, stored};
 use snakepit_proto::session::{Job, JobStep, StepResult};
-use snakepit_report::format::cut;
 use snakepit_storage::StateStore;
 
 use super::job_events;
+use super::preview::preview_json;
 use super::workflows::add_operations;
 use crate::failure::Failure;
 use crate::replica::events::find_last_event;
@@ -17,8 +17,6 @@ use crate::replica::sealing::{decrypt_bytes, step_aad};
 /// How much of the log one request may search, in bytes. An event counts as at least `EVENT_BYTES_MIN`.
 const SEARCH_BYTES_MAX: usize = 64 << 20;
 const EVENT_BYTES_MIN: usize = 4 << 10;
-/// How much of a step's result is returned, in characters.
-const PREVIEW_CHARS: usize = 300;
 
 /// Adds the latest steps, oldest first. The caller must have checked that its client may see the job's values.
 pub(super) fn add_steps(
@@ -88,7 +86,7 @@ fn describe(
         name: step.step.clone(),
         attempt,
         stored_ms: event.time_ms,
-        result: cut(&String::from_utf8_lossy(&json), PREVIEW_CHARS),
+        result: preview_json(&json),
         result_bytes: (json.len() + result.binary_value.len()) as u64,
         ..JobStep::default()
     })

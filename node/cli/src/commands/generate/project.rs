@@ -33,15 +33,19 @@ macro_rules! agent_files {
 }
 
 /// The paths and contents of the example agent's files. Its module is `support`.
-const AGENT: [(&str, &str); 9] = agent_files!(
+const AGENT: [(&str, &str); 13] = agent_files!(
+    "README.md",
     "pyproject.toml",
     "support.py",
     "scripted_model.py",
     "shop.py",
     "web.py",
+    "tests/test_support.py",
     "package.json",
     "page/index.html",
+    "page/main.jsx",
     "page/chat.jsx",
+    "page/refunds.jsx",
     ".gitignore"
 );
 
@@ -72,8 +76,11 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
         Template::Agent => ("support", agent_files(&project)),
     };
     let files = files.into_iter().map(|(path, text)| (dir.join(path), text));
-    // A new repository often has this file already.
-    let is_kept = |path: &Path| path.ends_with(".gitignore") && path.symlink_metadata().is_ok();
+    // A new repository often has these files already.
+    let is_kept = |path: &Path| {
+        (path.ends_with(".gitignore") || path.ends_with("README.md"))
+            && path.symlink_metadata().is_ok()
+    };
     let files: Vec<_> = files.filter(|(path, _)| !is_kept(path)).collect();
     let hint = format!(
         "choose another directory; an existing project only needs the table [tool.snakepit] in its {MANIFEST}, with a line such as adapter = \"my_tools\""
@@ -82,9 +89,7 @@ pub(crate) async fn run(context: &Context, args: &Args) -> Result {
     let json = json!({ "name": project, "adapter": module, "files": paths });
     context.done(&format!("wrote {}", paths.join(", ")), &json)?;
     note_next_steps(dir, &absolute, args.template).await;
-    if let Template::Tools = args.template {
-        create_environment(&absolute).await;
-    }
+    create_environment(&absolute).await;
     Ok(())
 }
 
@@ -110,8 +115,11 @@ fn tools_files(project: &str, module: &str) -> Vec<(String, String)> {
 
 fn agent_files(project: &str) -> Vec<(String, String)> {
     let name = format!("\nname = \"{project}\"");
-    let file =
-        |(path, text): (&str, &str)| (path.into(), text.replace("\nname = \"support\"", &name));
+    let file = |(path, text): (&str, &str)| {
+        // The links in the README's last section only work in our repository.
+        let (text, _) = text.split_once("\n## Learn more").unwrap_or((text, ""));
+        (path.to_owned(), text.replace("\nname = \"support\"", &name))
+    };
     AGENT.map(file).into()
 }
 
@@ -157,10 +165,12 @@ async fn note_next_steps(dir: &Path, absolute: &Path, template: Template) {
     let is_option = dir.to_string_lossy().starts_with('-');
     let dir = quoted(&if is_option { absolute } else { dir }.to_string_lossy());
     if let Template::Agent = template {
-        note!("\nto run it:\n  {install} 'pydantic-ai-slim[openai]' fastapi uvicorn\n  cd {dir}");
-        note!("  npm install && npm run build\n  snakepit dev");
+        note!(
+            "\nto test it, and then run it:\n  {install} 'pydantic-ai-slim[openai]' fastapi uvicorn pytest\n  cd {dir}"
+        );
+        note!("  {word} -m pytest\n  npm install && npm run build\n  snakepit dev");
         return note!(
-            "then, in a second terminal, serve http://localhost:8000:\n  {word} -m uvicorn web:app\nask it to refund order A17, and approve as the user staff-eve"
+            "then, in a second terminal, serve http://localhost:8000:\n  {word} -m uvicorn web:app\nask it to refund order A17, and approve that at http://localhost:8000/?staff"
         );
     }
     note!("\nto test it, and then run it:");

@@ -7,18 +7,16 @@ use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
 use snakepit_machine::{EntryPhase, Event, JOB_STEPS_MAX};
 use snakepit_proto::session::{Job, JobStep, StepResult};
-use snakepit_report::format::cut;
 use snakepit_storage::StateStore;
 
 use super::take_entry;
 use crate::failure::Failure;
+use crate::jobs::preview::preview_json;
 use crate::replica::events::event_at;
 
 /// How much of the journal one request may read, in bytes. An entry counts as at least `ENTRY_BYTES_MIN`.
 const READ_BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES_MIN: usize = 4 << 10;
-/// How much of a value is returned, in characters.
-const PREVIEW_CHARS: usize = 300;
 /// How many of an operation's children are named.
 const CHILDREN_MAX: usize = 5;
 
@@ -105,8 +103,5 @@ fn describe(event: &Event, entry: &JobEntryRecorded) -> JobStep {
 
 fn preview(encoded: &[u8]) -> String {
     let value = StepResult::decode(encoded).unwrap_or_default().value;
-    cut(
-        &String::from_utf8_lossy(&value.unwrap_or_default().value),
-        PREVIEW_CHARS,
-    )
+    preview_json(&value.unwrap_or_default().value)
 }

@@ -173,3 +173,17 @@ async def collect_garbage() -> None:
 @tool
 def break_runtime(module: str, owner: str, method: str) -> None:
     setattr(getattr(sys.modules[f"snakepit.worker.{module}"], owner), method, None)
+
+
+@durable(thread_sensitive=True)
+async def stoppable_in_thread() -> AsyncIterator[object]:
+    is_blocked = threading.Event()
+
+    def block() -> None:
+        is_blocked.set()
+        threading.Event().wait()
+
+    waiting = asyncio.create_task(asyncio.to_thread(until_stopped, block))
+    yield await asyncio.to_thread(is_blocked.wait)
+    await waiting
+    yield "stopped"

@@ -103,6 +103,14 @@ def test_a_thread_sensitive_generator_is_interrupted_on_its_thread(links: dict[s
     assert link.value(call) == 8
 
 
+def test_a_stop_reaches_the_other_threads_of_a_thread_sensitive_tool(links: dict[str, Link]) -> None:
+    link = links["thread"]
+    (call,) = link.call_many([("stoppable_in_thread", {})], fields=JOB)
+    assert link.wait(lambda: items(link, call))
+    link.send(wire.ToWorker(cancel=wire.Cancel(sequences=[call], unless_begun=True, is_stop=True)))
+    assert link.value(call) == "stopped"
+
+
 @pytest.mark.parametrize("tool", ["frames", "frames_async"])
 def test_a_generator_that_outruns_the_connection_loses_nothing(links: dict[str, Link], tool: str) -> None:
     link = links["thread"]

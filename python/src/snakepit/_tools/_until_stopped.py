@@ -7,6 +7,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import threading
 from collections import abc
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -273,8 +274,10 @@ def _read_stoppable(stream: Iterable[T], request: StopRequest) -> Iterator[T]:
 
 def read_until(stream: Iterable[T], request: StopRequest, timeout_s: float | None = None) -> Iterator[T]:
     """Read a blocking stream until the request is set. An item that takes longer than `timeout_s` sets it."""
-    is_thread_sensitive = getattr(current.get(), "thread_sensitive", False)
-    read = _read_in_place if is_thread_sensitive else _read_on_thread
+    call: Any = current.get()
+    # Code that the tool has already moved to another thread doesn't depend on the tool's own.
+    must_stay = getattr(call, "thread_sensitive", False) and call.thread == threading.get_ident()
+    read = _read_in_place if must_stay else _read_on_thread
     return read(stream, request, timeout_s)
 
 

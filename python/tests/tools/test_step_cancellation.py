@@ -114,6 +114,23 @@ def test_the_program_ends_a_group_with_its_own_exception() -> None:
     assert result_of(run) == ["cancelled"]
 
 
+def test_the_program_ends_a_group_while_it_handles_an_earlier_failure() -> None:
+    async def run() -> list[str]:
+        first, fallback = Booking(), Booking()
+        first.started.set()
+        try:
+            await first.fail()
+        except ConnectionError:
+            with contextlib.suppress(ExceptionGroup):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fallback.book())
+                    await fallback.started.wait()
+                    raise StopAsyncIteration from None
+        return fallback.events
+
+    assert result_of(run) == ["cancelled"]
+
+
 def test_a_group_inside_a_step_interrupts_it() -> None:
     async def run() -> list[str]:
         it = Booking()

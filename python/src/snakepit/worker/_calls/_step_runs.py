@@ -20,7 +20,7 @@ from snakepit._running import current
 from snakepit._tools import _scopes
 from snakepit.errors import Refused
 from snakepit.worker._calls._step_writes import StepWrites
-from snakepit.worker._calls._suspension import Suspended, causes, is_unwinding, suspension
+from snakepit.worker._calls._suspension import is_unwinding, suspension
 from snakepit.worker._calls._trail import Effect, Trail
 
 # How long a failed attempt or task group waits for its running steps.
@@ -129,10 +129,9 @@ class StepRuns:
         """For how long the job has neither yielded an item nor run an agent's tool."""
         return 0.0 if any(run.is_tool for run in self.running.copy()) else time.monotonic() - self.active_at
 
-    def has_caused(self, error: BaseException | None) -> bool:
-        """Whether an exception goes back to a failed step or to a wait."""
-        raised = set(map(id, self._errors.copy()))
-        return any(isinstance(cause, Suspended) or id(cause) in raised for cause in causes(error))
+    def failures(self) -> dict[int, Exception]:
+        """The latest exceptions that steps have raised, by id."""
+        return {id(error): error for error in self._errors.copy()}
 
     def observe(self, transaction: Transaction | AsyncTransaction) -> None:
         """Follow the reads and operations of the tool's transaction."""

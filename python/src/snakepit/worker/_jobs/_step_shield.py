@@ -16,6 +16,7 @@ from typing import Any
 
 from snakepit._tools import _scopes
 from snakepit.worker._calls._step_runs import WAIT_MAX_S, StepRun, StepRuns, enclosing_steps
+from snakepit.worker._calls._suspension import Suspended, causes
 
 Task = asyncio.Task[Any]
 # Gets the frame that calls `cancel`, and returns whether to hold the cancellation back.
@@ -44,6 +45,8 @@ class _Shield:
         self._run = run
         self._task = task
         self._held: contextlib.ExitStack | None = None
+        # In a handler of one of these, every exception has it as its context, even the program's own.
+        self._earlier_failures = runs.failures()
 
     def hold(self, caller: FrameType) -> bool:
         owners = self._owners(caller)
@@ -99,7 +102,11 @@ class _Shield:
         return any(map(self._is_failure, getattr(group, "_errors", None) or ()))
 
     def _is_failure(self, error: BaseException | None) -> bool:
-        return not isinstance(error, asyncio.CancelledError) and self._runs.has_caused(error)
+        """Whether an exception goes back to a wait, or to a step that has failed beside this one."""
+        if isinstance(error, asyncio.CancelledError):
+            return False
+        failures = self._runs.failures().keys() - self._earlier_failures.keys()
+        return any(isinstance(cause, Suspended) or id(cause) in failures for cause in causes(error))
 
 
 class _Interceptor:

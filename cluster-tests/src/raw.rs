@@ -48,20 +48,24 @@ impl Cluster {
 
     /// Like [`Self::http`], with more headers. Each ends with a line break.
     pub async fn http_with(&self, id: u64, path: &str, headers: &str) -> (String, String) {
-        let address = &self.node_ref(id).addresses.http;
-        let stream = tokio::net::TcpStream::connect(address).await;
-        let mut stream = stream.unwrap_or_else(|error| panic!("node {id}: {error}"));
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n");
-        let mut response = String::new();
-        let exchange = async {
-            stream.write_all(request.as_bytes()).await?;
-            stream.read_to_string(&mut response).await
-        };
-        exchange.await.expect("the node responds");
-        let code = response.split(' ').nth(1).unwrap_or("").to_owned();
-        (code, response)
+        http_get(&self.node_ref(id).addresses.http, path, headers).await
     }
+}
+
+/// Like [`Cluster::http_with`], for any listener.
+pub async fn http_get(address: &str, path: &str, headers: &str) -> (String, String) {
+    let stream = tokio::net::TcpStream::connect(address).await;
+    let mut stream = stream.unwrap_or_else(|error| panic!("{address}: {error}"));
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n");
+    let mut response = String::new();
+    let exchange = async {
+        stream.write_all(request.as_bytes()).await?;
+        stream.read_to_string(&mut response).await
+    };
+    exchange.await.expect("the node responds");
+    let code = response.split(' ').nth(1).unwrap_or("").to_owned();
+    (code, response)
 }
 
 /// A request with metadata.

@@ -42,8 +42,6 @@ pub struct Load {
     record: Arc<Record>,
     clients: JoinSet<()>,
     keeper: Keeper,
-    /// Whether a session with a TTL of a few seconds may expire although it is in use.
-    pub allows_expiry: bool,
     watchers: Vec<Watcher>,
     seed: u64,
 }
@@ -106,7 +104,6 @@ impl Load {
         }
         Self {
             keeper: Keeper::begin(client(CLIENTS)),
-            allows_expiry: false,
             record,
             clients,
             watchers,
@@ -160,10 +157,7 @@ impl Load {
         let history = self.record.history.lock();
         let history = std::mem::take(&mut *history.unwrap_or_else(PoisonError::into_inner));
         let events = cluster.verify().await;
-        let mut result = check(&history, &events);
-        if !self.allows_expiry {
-            result = session_check.and(result);
-        }
+        let mut result = session_check.and(check(&history, &events));
         for watcher in self.watchers {
             let watch_check = watcher.end(&events).await;
             result = result.and(watch_check);

@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
+use snakepit_client::{ClientOptions, JobRequest};
 use snakepit_cluster_tests::calls::{get, set};
-use snakepit_cluster_tests::raw::header_of;
-use snakepit_cluster_tests::tools::{call, in_session, run_tool};
+use snakepit_cluster_tests::ports::own_address;
+use snakepit_cluster_tests::raw::{header_of, http_get, with_metadata};
+use snakepit_cluster_tests::tools::{Lines, call, definition, in_session, run_tool};
 use snakepit_cluster_tests::{Cluster, Load, Spec, eventually};
 use snakepit_proto::headers;
+use snakepit_proto::session::jobs_client::JobsClient;
+use snakepit_proto::session::{JobUpdate, StreamJobRequest};
+use tonic::{Status, Streaming};
 
 /// Number of acknowledged writes to wait for before and after each fault.
 const WRITES: u64 = 100;
@@ -55,12 +60,70 @@ async fn check_that_calls_avoid(cluster: &Cluster, unready: u64) {
     }
 }
 
+/// Three nodes with their ids as labels, so that a pool can be placed on one of them.
+fn labelled_nodes() -> Spec {
+    let label = |spec: Spec, id| spec.set_on(id, "node.labels.id", format!("\"{id}\""));
+    (1..=3).fold(Spec::nodes(3).faulty(), label)
+}
+
+/// For tests in which an election would change which link is broken.
+fn with_lasting_leader() -> Spec {
+    labelled_nodes()
+        .set("raft.election_timeout_min_ms", 4_000)
+        .set("raft.election_timeout_max_ms", 5_000)
+}
+
+#[track_caller]
+fn assert_released(status: &Status, done: &str) {
+    let found = [headers::REASON, headers::DONE].map(|name| header_of(status, name));
+    assert_eq!(found, ["not_ready", done], "{status:?}");
+}
+
+/// Runs a job on one node, and reads its first item through another. The second item follows once `gate` exists.
+async fn stream_held_job(
+    cluster: &Cluster,
+    runner: u64,
+    reader: u64,
+    gate: &Lines,
+) -> Streaming<JobUpdate> {
+    cluster
+        .put_pool(
+            "held",
+            &definition(
+                "private_jobs",
+                2,
+                json!({"placement": {"id": runner.to_string()}}),
+            ),
+            &[runner],
+        )
+        .await;
+    let job = JobRequest {
+        tool: "hold".into(),
+        session: "s".into(),
+        pool: "held".into(),
+        parameters: [
+            ("text".into(), json!("a")),
+            ("gate".into(), json!(gate.path())),
+        ]
+        .into(),
+        ..JobRequest::default()
+    };
+    let id = cluster.client().submit_job(job).await.unwrap();
+    let request = StreamJobRequest {
+        session_id: id.session,
+        name: id.name,
+        ..StreamJobRequest::default()
+    };
+    let mut jobs = JobsClient::new(cluster.channel(reader).await);
+    let mut updates = jobs.stream_job(request).await.unwrap().into_inner();
+    while updates.message().await.unwrap().unwrap().items.is_empty() {}
+    updates
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     let mut cluster = Cluster::start(Spec::nodes(3).faulty()).await;
-    let mut load = Load::begin(&cluster).await;
-    // The seconds until the leader steps down are too short for an outage, so they count towards TTLs.
-    load.allows_expiry = true;
+    let load = Load::begin(&cluster).await;
     for writes_hang in [false, true] {
         load.progress(WRITES).await;
         let leader = cluster.leader().await;
@@ -93,7 +156,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_disks_of_a_majority_are_an_outage() {
-    let ttl = Duration::from_secs(20);
+    let ttl = Duration::from_secs(10);
     let mut cluster = Cluster::start(Spec::nodes(3).faulty()).await;
     let leader = cluster.leader().await;
     let client = cluster.client_of(leader);
@@ -112,6 +175,7 @@ async fn hung_disks_of_a_majority_are_an_outage() {
             .await
     });
     tokio::time::sleep(ttl + Duration::from_secs(1)).await;
+    client.get_session("s").await.unwrap();
 
     for id in &followers {
         let problem = format!("node {id} {STALLED}");
@@ -128,9 +192,9 @@ async fn hung_disks_of_a_majority_are_an_outage() {
     for id in &followers {
         cluster.node(*id).faults().syncs_hang(false);
     }
-    cluster.wait_ready().await;
     cluster.session("after").await;
     client.get_session("s").await.unwrap();
+    cluster.wait_ready().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,17 +218,17 @@ async fn a_single_node_stays_in_service_while_its_disk_stalls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_cannot_reach_the_leader_gets_no_work() {
-    let spec = Spec::nodes(3).faulty().workers(1).adapter("accounts");
-    // An election would change which link is broken.
-    let spec = spec
-        .set("raft.election_timeout_min_ms", 4_000)
-        .set("raft.election_timeout_max_ms", 5_000);
+    let console = format!("{}:1800", own_address());
+    let spec = with_lasting_leader().workers(1).adapter("accounts");
+    let spec = spec.set_on(1, "listen.web", format!("{console:?}"));
     let cluster = Cluster::start(spec).await;
     cluster.succeed(&["cluster", "status", "--wait", "60s"]);
     cluster.session("s").await;
     cluster.succeed(&["var", "set", "x", "1", "--session", "s"]);
     cluster.agree().await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    // Node 1 serves the console.
+    let follower = if leader == 3 { 2 } else { 3 };
     cluster
         .network()
         .block([(leader, follower), (follower, leader)]);
@@ -177,8 +241,80 @@ async fn a_follower_that_cannot_reach_the_leader_gets_no_work() {
     let mut bridge = cluster.bridge(follower).await;
     let read = bridge.get_variable(get("s", "x")).await.unwrap_err();
     let write = bridge.set_variable(set("s", "x", 2)).await.unwrap_err();
-    for (status, done) in [(read, "no"), (write, "maybe")] {
-        assert!(status.message().contains("is not ready"), "{status:?}");
-        assert_eq!(header_of(&status, headers::DONE), done, "{status:?}");
+    for status in [read, write] {
+        assert_released(&status, "no");
     }
+
+    eventually("the console names the node's problems", || async {
+        let (_, page) = http_get(&console, "/", "").await;
+        let is_named =
+            page.contains("not ready: ") && page.contains(&format!("cannot reach node {leader}"));
+        is_named.then_some(()).ok_or(page)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_cut_off_releases_what_needs_the_cluster() {
+    // Without a release, the test would time out.
+    let spec = labelled_nodes().set("limits.request_timeout_ms", 600_000);
+    let cluster = Cluster::start(spec).await;
+    cluster.session("s").await;
+    cluster.succeed(&["var", "set", "x", "1", "--session", "s"]);
+    let (leader, gate) = (cluster.leader().await, Lines::default());
+    let mut updates = stream_held_job(&cluster, leader, leader, &gate).await;
+    let mut bridge = cluster.bridge(leader).await;
+    let others = cluster.others(leader).into_iter();
+    cluster
+        .network()
+        .block(others.flat_map(|id| [(leader, id), (id, leader)]));
+
+    let pending = bridge.set_variable(set("s", "x", 2)).await.unwrap_err();
+    assert_eq!(header_of(&pending, headers::REASON), "not_ready");
+    assert_released(&updates.message().await.unwrap_err(), "no");
+    assert_released(
+        &bridge.set_variable(set("s", "x", 3)).await.unwrap_err(),
+        "no",
+    );
+    assert_released(&bridge.get_variable(get("s", "x")).await.unwrap_err(), "no");
+
+    let stale = with_metadata(get("s", "x"), &[(headers::CONSISTENCY, "stale")]);
+    bridge.get_variable(stale).await.unwrap();
+    run_tool(
+        &cluster.client_of(leader),
+        call("echo", json!({"text": "a"})),
+    )
+    .await;
+    assert!(!cluster.events(leader).await.is_empty());
+
+    // The node still believes that it leads, so the client must ask the others.
+    wait_for_successor(&cluster, leader).await;
+    eventually(
+        "a client of the deposed leader finds its successor",
+        || async {
+            let client = cluster.client_from(leader, ClientOptions::default());
+            let status = client.leader_status().await.unwrap();
+            let is_successor = status.node_id != leader && status.role == "leader";
+            is_successor.then_some(()).ok_or(status.node_id)
+        },
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn items_take_a_detour_between_followers_that_lose_each_other() {
+    let cluster = Cluster::start(with_lasting_leader()).await;
+    cluster.session("s").await;
+    let followers = cluster.others(cluster.leader().await);
+    let (runner, reader, gate) = (followers[0], followers[1], Lines::default());
+    let mut updates = stream_held_job(&cluster, runner, reader, &gate).await;
+    cluster
+        .network()
+        .block([(runner, reader), (reader, runner)]);
+    let problem = format!("node {reader} cannot reach node {runner}");
+    wait_for_report(&cluster, &["cluster", "status"], &problem).await;
+
+    std::fs::write(gate.path(), "").unwrap();
+    let update = updates.message().await.unwrap().unwrap();
+    assert_eq!((update.items.len(), update.gap), (1, false), "{update:?}");
 }

@@ -51,6 +51,9 @@ snakepit_machine::text_enum! {
     }
 }
 
+/// The reason that clients receive with [`Failure::NotReady`].
+pub(crate) const NOT_READY: &str = "not_ready";
+
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -69,6 +72,14 @@ pub enum Failure {
     /// This node can't serve the request, but another node may be able to.
     #[error("{0}")]
     Unavailable(String),
+    /// This node is unready, and has stopped waiting for the cluster so that the client can try another.
+    #[error("{message}")]
+    NotReady {
+        /// Names the cause.
+        message: String,
+        /// Whether the request may have taken effect.
+        maybe_done: bool,
+    },
     /// The state machine rejected the command.
     #[error("{0}")]
     Rejected(#[from] Rejection),
@@ -180,6 +191,9 @@ impl Failure {
                 set(header, MetadataValue::from_static(name));
             }
         }
+        if let Self::NotReady { .. } = self {
+            set(headers::REASON, MetadataValue::from_static(NOT_READY));
+        }
         if let Self::FellBehind(_, Some(position)) = self {
             set(headers::AFTER_POSITION, position.into());
         }
@@ -253,11 +267,15 @@ fn classify(failure: &Failure) -> (ErrorKind, Code, bool) {
             (ErrorKind::Exhausted, Code::ResourceExhausted, false)
         }
         Failure::FellBehind(..) => (ErrorKind::FellBehind, Code::Aborted, false),
-        Failure::Propose(ProposeError::Unknown(_)) => (ErrorKind::Unknown, Code::Unknown, true),
+        Failure::Propose(ProposeError::Unknown(_))
+        | Failure::NotReady {
+            maybe_done: true, ..
+        } => (ErrorKind::Unknown, Code::Unknown, true),
         Failure::Read(ReadError::Deadline) => (ErrorKind::Deadline, Code::DeadlineExceeded, false),
-        Failure::Unavailable(_) | Failure::Propose(_) | Failure::Read(_) => {
-            (ErrorKind::Unavailable, Code::Unavailable, false)
-        }
+        Failure::Unavailable(_)
+        | Failure::NotReady { .. }
+        | Failure::Propose(_)
+        | Failure::Read(_) => (ErrorKind::Unavailable, Code::Unavailable, false),
         Failure::Rejected(Rejection { kind, .. }) => {
             let maybe_done = *kind == RejectionKind::Lost;
             let (kind, code) = classify_rejection(*kind);

@@ -170,7 +170,7 @@ async fn confirm(
 ) -> Result<Barrier, ReadError> {
     match (parts.leadership.leader(), remote) {
         (Some(leader), _) if leader == parts.leadership.local => {
-            let time_ms = parts.clock.now_ms();
+            let time_ms = parts.clock.settled_ms();
             if lease && let Some(index) = confirm_by_lease(parts).await {
                 return Ok(Barrier { index, time_ms });
             }
@@ -223,7 +223,7 @@ async fn confirm_by_votes(parts: &ReadParts, vouch: &Vouch) -> Option<Barrier> {
     if !parts.leadership.are_quorum(pair) {
         return None;
     }
-    let time_ms = parts.clock.now_ms();
+    let time_ms = parts.clock.settled_ms();
     let linearizer = parts.raft.get_read_linearizer(ReadPolicy::LeaseRead).await;
     let linearizer = linearizer.ok()?;
     let leader_term = **linearizer.read_log_id().committed_leader_id();

@@ -6,14 +6,14 @@
 //! starts. After that it follows the clock slowly, so that a jump of the clock neither ends sessions early nor stops
 //! the time.
 //!
-//! The time stands still while no majority of the voters is connected and has working disks, because clients cannot use
-//! their sessions then.
+//! The time stands still while no majority of the voters is connected, or while an entry fails to commit, because clients
+//! cannot keep their sessions alive then.
 //!
 //! After such an outage it must jump forward. Before that, the leader writes the end of the outage to the log, so that
 //! sessions do not end because of it (see `proposer`). Until then, the time continues from before the outage, and the
 //! leader stamps no commands with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,8 +28,11 @@ pub const CLOCKS_AGREE_MS: u64 = 2_000;
 const CORRECTION_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum age of a reading of another node's wall clock.
 const READING_AGE_MAX: Duration = Duration::from_secs(5);
-/// A shorter time without a majority counts like any other time.
-const OUTAGE_MIN: Duration = Duration::from_secs(10);
+/// A shorter interruption, such as an election, counts like any other time. Followers must notice an outage before a leader
+/// with a stalled disk steps down, so this plus [`COMMIT_WAIT_MAX_MS`] is less than the timeout in [`crate::disk`].
+const OUTAGE_MIN: Duration = Duration::from_secs(3);
+/// The time stops once an entry has waited this long for its commit, in milliseconds.
+const COMMIT_WAIT_MAX_MS: u64 = 500;
 /// Maximum difference that is not corrected, in milliseconds.
 const IGNORED_MS: u64 = 20;
 
@@ -101,8 +104,8 @@ struct State {
     leader_ms: u64,
     /// Readings of the wall clocks of other nodes, and when they arrived.
     others: BTreeMap<u64, (u64, Duration)>,
-    /// The nodes whose disks are stalled. They don't count towards a majority.
-    stalled: BTreeSet<u64>,
+    /// The timestamps of this leader's uncommitted entries, oldest first.
+    pending_ms: Vec<u64>,
 }
 
 impl State {
@@ -122,9 +125,17 @@ impl State {
         now.saturating_sub(self.available.0) >= OUTAGE_MIN
     }
 
+    /// The time at which an entry became overdue, if one is.
+    fn overdue_since_ms(&self, now: Duration) -> Option<u64> {
+        let due_ms = self.pending_ms.first()? + COMMIT_WAIT_MAX_MS;
+        (self.time_ms(now) > due_ms).then_some(due_ms)
+    }
+
     /// The time that others see. It stands still during an outage.
     fn visible_ms(&self, now: Duration) -> u64 {
-        if self.is_outage(now) {
+        if let Some(since_ms) = self.overdue_since_ms(now) {
+            since_ms
+        } else if self.is_outage(now) {
             self.available.1
         } else {
             self.time_ms(now)
@@ -165,7 +176,7 @@ impl ClusterClock {
             term: 0,
             leader_ms: 0,
             others: BTreeMap::new(),
-            stalled: BTreeSet::new(),
+            pending_ms: Vec::new(),
         };
         Self {
             local,
@@ -186,6 +197,38 @@ impl ClusterClock {
         planted!(TrustWallClock => return self.clocks.wall_ms());
         let (state, now) = self.corrected_state();
         state.visible_ms(now)
+    }
+
+    /// The time at which the leader judges expiry. It doesn't pass an uncommitted entry, which may be the start of an outage:
+    /// a session that had been reported as expired would come back afterwards.
+    pub(crate) fn settled_ms(&self) -> u64 {
+        let now_ms = self.now_ms();
+        let oldest_ms = lock(&self.state).pending_ms.first().copied();
+        oldest_ms.map_or(now_ms, |oldest_ms| oldest_ms.min(now_ms))
+    }
+
+    /// Record that this leader has proposed an entry with this timestamp.
+    pub(crate) fn begin_entry(&self, stamp_ms: u64) {
+        lock(&self.state).pending_ms.push(stamp_ms);
+    }
+
+    /// Record that such an entry was committed, or has failed.
+    pub(crate) fn end_entry(&self, stamp_ms: u64, is_committed: bool) {
+        let now = self.clocks.elapsed();
+        let mut state = lock(&self.state);
+        if let Some(position) = state.pending_ms.iter().position(|it| *it == stamp_ms) {
+            state.pending_ms.remove(position);
+        }
+        // Only a correction ends an outage, because that needs recent readings of the other clocks.
+        if is_committed && !state.is_outage(now) {
+            state.record_majority(now);
+        }
+    }
+
+    /// Whether the time stands still for an uncommitted entry.
+    pub(crate) fn has_overdue_entry(&self) -> bool {
+        let now = self.clocks.elapsed();
+        lock(&self.state).overdue_since_ms(now).is_some()
     }
 
     /// The time for a new log entry. `None` during an outage and until its end is in the log, because the time is behind
@@ -254,8 +297,9 @@ impl ClusterClock {
         if term < state.term {
             return;
         }
+        state.pending_ms.clear();
         // During an outage, a leader repeats the same time.
-        if leader_ms != state.leader_ms {
+        if leader_ms > state.leader_ms {
             state.record_majority(now);
         }
         let time_ms = state.time_ms(now);
@@ -271,45 +315,36 @@ impl ClusterClock {
         (state.term, state.leader_ms, state.outage_ms) = (term, leader_ms, None);
     }
 
-    /// Record whether a node's disk is stalled.
-    pub(crate) fn record_disk(&self, node: u64, is_stalled: bool) {
-        let stalled = &mut lock(&self.state).stalled;
-        match is_stalled {
-            true => stalled.insert(node),
-            false => stalled.remove(&node),
-        };
-    }
-
     /// Record a reading of the wall clock of another node.
     pub(crate) fn record_wall_clock(&self, node: u64, wall_ms: u64) {
         let now = self.clocks.elapsed();
         let mut state = lock(&self.state);
         // Without a quorum, openraft leaves responses unread. After the outage, they would suggest that no time has passed.
         let is_behind = state.is_outage(now) || state.outage_ms.is_some();
-        let is_stale = is_behind && wall_ms.abs_diff(state.available.1) <= 2 * CLOCKS_AGREE_MS;
+        let is_stale = is_behind
+            && wall_ms.abs_diff(state.available.1) <= 2 * CLOCKS_AGREE_MS
+            && wall_ms.abs_diff(self.wall_ms()) > CLOCKS_AGREE_MS;
         if !is_stale {
             state.others.insert(node, (wall_ms, now));
         }
     }
 
     fn correct(&self, state: &mut State, now: Duration, last_event_ms: u64) {
-        let is_ending_outage = state.outage_ms.take().is_some();
+        state.outage_ms = None;
         let Some(voters) = self.voters_if_leader.get().and_then(|voters| voters()) else {
             return;
         };
-        // On a very slow disk, writing the end of one outage must not begin the next.
-        let can_commit = |node: &u64| is_ending_outage || !state.stalled.contains(node);
-        let mut connected = usize::from(can_commit(&self.local));
+        let mut connected = 1;
         let mut readings = vec![self.clocks.wall_ms()];
         let others = voters.iter().filter(|voter| **voter != self.local);
         readings.extend(others.filter_map(|voter| {
             let (wall_ms, at) = state.others.get(voter)?;
             let age = now.saturating_sub(*at);
-            connected += usize::from(age <= CORRECTION_INTERVAL && can_commit(voter));
+            connected += usize::from(age <= CORRECTION_INTERVAL);
             (age <= READING_AGE_MAX)
                 .then(|| wall_ms.saturating_add(u64::try_from(age.as_millis()).unwrap_or(0)))
         }));
-        if 2 * connected > voters.len() {
+        if 2 * connected > voters.len() && state.overdue_since_ms(now).is_none() {
             state.record_majority(now);
         }
         let time_ms = state.time_ms(now);
@@ -476,14 +511,42 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_disk_is_an_outage_that_a_slow_write_can_end() {
+    fn slow_commits_are_no_outage() {
+        let mut test = TestClock::new(3, &[(2, 0), (3, 0)]);
+        for _ in 0..10 {
+            let stamp_ms = test.clock.stamp_ms().unwrap();
+            test.clock.begin_entry(stamp_ms);
+            test.advance(2);
+            test.clock.end_entry(stamp_ms, true);
+            assert_eq!(test.clock.now_ms(), test.true_ms);
+        }
+    }
+
+    #[test]
+    fn the_successor_of_a_stalled_leader_ends_its_outage() {
+        let mut test = TestClock::new(3, &[(2, 0), (3, 0)]);
+        let successor = ClusterClock::new(2, test.machine.clone(), Box::new(|| START_MS));
+        test.clock.begin_entry(START_MS);
+        for _ in 0..4 {
+            test.advance(1);
+            successor.adopt(1, test.clock.now_ms());
+        }
+        successor.set_voters_source(Box::new(|| Some(vec![1, 2, 3])));
+        successor.record_wall_clock(3, test.true_ms);
+        assert_eq!(successor.outage_end_ms(), Some(test.true_ms));
+    }
+
+    #[test]
+    fn a_stalled_entry_is_an_outage_that_a_slow_write_can_end() {
         let mut test = TestClock::new(1, &[]);
-        test.clock.record_disk(1, true);
-        test.advance(20);
+        test.clock.begin_entry(START_MS);
+        for _ in 0..4 {
+            test.advance(1);
+            assert_eq!(test.clock.settled_ms(), START_MS);
+        }
+        test.clock.end_entry(START_MS, true);
         assert_eq!(test.clock.stamp_ms(), None);
-        test.clock.record_disk(1, false);
         let end_ms = test.clock.outage_end_ms().unwrap();
-        test.clock.record_disk(1, true);
         for _ in 0..20 {
             test.machine.elapsed_ms.fetch_add(1_000, Ordering::Relaxed);
             test.jump(1_000);
@@ -498,10 +561,10 @@ mod tests {
         let mut test = TestClock::new(3, &[(2, 0), (3, 0)]);
         let others = std::mem::take(&mut test.others);
         assert!(test.clock.has_majority());
-        test.advance(9);
-        assert!(!test.clock.has_majority());
+        test.advance(3);
         assert_eq!(test.clock.now_ms(), test.true_ms, "a short time counts");
         test.advance(3_600);
+        assert!(!test.clock.has_majority());
         let stopped_ms = test.clock.now_ms();
         assert!(stopped_ms < START_MS + 5_000, "{stopped_ms}");
         assert_eq!(test.clock.outage_end_ms(), None);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -83,6 +84,9 @@ pub(crate) struct Inner {
     pub(crate) channels: Arc<Channels>,
     state: State<StateBackend>,
     pub(crate) trust: SharedTrust,
+    /// See [`Group::set_sidelined`].
+    pub(crate) is_sidelined: AtomicBool,
+    stalled_followers: stalled::StalledFollowers,
     failover: Failover,
     guard: Guard,
     /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
@@ -241,7 +245,9 @@ impl Group {
             channels.clone(),
             stop.clone(),
         ));
+        let stalled_followers = stalled::StalledFollowers::default();
         runtime::spawn(stalled::watch(
+            stalled_followers.clone(),
             raft.clone(),
             options.clone(),
             channels.clone(),
@@ -261,6 +267,8 @@ impl Group {
                 channels,
                 state,
                 trust,
+                is_sidelined: AtomicBool::new(false),
+                stalled_followers,
                 failover,
                 guard,
                 unlogged_goal: Default::default(),
@@ -289,7 +297,10 @@ impl Group {
         if status.leader != Some(status.node_id) {
             return 0;
         }
-        spare_voters(&status.voter_sets, |node| self.is_healthy(node))
+        let stalled = runtime::lock(&self.inner.stalled_followers).clone();
+        spare_voters(&status.voter_sets, |node| {
+            self.is_healthy(node) && !stalled.contains(&node)
+        })
     }
 
     /// The interceptor that checks the sender and the receiver of each call between nodes. All services for other nodes
@@ -383,10 +394,20 @@ impl Group {
 
     /// Propose a command on any node, and wait until the leader has committed and applied it. If no leader is known,
     /// this waits for one until the deadline.
-    pub async fn propose(
+    pub fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Proposed, ProposeError>> {
+        self.propose_until(command, deadline, std::future::pending())
+    }
+
+    /// Like [`Self::propose`], but also gives up when `give_up` completes, with the same errors as at the deadline.
+    pub async fn propose_until(
         &self,
         mut command: Command,
         deadline: Instant,
+        give_up: impl Future<Output = ()>,
     ) -> Result<Proposed, ProposeError> {
         planted!(ForgetRequests => command.origin.request_id.clear());
         planted!(IgnoreSeen => if let Body::Commit(commit) = &mut command.body {
@@ -399,7 +420,12 @@ impl Group {
             self.inner
                 .intake
                 .enqueue_until(vec![command], bytes, false, Some(deadline))?;
-        match runtime::timeout_at(deadline, result).await {
+        let result = tokio::select! {
+            biased;
+            result = runtime::timeout_at(deadline, result) => result.map_err(drop),
+            () = give_up => Err(()),
+        };
+        match result {
             Ok(Ok(Ok((index, mut outcomes)))) => match outcomes.pop() {
                 // The leader has refused this command of a forwarded batch, and accepted others.
                 Some(Err(refused)) if refused.is_without_space() => {

@@ -1,5 +1,5 @@
 //! Faults that last until the cluster has dealt with them. While a majority is healthy and connected, it must serve writes
-//! and reads within a bound, and then keep its leader.
+//! and reads and finish jobs within a bound, and then keep its leader.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use simulated_raft::simulation::sleep;
 use simulated_raft::{Consistency, Instant};
 use snakepit_machine::{Body, Command, DeleteSession, Origin};
 
+use crate::jobs::probe;
 use crate::world::{World, lock};
 
-/// How soon after a fault the healthy nodes must serve requests again.
+/// How soon after a fault the healthy nodes must serve requests again, and how soon after that all jobs must have ended.
 const BOUND: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than an election timeout.
@@ -18,6 +19,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Cause the seed's fault in a cluster of three, check that it makes progress, and repair it.
 pub async fn check(world: &World, seed: u64) -> Result<(), String> {
+    if world.has_jobs {
+        probe::submit(world).await?;
+    }
     let leader = world.leader().ok_or("the new cluster has no leader")?;
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let (fault, healthy) = match seed % 7 {
@@ -86,6 +90,13 @@ async fn make_progress(world: &World, healthy: &[u64]) -> Result<(), String> {
             }
             sleep(RETRY_PAUSE).await;
         }
+    }
+    let serving_since = Instant::now();
+    while world.has_jobs && !probe::have_ended(world, healthy[0]) {
+        if serving_since.elapsed() > BOUND {
+            return Err("jobs do not finish".into());
+        }
+        sleep(RETRY_PAUSE).await;
     }
     let term = || world.call(healthy[0], |group| async move { group.status().term });
     let first = term().await;

@@ -3,10 +3,11 @@
 //! machines. The seed determines the whole run.
 //!
 //! ```text
-//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--scheduling | --bugs | --bug NAME] [--passed N]
+//! snakepit-simulation [--seeds N] [--from SEED] [--repeat] [--liveness] [--scheduling | --bugs | --bug NAME] [--passed N]
 //! ```
 //!
-//! With `--scheduling`, the machines have no faults, but their tools do: see `scheduling`.
+//! With `--scheduling`, the machines have no faults, but their tools do: see `scheduling`. With `--liveness`, each seed
+//! ends after its first, lasting fault: see `liveness`.
 //!
 //! With `--repeat`, each seed runs twice and must give the same result. With `--bugs`, the known bugs are enabled one
 //! after another, and the simulation must find each of them within `N` seeds. A bug counts as found only if the
@@ -50,6 +51,7 @@ struct Options {
     from: u64,
     repeat: bool,
     scheduling: bool,
+    liveness: bool,
     /// The known bugs to find.
     bugs: Vec<Bug>,
     /// Seeds from 1 to this one are known to pass without a bug.
@@ -101,6 +103,7 @@ fn options() -> Result<Options, String> {
         from: 1,
         repeat: false,
         scheduling: false,
+        liveness: false,
         bugs: Vec::new(),
         passed: 0,
     };
@@ -118,13 +121,14 @@ fn options() -> Result<Options, String> {
             "--passed" => options.passed = number()?,
             "--repeat" => options.repeat = true,
             "--scheduling" => options.scheduling = true,
+            "--liveness" => options.liveness = true,
             "--bugs" => options.bugs = [&BUGS[..], &JOB_BUGS].concat(),
             "--bug" => options
                 .bugs
                 .push(bug_named(&arguments.next().unwrap_or_default())?),
             other => {
                 return Err(format!(
-                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --scheduling, --bugs, --bug NAME, --passed N"
+                    "unknown option {other}; hint: --seeds N, --from SEED, --repeat, --liveness, --scheduling, --bugs, --bug NAME, --passed N"
                 ));
             }
         }
@@ -173,6 +177,7 @@ fn simulate(seed: u64, options: &Options) -> Result<Report, String> {
         let mut runtime = Runtime::with_seed(seed);
         let report = match options.scheduling {
             true => runtime.block_on(scheduling::run(seed)),
+            false if options.liveness => runtime.block_on(world::run_liveness(seed)),
             false => runtime.block_on(world::run(seed)),
         };
         set_network(None);

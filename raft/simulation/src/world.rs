@@ -499,6 +499,24 @@ pub async fn start_cluster(seed: u64, has_jobs: bool) -> Result<World, String> {
     Ok(world)
 }
 
+/// Run only the liveness check of a seed, always with jobs.
+pub async fn run_liveness(seed: u64) -> Result<Report, String> {
+    let world = start_cluster(seed, true).await?;
+    spawn(world.clone().run_checks());
+    liveness::check(&world, seed).await?;
+    world
+        .eventually("all machines agree", || world.is_consistent())
+        .await?;
+    world.checks.result()?;
+    let state = world.machines()[&1].state.clone();
+    Ok(Report {
+        operations: world.checks.operations(),
+        jobs: world.jobs.check_log(&state)?,
+        faults: 1,
+        end: (state.head().chain_head, world.began.elapsed()),
+    })
+}
+
 /// Run one seed to its end.
 pub async fn run(seed: u64) -> Result<Report, String> {
     let world = start_cluster(seed, jobs::is_in_seed(seed)).await?;

@@ -109,7 +109,7 @@ impl Router {
         let name = stable_job_name.unwrap_or_else(|| uuid::Uuid::now_v7().simple().to_string());
         if context.resumes_job {
             // If there is no job, the first attempt may have run as a direct call, so it isn't safe to start one.
-            self.replica.catch_up(context.deadline).await?;
+            self.replica.catch_up_for(context).await?;
             if !self.has_job(call, &session_id, &name)? {
                 return Err(Rejection::no_job(&session_id, &name).into());
             }

@@ -104,7 +104,11 @@ impl Router {
         context: &mut RequestContext,
     ) -> Result<ExecuteToolResponse, Failure> {
         let fallback = may_be_durable.then(|| call.clone());
-        let result = self.run_at_most_once(call, journal, context).await;
+        // The call goes on in its own task, and a retry on another node finds it by its key.
+        let requester = context.requester;
+        let run = Box::pin(self.run_at_most_once(call, journal, context));
+        let result = self.replica.unless_released(requester, run).await;
+        let result = result.map_err(|_| self.replica.release_error(true))?;
         if let Some(call) = fallback
             && result.as_ref().is_err_and(|failure| !failure.maybe_done())
             && self.catalog.journal_and_durability(&call).1 == Some(true)

@@ -18,7 +18,7 @@ impl Dispatcher {
         call: &ToolCall,
         pool: &str,
     ) -> Result<Target, Failure> {
-        let context = self.replica.internal_context(&call.principal)?;
+        let context = self.replica.call_context(call)?;
         let session_id = call.session_id();
         let pool_name = pool.to_owned();
         let read = self
@@ -101,7 +101,7 @@ impl Dispatcher {
             pool: pool.to_owned(),
             worker: worker.to_owned(),
         });
-        self.replica.propose_for(&call.principal, "", body).await?;
+        self.replica.propose_for_call(call, "", body).await?;
         events::affinity_broken(pool, call.session_id(), worker, "worker_lost");
         Ok(())
     }

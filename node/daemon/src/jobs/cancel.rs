@@ -35,7 +35,7 @@ impl Jobs {
         }
         names.iter().try_for_each(|name| check_job_name(name))?;
         // The state machine ignores unknown jobs, so check here: a typo must not look like a job that already finished.
-        let now_ms = self.replica.catch_up(context.deadline).await?.time_ms;
+        let now_ms = self.replica.catch_up_for(context).await?.time_ms;
         let (id, requested_names) = (session_id.to_owned(), names.clone());
         let existence_check = self.replica.read_view(move |_, rows| {
             for name in &names {
@@ -103,7 +103,7 @@ impl Jobs {
 
     /// Cancels a session's open jobs in batches, within the request's deadline.
     async fn cancel_all(&self, context: &RequestContext, session_id: &str) -> Result<(), Failure> {
-        self.replica.catch_up(context.deadline).await?;
+        self.replica.catch_up_for(context).await?;
         // The client's request id is reserved for the deletion.
         let origin = Origin {
             request_id: String::new(),

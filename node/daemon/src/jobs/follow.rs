@@ -14,8 +14,8 @@ use crate::failure::Failure;
 use crate::jobs::get_job_request;
 use crate::request::RequestContext;
 
-/// The interval between read barriers, and each barrier's timeout. Without barriers, streams would hang forever on a
-/// partitioned node.
+/// The interval between read barriers, and each barrier's timeout. Without barriers, streams would hang forever in a
+/// cluster without a quorum.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct FollowedJob {
@@ -71,11 +71,8 @@ impl FollowedJob {
             self.now_ms = jobs.now_ms(&self.context).await.map_err(retry_elsewhere)?;
             self.next_barrier = self.context.deadline;
         } else if now >= self.next_barrier {
-            let barrier = jobs.replica.catch_up(self.context.deadline);
-            let barrier = barrier
-                .await
-                .map_err(Failure::from)
-                .map_err(retry_elsewhere)?;
+            let barrier = jobs.replica.catch_up_for(&self.context);
+            let barrier = barrier.await.map_err(retry_elsewhere)?;
             (self.now_ms, self.next_barrier) = (barrier.time_ms, self.context.deadline);
         }
         let (context, request) = (&self.context, &self.request);
@@ -96,7 +93,11 @@ impl FollowedJob {
     /// Waits until the job may have changed, the next barrier is due, or `deadline` passes.
     pub(crate) async fn changed(&mut self, deadline: Option<Instant>) -> Result<(), Failure> {
         let until = deadline.map_or(self.next_barrier, |end| end.min(self.next_barrier));
-        let changed = timeout_at(until, self.waiter.changed()).await;
-        changed.unwrap_or(Ok(()))
+        let changed = timeout_at(until, self.waiter.changed());
+        let changed = self
+            .jobs
+            .replica
+            .unless_released(self.context.requester, changed);
+        changed.await?.unwrap_or(Ok(()))
     }
 }

@@ -24,7 +24,7 @@ impl Jobs {
         };
         if self.replica.state.rows().attempt(attempt)?.is_none() {
             // The attempt may have just started on another node.
-            self.replica.catch_up(context.deadline).await?;
+            self.replica.catch_up_for(context).await?;
         }
         // If the attempt is over, the state machine will fence the request.
         let Some(parent) = self.replica.state.rows().job_of_call(call_id)? else {

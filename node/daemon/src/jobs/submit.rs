@@ -245,7 +245,7 @@ impl Jobs {
         }
         if self.replica.state.rows().session(session_id)?.is_none() {
             // The fork may have just been created through another node.
-            self.replica.catch_up(context.deadline).await?;
+            self.replica.catch_up_for(context).await?;
         }
         let session = self.replica.state.rows().session(session_id)?;
         Ok(session.is_some_and(|session| session.metadata.contains_key(REPLAY_METADATA_KEY)))

@@ -123,9 +123,9 @@ impl Jobs {
             if !row_and_job.0.state().is_open() || Instant::now() >= until {
                 return Ok(row_and_job);
             }
-            timeout_at(until, waiter.changed())
-                .await
-                .unwrap_or(Ok(()))?;
+            let changed = timeout_at(until, waiter.changed());
+            let changed = self.replica.unless_released(context.requester, changed);
+            changed.await?.unwrap_or(Ok(()))?;
         }
     }
 
@@ -142,7 +142,9 @@ impl Jobs {
             loop {
                 let wait_limit = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(wait_limit, |deadline| deadline.min(wait_limit));
-                let now_ms = self.replica.catch_up(until).await?.time_ms;
+                let barrier = self.replica.catch_up(until);
+                let barrier = self.replica.unless_released(context.requester, barrier);
+                let now_ms = barrier.await??.time_ms;
                 let row_and_job = self
                     .wait_until_finished(context, &request, now_ms, until)
                     .await?;

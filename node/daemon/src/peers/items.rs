@@ -1,16 +1,18 @@
 //! Streams the items that a job yields from the node that runs it. After a broken connection, the stream resumes where
-//! it left off.
+//! it left off. If the link to that node is broken, a third node relays the items.
 
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use rand::seq::IteratorRandom as _;
 use snakepit_proto::peer::{ReadItemsRequest, ReadItemsResponse};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
-use super::Peers;
+use super::{POLL_INTERVAL, Peers};
+use crate::locks::Locked as _;
 use crate::tasks;
 
 /// The delay before retrying a failed request.
@@ -30,7 +32,12 @@ impl Peers {
         let (peers, (sender, mut receiver)) = (self.clone(), mpsc::channel(1));
         let task = AbortOnDropHandle::new(tasks::spawn(async move {
             loop {
-                match peers.forward_items(node, &mut request, &sender).await {
+                let source = peers.relay_for(node).unwrap_or(node);
+                let result = tokio::select! {
+                    result = peers.forward_items(source, &mut request, &sender) => result,
+                    () = peers.until_relay_needed(source) => continue,
+                };
+                match result {
                     Ok(()) => {}
                     Err(status) if status.code() == Code::Unimplemented => return,
                     Err(_) => sleep(RETRY_PAUSE).await,
@@ -43,25 +50,57 @@ impl Peers {
         })
     }
 
+    /// Picks a ready node to ask instead of `node`, if that is silent. Releases that can't relay don't report readiness.
+    fn relay_for(&self, node: u64) -> Option<u64> {
+        if !self.is_silent(node) {
+            return None;
+        }
+        let peers = self.all();
+        let ready = peers.iter().filter(|(_, peer)| {
+            let load = peer.load.locked();
+            load.report
+                .as_ref()
+                .is_some_and(|it| it.is_ready == Some(true))
+        });
+        ready.map(|(id, _)| *id).choose(&mut rand::rng())
+    }
+
+    async fn until_relay_needed(&self, node: u64) {
+        while self.relay_for(node).is_none() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Requests an attempt's item batches from a node, once.
+    pub(crate) async fn open_items(
+        &self,
+        node: u64,
+        request: ReadItemsRequest,
+    ) -> Result<Streaming<ReadItemsResponse>, Status> {
+        let peer = self.peer(node)?;
+        let mut client = peer.items[rand::random_range(..peer.items.len())].clone();
+        Ok(client.read_items(request).await?.into_inner())
+    }
+
     /// Forwards batches to `sender`, and advances `request` past them. If the reader stalls, closes the stream and
-    /// returns `Ok` once the reader resumes.
+    /// returns `Ok` once the reader resumes. Safe to cancel.
     async fn forward_items(
         &self,
         node: u64,
         request: &mut ReadItemsRequest,
         sender: &mpsc::Sender<ReadItemsResponse>,
     ) -> Result<(), Status> {
-        let peer = self.peer(node)?;
-        let mut client = peer.items[rand::random_range(..peer.items.len())].clone();
-        let mut batches = client.read_items(request.clone()).await?.into_inner();
+        let mut batches = self.open_items(node, request.clone()).await?;
         while let Some(batch) = batches.message().await? {
-            (request.run, request.from) = (batch.run, batch.first + batch.items.len() as u64);
+            let next = (batch.run, batch.first + batch.items.len() as u64);
             let Ok(Ok(slot)) = timeout(STALL_TIMEOUT, sender.reserve()).await else {
                 drop(batches);
                 let sent = sender.send(batch).await;
+                (request.run, request.from) = next;
                 return sent.map_err(|_| Status::cancelled("the reader has left"));
             };
             slot.send(batch);
+            (request.run, request.from) = next;
         }
         Err(Status::unavailable("the stream of items has ended"))
     }

@@ -13,6 +13,7 @@ pub(crate) mod known_tools;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,7 @@ use snakepit_proto::peer::{
     CapacityRequest, CapacityResponse, PoolCapacity, RoutedCall, WorkerCapacity,
 };
 use snakepit_proto::tools::ANY_TOOL;
-use snakepit_proto::transport::{WholeRequests, never_begun};
+use snakepit_proto::transport::{WholeRequests, causes, never_begun};
 use snakepit_raft::{Group, MemberStatus, PeerChannel};
 use snakepit_storage::NodeAddress;
 use tokio::sync::Notify;
@@ -50,6 +51,8 @@ const UNRESPONSIVE_GRACE: Duration = Duration::from_secs(5);
 
 /// A node is reported as unreachable after this many failed polls in a row, which take 2 to 6 s.
 const UNREACHABLE_POLLS: u64 = 8;
+/// After this many, the link to a node counts as broken. A single failure may be due to a pause of this process.
+const SILENT_POLLS: u64 = 2;
 
 /// Another node of the cluster.
 #[derive(Debug)]
@@ -76,6 +79,8 @@ struct PeerLoad {
     polls: u64,
     /// How many polls in a row have failed.
     failed_polls: u64,
+    /// Whether the last poll found the peer's port closed. Its process is down then, rather than cut off.
+    is_down: bool,
     /// While the peer is unresponsive: when that started, and its last report.
     unresponsive: Option<(Instant, CapacityResponse)>,
     /// How many times the peer has become unresponsive.
@@ -88,6 +93,11 @@ impl PeerLoad {
         self.report
             .as_ref()
             .is_some_and(|it| it.is_ready != Some(false))
+    }
+
+    /// Whether the peer doesn't respond, but may be running.
+    fn is_silent(&self) -> bool {
+        self.failed_polls >= SILENT_POLLS && !self.is_down
     }
 
     /// Returns a pool's entry in the last report.
@@ -408,10 +418,24 @@ impl Peers {
         let is_ready = |peer: &Arc<Peer>| peer.load.locked().report.as_ref()?.is_ready;
         let may_have_majority = |voters: &BTreeSet<u64>| {
             let others = voters.iter().filter_map(|node| peers.get(node));
-            2 * others.filter(|peer| is_ready(peer) != Some(false)).count() > voters.len()
+            let running = others.filter(|peer| !peer.load.locked().is_down);
+            2 * running.filter(|peer| is_ready(peer) != Some(false)).count() > voters.len()
         };
         peers.values().any(|peer| is_ready(peer) == Some(true))
             && voter_sets.iter().all(may_have_majority)
+    }
+
+    /// Whether the voters that this node can't reach could form a quorum among themselves.
+    pub fn have_silent_quorum(&self, voter_sets: &[BTreeSet<u64>]) -> bool {
+        let has_majority = |voters: &BTreeSet<u64>| {
+            2 * voters.iter().filter(|node| self.is_silent(**node)).count() > voters.len()
+        };
+        !voter_sets.is_empty() && voter_sets.iter().all(has_majority)
+    }
+
+    fn is_silent(&self, node: u64) -> bool {
+        self.peer(node)
+            .is_ok_and(|peer| peer.load.locked().is_silent())
     }
 
     /// Returns the nodes that don't respond, except those that may only be busy.
@@ -489,10 +513,13 @@ async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
         let known_digest = peer.load.locked().report.as_ref().map(|it| it.tools_digest);
         let tools_digest = known_digest.unwrap_or(0);
         let request = client.capacity(CapacityRequest { tools_digest });
-        let response = with_timeout(RESPONSE_TIMEOUT, request).await.ok();
+        let response = with_timeout(RESPONSE_TIMEOUT, request).await;
+        let is_down = response.as_ref().is_err_and(is_refused);
+        let response = response.ok();
         {
             let mut load = peer.load.locked();
             load.polls += 1;
+            load.is_down = is_down;
             load.failed_polls = if response.is_some() {
                 0
             } else {
@@ -516,6 +543,11 @@ async fn poll_capacity(peer: Weak<Peer>, polled: Arc<Notify>) {
         drop(peer);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn is_refused(status: &Status) -> bool {
+    let mut errors = causes(status).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// Whether a pool declares the tool, or has a wildcard adapter that accepts any tool.

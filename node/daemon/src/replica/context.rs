@@ -4,13 +4,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use snakepit_machine::{JobRows as _, Origin, Principal, RowsExt as _, attempt_of};
+use snakepit_pool::ToolCall;
 use tokio::time::Instant;
 
 use super::Replica;
 use crate::failure::Failure;
 use crate::quota::QuotaPermit;
 use crate::request::{
-    RequestContext, RequestOptions, ResponseReads, VerifiedUser, call_principal, request_principal,
+    RequestContext, RequestOptions, Requester, ResponseReads, VerifiedUser, call_principal,
+    request_principal,
 };
 use crate::telemetry::correlation::CorrelationId;
 
@@ -23,6 +25,10 @@ impl Replica {
         if wants_all_sessions {
             context.user = self.job_user(&context.origin.call_id)?.map(Arc::new);
         }
+        context.requester = match &context.call {
+            Some(call) => Requester::of_call(&call.call_id),
+            None => Requester::Client,
+        };
         if context.call.is_none() {
             let Some(permit) = self.request_permits.try_acquire(context.user_name()) else {
                 let message = format!(
@@ -122,8 +128,16 @@ impl Replica {
             keys: self.keys.clone(),
             value_bytes_max: self.settings.limits.value_bytes_max,
             permit: None,
+            requester: Requester::Background,
             queued: None,
         }
+    }
+
+    /// Builds the context for a request that a tool call waits for.
+    pub(crate) fn call_context(&self, call: &ToolCall) -> Result<RequestContext, Failure> {
+        let mut context = self.internal_context(&call.principal)?;
+        context.requester = Requester::of_call(&call.call_id);
+        Ok(context)
     }
 
     /// Builds the context for a request that the node makes on behalf of a principal.

@@ -1,35 +1,98 @@
 //! The definition of a healthy node: it reaches a leader, keeps up with the log, and its disk completes writes.
-//! Readiness checks, placement and status reports all use it.
+//! Readiness checks, placement, job claims and status reports all use it, and so does everything that waits for the cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use snakepit_machine::Command;
 use snakepit_proto::transport::last_failure;
-use snakepit_raft::{GroupStatus, Role};
+use snakepit_raft::{GroupStatus, Proposed, Role};
 use tokio::sync::watch;
 
 use super::Replica;
-use crate::request::RequestContext;
+use crate::failure::Failure;
+use crate::request::{RequestContext, Requester};
 
 /// How many committed entries a ready node may have left to apply.
 const LAG_MAX: u64 = 1_000;
-/// How long a request may wait on an unready node. Some still succeed there, such as forwarded writes.
+/// How long a request may wait on an unready node that isn't cut off. Some still succeed there, such as forwarded writes. And
+/// during an election, the other nodes need this time to report that they are no better off.
 const RELEASE_DELAY: Duration = Duration::from_secs(1);
+
+/// How this node compares with the others. Later variants are worse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    Ready,
+    /// Unready, but the other nodes have no quorum either, as during an election.
+    #[default]
+    NoAlternative,
+    /// Catching up with a working cluster.
+    Behind,
+    /// Without a working disk or a link to the leader.
+    Broken,
+    /// Without a link to most voters, so no election can help.
+    CutOff,
+}
+
+impl Standing {
+    /// How long a request may wait for the cluster. `None` means until its deadline.
+    fn patience(self, requester: Requester) -> Option<Duration> {
+        match (self, requester) {
+            (Self::Ready | Self::NoAlternative, _) | (_, Requester::Background) => None,
+            // A running tool can't move to another node, and this one is making progress.
+            (Self::Behind, Requester::Call) => None,
+            (Self::Behind | Self::Broken, _) => Some(RELEASE_DELAY),
+            (Self::CutOff, _) => Some(Duration::ZERO),
+        }
+    }
+}
 
 /// The monitor's latest findings.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     /// The leader confirmed the last read, but this node didn't apply its index in time.
     pub(super) is_behind: AtomicBool,
-    /// Whether clients should move to another node, because this one is unready and the others have a quorum.
-    pub(super) should_release: watch::Sender<bool>,
+    standing: watch::Sender<Standing>,
+    has_leader: watch::Sender<bool>,
 }
 
 impl Replica {
-    /// Whether this node can serve sessions. Cheap enough for every call: a confirmed read proves both that the node
-    /// reaches a leader and that it keeps up.
+    /// Whether this node was ready at the monitor's last check. Cheap enough for every call.
     pub(crate) fn can_serve_sessions(&self) -> bool {
-        self.leader_confirmed() && !self.group.is_disk_stalled()
+        *self.health.standing.borrow() == Standing::Ready
+    }
+
+    /// Reassesses this node's health, and wakes whatever waits for a change. Nothing is released before `grace_end`.
+    pub(super) fn update_health(&self, grace_end: Instant) {
+        let status = self.group.status();
+        let reason = self.unready_reason(&status);
+        let standing = match reason {
+            None => Standing::Ready,
+            Some(_) if Instant::now() < grace_end => Standing::NoAlternative,
+            Some(_) => self.unready_standing(&status),
+        };
+        let is_sidelined = standing >= Standing::Behind;
+        self.group.set_sidelined(is_sidelined);
+        publish(&self.health.has_leader, self.leader_confirmed());
+        if publish(&self.health.standing, standing) && is_sidelined {
+            tracing::warn!(
+                reason,
+                "this node is not ready, and sends its clients to other nodes"
+            );
+        }
+    }
+
+    fn unready_standing(&self, status: &GroupStatus) -> Standing {
+        let has_lost_leader = self.leader_problem(status).is_some();
+        if has_lost_leader && self.peers.have_silent_quorum(&status.voter_sets) {
+            Standing::CutOff
+        } else if !self.peers.have_ready_quorum(&status.voter_sets) {
+            Standing::NoAlternative
+        } else if has_lost_leader || self.group.is_disk_stalled() {
+            Standing::Broken
+        } else {
+            Standing::Behind
+        }
     }
 
     /// The root cause of this node being unready, if it is.
@@ -70,39 +133,100 @@ impl Replica {
         !self.leader_confirmed() && self.health.is_behind.load(Ordering::Relaxed)
     }
 
-    /// Waits for the cluster on behalf of a request. Returns `None` if the client should try another node instead.
-    pub(super) async fn unless_released<F: Future>(
-        &self,
-        context: &RequestContext,
-        wait: F,
-    ) -> Option<F::Output> {
-        let released = async {
-            let mut should_release = self.health.should_release.subscribe();
-            while should_release.wait_for(|it| *it).await.is_ok() {
-                tokio::time::sleep(RELEASE_DELAY).await;
-                if *should_release.borrow() {
-                    return;
-                }
+    /// Completes when a request should stop waiting for the cluster, because another node can do better.
+    async fn until_released(&self, requester: Requester) {
+        let mut standing = self.health.standing.subscribe();
+        let mut unready_since = None;
+        loop {
+            let patience = standing.borrow_and_update().patience(requester);
+            let Some(patience) = patience else {
+                unready_since = None;
+                // `self` owns the sender.
+                let _ = standing.changed().await;
+                continue;
+            };
+            let deadline = *unready_since.get_or_insert_with(Instant::now) + patience;
+            if tokio::time::timeout_at(deadline.into(), standing.changed())
+                .await
+                .is_err()
+            {
+                return;
             }
-        };
-        tokio::select! {
-            biased;
-            output = wait => Some(output),
-            // Only clients hold a permit. Tools and background tasks have no other node to go to.
-            () = released, if context.permit.is_some() => None,
         }
     }
 
-    /// The error message for a released request.
-    pub(super) fn release_reason(&self) -> String {
-        let reason = self.unready_reason(&self.group.status());
-        let reason = reason.map(|reason| format!(": {reason}"));
-        format!(
-            "node {} is not ready{}",
-            self.id(),
-            reason.unwrap_or_default()
-        )
+    /// Completes when a subscriber may be missing changes. Unlike a request, it has no deadline, so it is also told if no
+    /// node has a leader.
+    pub(crate) async fn until_out_of_date(&self) {
+        let mut has_leader = self.health.has_leader.subscribe();
+        tokio::select! {
+            // The subscriber's own barrier may be newer than the monitor's findings.
+            _ = has_leader.wait_for(|has_leader| !has_leader && !self.leader_confirmed()) => {}
+            () = self.until_released(Requester::Client) => {}
+        }
     }
+
+    /// Waits for the cluster on behalf of a request. Fails if the client should try another node instead.
+    pub(crate) async fn unless_released<F: Future>(
+        &self,
+        requester: Requester,
+        wait: F,
+    ) -> Result<F::Output, Failure> {
+        tokio::select! {
+            biased;
+            output = wait => Ok(output),
+            () = self.until_released(requester) => Err(self.release_error(false)),
+        }
+    }
+
+    /// Like [`Self::unless_released`], for a proposal. Its outcome is only unknown if it has left the queue.
+    pub(super) async fn propose_unless_released(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<Proposed, Failure> {
+        let patience = self.health.standing.borrow().patience(context.requester);
+        if patience == Some(Duration::ZERO) {
+            return Err(self.release_error(false));
+        }
+        let mut is_released = false;
+        let released = async {
+            self.until_released(context.requester).await;
+            is_released = true;
+        };
+        let proposed = self
+            .group
+            .propose_until(command, context.deadline, released)
+            .await;
+        proposed.map_err(|error| match is_released {
+            true => self.release_error(error.maybe_done()),
+            false => error.into(),
+        })
+    }
+
+    /// The error for a released request.
+    pub(crate) fn release_error(&self, maybe_done: bool) -> Failure {
+        let reason = self.unready_reason(&self.group.status());
+        let reason = reason
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default();
+        let advice = match maybe_done {
+            true => {
+                "the request may have taken effect; hint: retry on another node with the same request id or idempotency key"
+            }
+            false => "hint: retry on another node",
+        };
+        let message = format!("node {} is not ready{reason}; {advice}", self.id());
+        Failure::NotReady {
+            message,
+            maybe_done,
+        }
+    }
+}
+
+/// Sets a value, and wakes its receivers if it has changed. Returns whether it has.
+fn publish<T: Copy + PartialEq>(sender: &watch::Sender<T>, value: T) -> bool {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != value)
 }
 
 fn describe_missing_leader(status: &GroupStatus) -> String {

@@ -54,7 +54,8 @@ use snakepit_keys::KeyStore;
 use snakepit_machine::{
     Answer, Body, Command, Limits, Origin, Principal, Rejection, RejectionKind, RowsExt, SessionRow,
 };
-use snakepit_raft::{Group, ProposeError};
+use snakepit_pool::ToolCall;
+use snakepit_raft::Group;
 use snakepit_storage::StateStore;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -212,6 +213,18 @@ impl Replica {
         Ok(self.propose(&context, body).await?.1)
     }
 
+    /// Proposes a command that a tool call waits for.
+    pub(crate) async fn propose_for_call(
+        &self,
+        call: &ToolCall,
+        request_id: &str,
+        body: Body,
+    ) -> Result<Answer, Failure> {
+        let mut context = self.call_context(call)?;
+        Arc::make_mut(&mut context.origin).request_id = request_id.to_owned();
+        Ok(self.propose(&context, body).await?.1)
+    }
+
     /// Like [`Self::propose`], but overrides the request's origin.
     pub(crate) async fn propose_with_origin(
         &self,
@@ -263,13 +276,8 @@ impl Replica {
             let signal_queued = async { context.queued.as_ref().map(CancellationToken::cancel) };
             let proposed = match screening {
                 ScreeningResult::Propose(command) => {
-                    let proposed = pin!(self.group.propose(command, context.deadline));
-                    let proposed = self.unless_released(context, proposed);
-                    let released = || Err(ProposeError::Unknown(self.release_reason()));
-                    join(proposed, signal_queued)
-                        .await
-                        .0
-                        .unwrap_or_else(released)?
+                    let proposed = pin!(self.propose_unless_released(context, command));
+                    join(proposed, signal_queued).await.0?
                 }
                 ScreeningResult::Decided(local_outcome) => local_outcome,
             };
@@ -316,8 +324,7 @@ impl Replica {
         let mut session_config = config();
         if session_config.is_none() && !session_id.is_empty() && proposed.outcome.is_ok() {
             // The command may have just created the session.
-            let applied = pin!(self.wait_until_applied(context, proposed.index));
-            let _ = self.unless_released(context, applied).await;
+            let _ = self.wait_until_applied(context, proposed.index).await;
             session_config = config();
         }
         if session_config.is_some_and(|config| config.enable_telemetry)

@@ -1,6 +1,7 @@
 //! Periodically checks that a leader is reachable, and updates the replica's metrics.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,13 +13,13 @@ use crate::locks::Locked as _;
 use crate::replica::Replica;
 
 /// How often to check for a leader.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to check while no leader responds.
-const CHECK_INTERVAL_WITHOUT_LEADER: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to reassess the node's health while it is unready, or waits for the leader.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for the leader to confirm a read. A node whose reads are merely slow stays ready.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a confirmed read counts as proof that there is a leader.
-const CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(3);
+const CONFIRMATION_MAX_AGE: Duration = CHECK_INTERVAL.saturating_add(CONFIRM_TIMEOUT);
 
 /// The state behind the cluster membership metrics.
 #[derive(Default)]
@@ -101,23 +102,24 @@ impl Replica {
 /// Checks for a leader and updates the metrics periodically, until `stop`.
 pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
     let mut warned = false;
-    let started = Instant::now();
+    // A starting node gets as long to find a leader as a running one.
+    let grace_end = Instant::now() + CONFIRMATION_MAX_AGE;
     let mut members = MemberMetrics::default();
     loop {
-        replica.confirm_leader(CONFIRM_TIMEOUT).await;
-        replica.group.leader_silence();
-        let (status, head) = (replica.group.status(), replica.state.head());
-        // A starting node gets as long to find a leader as a running one.
-        if started.elapsed() >= CONFIRMATION_MAX_AGE {
-            update_release(&replica, &status);
+        let mut confirmation = pin!(replica.confirm_leader(CONFIRM_TIMEOUT));
+        while tokio::time::timeout(RECHECK_INTERVAL, &mut confirmation)
+            .await
+            .is_err()
+        {
+            replica.update_health(grace_end);
         }
+        replica.group.leader_silence();
+        replica.update_health(grace_end);
+        let (status, head) = (replica.group.status(), replica.state.head());
         let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
         let is_leader = u64::from(status.role == Role::Leader);
         let index = |name, index: Option<u64>| set(name, index.unwrap_or(0));
-        set(
-            "snakepit_ready",
-            replica.unready_reason(&status).is_none().into(),
-        );
+        set("snakepit_ready", replica.can_serve_sessions().into());
         set("snakepit_raft_term", status.term);
         set("snakepit_raft_leader", is_leader);
         index("snakepit_raft_last_log_index", status.last_log);
@@ -132,32 +134,15 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) {
         set("snakepit_backup_timestamp_seconds", backup.time_ms / 1_000);
         members.record(&status, replica.group.spare_voters());
         check_session_count(&replica, head.sessions, &mut warned);
-        let interval = if replica.leader_confirmed() {
+        let interval = if replica.can_serve_sessions() {
             CHECK_INTERVAL
         } else {
-            CHECK_INTERVAL_WITHOUT_LEADER
+            RECHECK_INTERVAL
         };
         let pause = tokio::time::sleep(interval);
         if stop.run_until_cancelled(pause).await.is_none() {
             return;
         }
-    }
-}
-
-/// Decides whether waiting clients should move to another node. Without a quorum, no node is better, so they keep waiting.
-fn update_release(replica: &Replica, status: &GroupStatus) {
-    let should_release =
-        !replica.can_serve_sessions() && replica.peers.have_ready_quorum(&status.voter_sets);
-    if should_release == *replica.health.should_release.borrow() {
-        return;
-    }
-    replica.health.should_release.send_replace(should_release);
-    if should_release {
-        let reason = replica.unready_reason(status);
-        tracing::warn!(
-            reason,
-            "this node is not ready, and sends its clients to other nodes"
-        );
     }
 }
 

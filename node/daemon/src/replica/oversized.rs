@@ -2,7 +2,7 @@
 //! latest rows and the leader's limits, so that callers get the same outcome as from the log.
 
 use snakepit_machine::{Command, Limits, LogPoint, Overlay, Stamp, step};
-use snakepit_raft::{Consistency, ProposeError, Proposed};
+use snakepit_raft::{ProposeError, Proposed};
 
 use crate::failure::Failure;
 use crate::replica::Replica;
@@ -26,7 +26,7 @@ pub(super) async fn catch_up(
     let (group, deadline) = (&replica.group, context.deadline);
     // Report a write error, not a read error, because that is what callers with their own write retries expect.
     let no_leader = || ProposeError::NoLeader { leader: None };
-    let barrier = group.barrier(Consistency::Linearizable, deadline).await;
+    let barrier = replica.catch_up_for(context).await;
     let time_ms = barrier.map_err(|_| no_leader())?.time_ms;
     if group.leader_limits().is_none() {
         // Every proposal carries the leader's limits, so a no-op reveals them.

@@ -57,13 +57,7 @@ impl Replica {
     pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Barrier, Failure> {
         let started = Instant::now();
         let barrier = std::pin::pin!(self.group.barrier(context.consistency, context.deadline));
-        let Some(barrier) = self.unless_released(context, barrier).await else {
-            let reason = self.release_reason();
-            return Err(Failure::Unavailable(format!(
-                "{reason}; hint: retry on another node"
-            )));
-        };
-        let barrier = barrier?;
+        let barrier = self.unless_released(context.requester, barrier).await??;
         if context.consistency == Consistency::Linearizable {
             self.record_confirmed_read(started);
         }
@@ -76,6 +70,12 @@ impl Replica {
         deadline: tokio::time::Instant,
     ) -> impl Future<Output = Result<Barrier, ReadError>> {
         self.group.barrier(Consistency::Linearizable, deadline)
+    }
+
+    /// Like [`Self::catch_up`], on behalf of a request.
+    pub(crate) async fn catch_up_for(&self, context: &RequestContext) -> Result<Barrier, Failure> {
+        let barrier = std::pin::pin!(self.catch_up(context.deadline));
+        Ok(self.unless_released(context.requester, barrier).await??)
     }
 
     /// A best-effort barrier for operator requests. If no leader responds in time, the request continues with this
@@ -114,8 +114,13 @@ impl Replica {
         index: u64,
     ) -> Result<(), Failure> {
         let mut applied = self.group.applied_index();
-        let wait = applied.reach(index);
-        match tokio::time::timeout_at(context.deadline, wait).await {
+        let wait = std::pin::pin!(tokio::time::timeout_at(
+            context.deadline,
+            applied.reach(index)
+        ));
+        let result = self.unless_released(context.requester, wait).await;
+        // The index is usually that of the request's own write.
+        match result.map_err(|_| self.release_error(true))? {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Failure::Read(ReadError::Stopping)),
             Err(_) => Err(Failure::Read(ReadError::Deadline)),

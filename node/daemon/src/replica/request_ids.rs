@@ -51,7 +51,7 @@ impl Replica {
             return Ok(None);
         }
         context.check_session(session_id)?;
-        let barrier = self.catch_up(context.deadline).await?;
+        let barrier = self.catch_up_for(context).await?;
         let (id, now_ms) = (session_id.to_owned(), barrier.time_ms);
         let request_ids = [origin.request_id.clone(), origin.personal_request_id()];
         let read = self.read_view(move |_, rows| {

@@ -249,7 +249,7 @@ impl Replica {
         self.wait_until_applied(context, last_write_index).await?;
         if convert_value()? != *value {
             // Never convert based on a stale value: catch up, and decide again.
-            self.catch_up(context.deadline).await?;
+            self.catch_up_for(context).await?;
             *value = convert_value()?;
         }
         Ok(())

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use snakepit_keys::KeyStore;
-use snakepit_machine::Origin;
+use snakepit_machine::{Origin, attempt_of};
 use snakepit_pool::{CallContext, Reads};
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
@@ -36,6 +36,26 @@ use crate::quota::QuotaPermit;
 use crate::telemetry::correlation::CorrelationId;
 use crate::telemetry::trace::TraceContext;
 use crate::telemetry::warnings;
+
+/// Who waits for a request. This decides when an unready node gives it up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requester {
+    /// A client, which can retry on another node.
+    Client,
+    /// A running tool call, and through it a client.
+    Call,
+    /// The node itself, or a job's attempt, which ends with its lease.
+    Background,
+}
+
+impl Requester {
+    pub(crate) fn of_call(call_id: &str) -> Self {
+        match attempt_of(call_id) {
+            Some(_) => Self::Background,
+            None => Self::Call,
+        }
+    }
+}
 
 /// Everything about a request except its message.
 #[derive(Debug)]
@@ -89,6 +109,7 @@ pub struct RequestContext {
     /// requests from this node or from a running tool, because work that already holds a permit depends on them to
     /// finish.
     pub(crate) permit: Option<RequestPermit>,
+    pub(crate) requester: Requester,
     /// Signalled once the command is in the proposal queue, so that the next command of a pipeline can follow it.
     pub(crate) queued: Option<CancellationToken>,
 }

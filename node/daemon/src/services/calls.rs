@@ -4,10 +4,12 @@ use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt as _;
 use prost::Message as _;
+use snakepit_machine::attempt_node;
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolChunk};
 use snakepit_proto::peer::*;
 
 use super::serve::service;
+use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::peers::known_tools;
 use crate::services::{Reply, Scope};
@@ -65,6 +67,12 @@ async fn read_items(
     scope: Scope,
     request: ReadItemsRequest,
 ) -> Reply<ResponseStream<ReadItemsResponse>> {
+    // The caller can't reach the attempt's node itself.
+    if let Some(owner) = attempt_node(&request.call_id).filter(|id| *id != scope.node.replica.id())
+    {
+        let batches = scope.node.peers.open_items(owner, request).await;
+        return Ok((0, Box::pin(batches.map_err(Failure::Remote)?)));
+    }
     let batches = scope.node.job_items.read(request);
     Ok((0, Box::pin(batches.map(Ok))))
 }

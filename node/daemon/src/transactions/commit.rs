@@ -80,7 +80,7 @@ impl Transactions {
         request_id: String,
         on_enqueued: Option<CancellationToken>,
     ) -> Result<(RequestContext, CommitJobs), Failure> {
-        let mut context = self.replica.internal_context(&call.principal)?;
+        let mut context = self.replica.call_context(call)?;
         context.queued = on_enqueued;
         let origin = Arc::make_mut(&mut context.origin);
         origin.request_id = request_id;
@@ -114,7 +114,7 @@ impl Transactions {
         if !self.catalog.is_idempotent(call) {
             return Ok(false);
         }
-        let context = self.replica.internal_context(&call.principal)?;
+        let context = self.replica.call_context(call)?;
         let session_id = call.session_id();
         let supports = self.replica.supports(&context, session_id, COMMITS_SINCE);
         Ok(Box::pin(supports).await)

@@ -129,10 +129,9 @@ impl<W: Workers> Search<W> {
     }
 
     fn update_pools(self: &Arc<Self>, pools: &mut Pools) {
-        // A node reads the arguments of jobs from its own data.
-        let mut offers = match self.attempts.group.inner.trust.is_wrong() {
-            true => Vec::new(),
-            false => self.attempts.workers.offers(),
+        let mut offers = match self.attempts.group.takes_jobs() {
+            true => self.attempts.workers.offers(),
+            false => Vec::new(),
         };
         offers.retain(|offer| !offer.tools.is_empty());
         pools.retain(|name, _| offers.iter().any(|offer| offer.name == *name));

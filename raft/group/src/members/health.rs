@@ -1,5 +1,6 @@
 //! Watches this node's disk, and gives up leadership if it stalls.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -17,6 +18,20 @@ impl Group {
     /// Whether this node's disk has stopped completing writes.
     pub fn is_disk_stalled(&self) -> bool {
         self.inner.channels.reports.disk().is_stalled
+    }
+
+    /// Report whether this node is unready while others can work. It claims no jobs then.
+    pub fn set_sidelined(&self, is_sidelined: bool) {
+        self.inner
+            .is_sidelined
+            .store(is_sidelined, Ordering::Relaxed);
+    }
+
+    /// Whether this node may claim jobs. It reads their arguments from its own data.
+    pub(crate) fn takes_jobs(&self) -> bool {
+        !self.inner.is_sidelined.load(Ordering::Relaxed)
+            && !self.is_disk_stalled()
+            && !self.inner.trust.is_wrong()
     }
 
     /// Whether a node responds to this leader, and can store entries.
@@ -39,11 +54,7 @@ impl Group {
         loop {
             runtime::sleep(SAMPLE_INTERVAL).await;
             let disk = log.sample().max(state.sample());
-            let reports = &self.inner.channels.reports;
-            reports.set_disk(disk);
-            reports
-                .clock
-                .record_disk(self.local().id(), disk.is_stalled);
+            self.inner.channels.reports.set_disk(disk);
         }
     }
 

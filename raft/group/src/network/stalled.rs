@@ -1,8 +1,8 @@
-//! Reports followers that respond to the leader but accept none of its entries. If a majority needs them, all writes
-//! wait, although every node seems to be well.
+//! Finds followers that respond to the leader but accept none of its entries, whatever they report about themselves. They
+//! don't count as spare voters.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,10 +15,13 @@ use crate::status::hears_from;
 use crate::store::Raft;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without progress after which a follower is reported, and time between two reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Time without progress after which a follower is stalled. A large entry on a slow link needs some seconds.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) type StalledFollowers = Arc<Mutex<BTreeSet<u64>>>;
 
 pub(crate) async fn watch(
+    found: StalledFollowers,
     raft: Raft,
     options: Arc<RaftOptions>,
     channels: Arc<Channels>,
@@ -39,7 +42,11 @@ pub(crate) async fn watch(
                 && channels.snapshot_sent_to(*node) <= matched;
             is_waiting.then_some((*node, matched))
         });
-        for (node, matched) in stalled.update(waiting.collect(), Instant::now()) {
+        let mut current = stalled.update(waiting.collect(), Instant::now());
+        let nodes = current.iter().map(|(node, _)| *node).collect();
+        let previous = std::mem::replace(&mut *runtime::lock(&found), nodes);
+        current.retain(|(node, _)| !previous.contains(node));
+        for (node, matched) in current {
             tracing::error!(
                 node,
                 entry = matched + 1,
@@ -50,20 +57,19 @@ pub(crate) async fn watch(
     }
 }
 
-/// By follower: its last entry, and since when that has not changed or when it was last reported.
+/// By follower: its last entry, and since when that has not changed.
 #[derive(Debug, Default)]
 struct Stalled(BTreeMap<u64, (u64, Instant)>);
 
 impl Stalled {
-    /// Returns the followers to report. `waiting` has the last entry of each follower that responds and lacks entries.
+    /// Returns the stalled followers. `waiting` has the last entry of each follower that responds and lacks entries.
     fn update(&mut self, waiting: BTreeMap<u64, u64>, now: Instant) -> Vec<(u64, u64)> {
         self.0
             .retain(|node, (matched, _)| waiting.get(node) == Some(matched));
         let mut reports = Vec::new();
         for (node, matched) in waiting {
             let (_, since) = self.0.entry(node).or_insert((matched, now));
-            if now - *since >= REPORT_INTERVAL {
-                *since = now;
+            if now - *since >= STALL_TIMEOUT {
                 reports.push((node, matched));
             }
         }
@@ -80,7 +86,7 @@ mod tests {
         let mut stalled = Stalled::default();
         let begin = Instant::now();
         let mut reports = Vec::new();
-        for second in 0..=25 {
+        for second in 0..=11 {
             // Node 2 accepts nothing, node 3 one entry after another, and node 4 everything after a while.
             let mut waiting = BTreeMap::from([(2, 7), (3, second)]);
             if second < 9 {
@@ -90,6 +96,6 @@ mod tests {
             let due = stalled.update(waiting, now).into_iter();
             reports.extend(due.map(|(node, matched)| (second, node, matched)));
         }
-        assert_eq!(reports, [(10, 2, 7), (20, 2, 7)]);
+        assert_eq!(reports, [(10, 2, 7), (11, 2, 7)]);
     }
 }

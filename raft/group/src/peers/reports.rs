@@ -93,7 +93,6 @@ impl Reports {
     pub(crate) fn record(&self, node: u64, report: Option<peer::Report>) {
         if let Some(report) = report {
             self.clock.record_wall_clock(node, report.wall_ms);
-            self.clock.record_disk(node, report.is_disk_stalled);
             lock(&self.others).insert(node, report);
         }
     }

@@ -50,7 +50,7 @@ impl Sweeper {
     }
 
     async fn expire(&self) {
-        let (store, now_ms) = (self.store.clone(), self.clock.now_ms());
+        let (store, now_ms) = (self.store.clone(), self.clock.settled_ms());
         match runtime::blocking(move || due(&store, now_ms)).await {
             Ok(due) if due.is_empty() => {}
             // If this fails, the next sweep tries again.

@@ -33,6 +33,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 256 << 10;
 /// How long the leader waits until all members support [`EndOutage`]. A member that has just started has not reported its
 /// release yet.
 const SUPPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A shorter outage is only written to the log if it endangers a deadline, because that renews every TTL in the cluster.
+const SHORT_OUTAGE_MS: u64 = 10_000;
 
 /// The batches of one log entry, and the result of proposing them.
 struct Attempt {
@@ -78,7 +80,10 @@ impl Proposer {
         let mut retry_at: Option<runtime::Instant> = None;
         let mut unsupported_since: Option<runtime::Instant> = None;
         loop {
-            let has_capacity = in_flight.len() < self.options.proposals_in_flight_max;
+            // An entry behind an overdue one would carry a time from within the outage.
+            let is_stalled = !in_flight.is_empty() && self.reports.clock.has_overdue_entry();
+            let has_capacity =
+                !is_stalled && in_flight.len() < self.options.proposals_in_flight_max;
             if has_capacity && retry_at.is_none() && !retries.is_empty() {
                 match self.outage_to_end() {
                     Some(end_ms) => self.end_outage(end_ms, &mut unsupported_since).await,
@@ -103,7 +108,7 @@ impl Proposer {
                     retries.push_back(first);
                     retry_at = None;
                 }
-                () = self.leadership.changed(), if retry_at.is_some() => retry_at = None,
+                () = self.leadership.changed(), if retry_at.is_some() || is_stalled => retry_at = None,
                 () = runtime::sleep_until(retry_at.unwrap_or_else(runtime::Instant::now)), if retry_at.is_some() => {
                     retry_at = None;
                 }
@@ -188,6 +193,17 @@ impl Proposer {
         clock.outage_end_ms().filter(|_| clock.has_majority())
     }
 
+    /// Whether an outage was short, and no deadline falls into it or into the same time after it, in which clients reconnect.
+    async fn is_harmless(&self, end_ms: u64) -> bool {
+        let outage_ms = end_ms.saturating_sub(self.reports.clock.now_ms());
+        if outage_ms >= SHORT_OUTAGE_MS {
+            return false;
+        }
+        let store = self.store.clone();
+        let due = runtime::blocking(move || store.due(end_ms + outage_ms, 1)).await;
+        due.is_ok_and(|(sessions, programs)| sessions.is_empty() && programs.is_empty())
+    }
+
     /// Write the end of an outage to the log, and let the time jump. After a failure, the next attempt tries again.
     async fn end_outage(&self, end_ms: u64, unsupported_since: &mut Option<runtime::Instant>) {
         let (clock, local) = (&self.reports.clock, self.leadership.local);
@@ -198,6 +214,14 @@ impl Proposer {
             let is_too_old = self.reports.is_too_old(&self.leadership.members(), since);
             if is_too_old || first.elapsed() >= SUPPORT_TIMEOUT {
                 tracing::warn!(version, "sessions may have expired during the outage");
+                clock.end_outage(end_ms);
+            }
+            return;
+        }
+        // A new leader knows all deadlines only once it has applied an entry of its own term.
+        let applied = self.store.applied().ok().and_then(|state| state.last);
+        if self.is_harmless(end_ms).await {
+            if applied.is_some_and(|last| last.term == self.leadership.term()) {
                 clock.end_outage(end_ms);
             }
             return;
@@ -262,7 +286,13 @@ impl Proposer {
                 commands: Vec::new(),
             };
             let (raft, options) = (self.raft.clone(), self.options.clone());
-            return Some(Box::pin(propose(raft, options, proposal, batches)));
+            let clock = clock.clone();
+            clock.begin_entry(time_ms);
+            return Some(Box::pin(async move {
+                let attempt = propose(raft, options, proposal, batches).await;
+                clock.end_entry(time_ms, attempt.result.is_ok());
+                attempt
+            }));
         }
         let (own, forwarded): (Vec<_>, Vec<_>) =
             batches.into_iter().partition(|batch| !batch.forwarded);

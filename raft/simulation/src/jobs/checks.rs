@@ -135,7 +135,7 @@ impl JobChecks {
     }
 
     /// Check a state in which all jobs have ended. Returns their number.
-    pub(super) fn check_log(&self, state: &MemoryStateStore) -> Result<u64, String> {
+    pub fn check_log(&self, state: &MemoryStateStore) -> Result<u64, String> {
         let observations = self.observations();
         let mut log = Log::default();
         for event in state.events(1, usize::MAX) {

@@ -2,6 +2,7 @@
 
 mod checks;
 pub mod faults;
+pub mod probe;
 mod tools;
 mod workers;
 

@@ -134,7 +134,7 @@ impl Router {
                     chunks: new_chunks.iter().map(ToolChunk::encode_to_vec).collect(),
                 });
                 let request_id = batch_request_id(&call.call_id, batch);
-                let logged = self.replica.propose_for(&call.principal, &request_id, body);
+                let logged = self.replica.propose_for_call(call, &request_id, body);
                 logged
                     .await
                     .map_err(|failure| self.journal.not_logged_error(call, failure))?;

@@ -18,7 +18,7 @@ impl CallJournal {
         call: &ToolCall,
         request_id: &str,
     ) -> Result<Option<Answer>, Failure> {
-        let context = self.replica.internal_context(&call.principal)?;
+        let context = self.replica.call_context(call)?;
         self.replica.barrier(&context).await?;
         self.find_answer_locally(call, request_id).await
     }
@@ -111,7 +111,7 @@ impl CallJournal {
         call_id: &str,
         bytes: Vec<u8>,
     ) -> Result<Vec<u8>, Failure> {
-        let context = self.replica.internal_context(&call.principal)?;
+        let context = self.replica.call_context(call)?;
         self.replica
             .decrypt_call_data(&context, call.session_id(), call_id, bytes)
             .await

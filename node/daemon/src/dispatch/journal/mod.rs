@@ -76,9 +76,12 @@ pub(crate) fn end_request_id(call_id: &str) -> String {
 fn is_temporary(failure: &Failure) -> bool {
     matches!(
         failure,
-        Failure::Propose(
-            ProposeError::NoLeader { .. } | ProposeError::Exhausted(_) | ProposeError::Unknown(_)
-        )
+        Failure::NotReady { .. }
+            | Failure::Propose(
+                ProposeError::NoLeader { .. }
+                    | ProposeError::Exhausted(_)
+                    | ProposeError::Unknown(_)
+            )
     )
 }
 
@@ -152,7 +155,7 @@ impl CallJournal {
             deadline.saturating_duration_since(Instant::now())
         });
         let arguments = with_arguments.then(|| call.request.encode_to_vec());
-        let mut context = self.replica.internal_context(&call.principal)?;
+        let mut context = self.replica.call_context(call)?;
         // Digests are only ever compared for calls with an idempotency key.
         let uses_value_digest = !call.idempotency_key.is_empty()
             && supports_value_digests(&self.replica, &context).await;
@@ -224,7 +227,7 @@ impl CallJournal {
     ) -> Result<Answer, Failure> {
         let propose = |end: &EndCall| {
             let body = Body::EndCall(end.clone());
-            self.replica.propose_for(&call.principal, request_id, body)
+            self.replica.propose_for_call(call, request_id, body)
         };
         let log_result = propose(end).await;
         let Err(Failure::Rejected(rejection)) = &log_result else {

@@ -141,7 +141,7 @@ impl Prefetcher {
         snapshot: SharedSnapshot,
         refresh_on_start: bool,
     ) -> Option<Arc<dyn ValueSource>> {
-        let mut context = self.replica.internal_context(&call.principal).ok()?;
+        let mut context = self.replica.call_context(call).ok()?;
         call.tool()
             .clone_into(&mut Arc::make_mut(&mut context.origin).tool);
         context.arrays = Arrays::Raw;
@@ -155,7 +155,7 @@ impl Prefetcher {
 
     /// Runs a linearizable barrier, and returns its index, or 0 if it fails.
     pub(crate) async fn new_read_index(&self, call: &ToolCall) -> u64 {
-        let Ok(mut context) = self.replica.internal_context(&call.principal) else {
+        let Ok(mut context) = self.replica.call_context(call) else {
             return 0;
         };
         if let Some(deadline) = call.deadline {

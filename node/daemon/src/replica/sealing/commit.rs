@@ -43,7 +43,7 @@ impl Replica {
             let mut opened = self.split_sealed_list(key, session_id, name)?;
             if opened.is_err() {
                 // This node may not have the latest value yet.
-                self.catch_up(context.deadline).await?;
+                self.catch_up_for(context).await?;
                 opened = self.split_sealed_list(key, session_id, name)?;
             }
             match opened {

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::failure::Failure;
+use crate::request::Requester;
 use crate::services::Node;
 
 /// Sends the events that `request` selects.
@@ -42,9 +43,12 @@ pub(super) async fn send(
         if !follow || selection.is_complete() {
             return Ok(());
         }
+        let changed = node
+            .replica
+            .unless_released(Requester::Client, applied.changed());
         tokio::select! {
             () = stream.closed() => return Ok(()),
-            changed = applied.changed() => if changed.is_err() { return Ok(()) },
+            changed = changed => if changed?.is_err() { return Ok(()) },
         }
     }
 }

@@ -34,8 +34,8 @@ const IDENTIFIERS_MAX: usize = 10_000;
 /// The limits on the number and total size of the events in one read.
 const READ_EVENTS: usize = 256;
 const READ_BYTES: usize = 4 << 20;
-/// How often to check that this node is still in contact with a leader.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check for what no event announces: queued jobs that have started, and the end of the watching call.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A newly started watch.
 pub(crate) struct StartedWatch {
@@ -220,18 +220,21 @@ impl Watch {
     ) -> Result<(), Failure> {
         self.send_initial(initial).await?;
         self.catch_up(log_end).await?;
-        let mut leader_check = tokio::time::interval(LEADER_CHECK_INTERVAL);
+        let replica = self.node.replica.clone();
+        let mut out_of_date = std::pin::pin!(replica.until_out_of_date());
+        let needs_polls = self.jobs.is_some() || !self.call_token.is_empty();
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
         loop {
             let change = tokio::select! {
                 () = self.updates.closed() => return Ok(()),
-                _ = leader_check.tick() => {
+                _ = poll.tick(), if needs_polls => {
                     self.check_call_is_running()?;
-                    if self.node.replica.leader_confirmed() {
-                        self.send_queued_jobs().await?;
-                        continue;
-                    }
+                    self.send_queued_jobs().await?;
+                    continue;
+                }
+                () = &mut out_of_date => {
                     return Err(Failure::Unavailable(format!(
-                        "this node has no contact with a leader and may miss changes; hint: watch on another node with after_position={}",
+                        "this node is not ready and may miss changes; hint: watch on another node with after_position={}",
                         self.position
                     )));
                 }

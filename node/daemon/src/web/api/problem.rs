@@ -13,7 +13,7 @@ use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::headers;
 use tonic::{Code, Status};
 
-use crate::failure::{ErrorKind, Failure, error_kind, maybe_done};
+use crate::failure::{ErrorKind, Failure, NOT_READY, error_kind, maybe_done};
 
 pub(super) const MEDIA_TYPE: &str = "application/problem+json";
 
@@ -29,7 +29,7 @@ pub(super) struct Fields {
     title: &'static str,
     /// Machine-readable error kind, such as `invalid`, `not_found`, `conflict` or `tool`.
     pub(super) kind: &'static str,
-    /// Narrows down the kind: `too_large`, `full`, `overloaded`, `disk_full`, `key_reused` or `invalid_token`.
+    /// Narrows down the kind: `too_large`, `full`, `overloaded`, `disk_full`, `not_ready`, `key_reused` or `invalid_token`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
     /// Human-readable description of the error.
@@ -162,9 +162,12 @@ impl From<Status> for Problem {
         };
         let (detail, hint) = split_hint(status.message());
         let reason = text(headers::REASON).and_then(|name| Reason::from_name(&name));
+        let is_not_ready = text(headers::REASON).is_some_and(|name| name == NOT_READY);
         let fields = Fields {
             kind: kind.as_str(),
-            reason: reason.map(Reason::name),
+            reason: reason
+                .map(Reason::name)
+                .or(is_not_ready.then_some(NOT_READY)),
             detail: detail.to_owned(),
             hint: hint.map(str::to_owned),
             missing: text(headers::MISSING),

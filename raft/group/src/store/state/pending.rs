@@ -11,8 +11,9 @@ use crate::types::{Payload, TypeConfig};
 
 /// Maximum number of entries in one write.
 const ENTRIES_MAX: usize = 256;
-/// Size in bytes at which a write accepts no more entries.
-const BYTES_MAX: usize = 8 << 20;
+/// Size in bytes at which a write accepts no more entries. Each write counts as progress, so a node that works
+/// through a backlog on a busy machine doesn't look stalled.
+const BYTES_MAX: usize = 1 << 20;
 
 /// Entries in the order of the log.
 #[derive(Default)]

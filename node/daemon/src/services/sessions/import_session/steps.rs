@@ -209,7 +209,7 @@ fn is_permanent(failure: &Failure) -> bool {
         ),
         // An earlier attempt may have imported this part, so the session may be complete and in use.
         Failure::Rejected(rejection) => rejection.kind != RejectionKind::AlreadyExists,
-        Failure::Read(_) | Failure::Unavailable(_) => false,
+        Failure::Read(_) | Failure::Unavailable(_) | Failure::NotReady { .. } => false,
         _ => true,
     }
 }

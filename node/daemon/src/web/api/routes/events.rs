@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -19,8 +18,6 @@ use crate::services::audit::read_events;
 
 /// A page ends once its stored events reach this size.
 const PAGE_BYTES: usize = 8 << 20;
-/// How often to check that this node is still receiving new events.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogEvent(snakepit_machine::Event, bytes::Bytes);
 
@@ -212,13 +209,10 @@ pub(super) async fn follow(
     });
     let api = caller.api;
     let until_unavailable = async move {
-        while tokio::time::timeout(LEADER_CHECK_INTERVAL, api.stop.cancelled())
-            .await
-            .is_err()
-            && api.node.replica.leader_confirmed()
-        {}
+        let out_of_date = api.node.replica.until_out_of_date();
+        api.stop.run_until_cancelled(out_of_date).await;
     };
-    let end = unavailable("this node is stopping, or has no contact with a leader");
+    let end = unavailable("this node is stopping, or is not ready");
     let events = stream::iter([Ok(Event::ready(id))])
         .chain(events.take_until(until_unavailable))
         .chain(stream::iter([Err(end.into())]));

@@ -21,6 +21,8 @@ class Relay:
     def __init__(self, target: str, *, bytes_per_s: float = math.inf, bytes_max: float = math.inf) -> None:
         self.point_at(target)
         self._bytes_per_s, self._bytes_max = bytes_per_s, bytes_max
+        # Whether requests arrive, but their responses are dropped.
+        self.is_mute = False
         self._listener = socket.create_server(("127.0.0.1", 0))
         # With a small buffer, the kernel drops packets, and TCP waits ever longer to send them again.
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024 * 1024)
@@ -53,15 +55,15 @@ class Relay:
                     _shut(client)
                     continue
                 self._sockets.append(server)
-                for pair in ((client, server), (server, client)):
+                for pair in ((client, server, False), (server, client, True)):
                     threading.Thread(target=self._forward, args=pair, daemon=True).start()
 
-    def _forward(self, source: socket.socket, sink: socket.socket) -> None:
+    def _forward(self, source: socket.socket, sink: socket.socket, is_response: bool) -> None:
         sent_bytes = 0
         with contextlib.suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(_STEP_BYTES):
-                if sent_bytes < self._bytes_max:
+                if sent_bytes < self._bytes_max and not (is_response and self.is_mute):
                     sink.sendall(data)
                     sent_bytes += len(data)
                     if sent_bytes >= self._bytes_max:

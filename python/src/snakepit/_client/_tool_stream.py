@@ -18,7 +18,7 @@ from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._client._traces import short_traces
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import JobUpdate
-from snakepit._transport import _status
+from snakepit._transport import _attempts, _status
 from snakepit._transport._connections import Stream
 from snakepit._transport._endpoints import Endpoints
 from snakepit.errors import Invalid, SnakepitError, Unavailable
@@ -52,12 +52,13 @@ class ToolStream(Generic[T_co]):
         self._state = ToolStreamState(
             call, endpoints.budget_s(call.method, options.timeout_s), nodes=endpoints.count
         )
-        self._request_id = options.request_id
+        self._request_id = options.request_id or _attempts.random_uuid()
         self._stream: Stream[Any] | None = None
         self._ended = False
         self._convert_result = convert_result
         self._convert_item = convert_item
         self._returned: pb.ExecuteToolResponse | None = None
+        # Whether sending the call again finds the same job. Without a key, the request id acts as one.
         self._has_key = bool(options.idempotency_key)
         # The stream of a call is a job once this has an id.
         self._job = job or JobReader(call.method.metadata, endpoints.count)
@@ -189,28 +190,27 @@ class ToolStream(Generic[T_co]):
     def _reset(self, error: SnakepitError) -> float:
         # This comes first, so that a read after its cancellation does not send the call again.
         if not (self._has_key or self.job_id) and self.number < 0:
-            self._has_key = self._has_key_of_serial_tool(error)
+            self._has_key = self._is_lost_turn(error)
         if self._stream is not None:
             self._stream.close()
         self._stream = None
-        if self.call_id or self.job_id or not _status.was_not_accepted(error):
-            self._request_id = ""
+        if self.call_id or self.job_id or not (self._has_key or _status.was_not_accepted(error)):
+            self._request_id = _attempts.random_uuid()
         # After a failure, the client may know more nodes.
         self._state.nodes = self._endpoints.count
         try:
-            # With a key, sending the call again finds the same job.
             return (self._job if self.job_id or self._has_key else self._state).delay_after(error)
         except SnakepitError:
             self._ended = True
             raise
 
-    def _has_key_of_serial_tool(self, error: SnakepitError) -> bool:
-        """Whether a call that has lost its node has a key as an argument. Other tools would run twice."""
+    def _is_lost_turn(self, error: SnakepitError) -> bool:
+        """Whether a call that has lost its node runs as a job. Other calls would run twice."""
         call = self._state.call
         if not tools.may_have_lost_turn(call, error):
             return False
         lookup = Sender(self._endpoints, min(tools.LOOKUP_TIMEOUT_S, self._state.remaining_s()))
         try:
-            return lookup.run(tools.is_serial(call.request.tool_name))
+            return lookup.run(tools.streams_as_job(call.request.tool_name))
         except SnakepitError:
             return False

@@ -73,10 +73,8 @@ class ToolStreamState:
                 raise tools.explain_missing_session(error, "stream_with") from error.__cause__
             if not self.call_id and (pause_s := self._pause_for_worker(error)) is not None:
                 return pause_s
-            if not self.call_id and _status.was_not_accepted(error) and self._attempt + 1 < self.nodes:
-                # The transport has moved on to the next node.
-                self._attempt += 1
-                return 0.0
+            if not self.call_id and (pause_s := self._pause_for_node(error, now)) is not None:
+                return pause_s
             if not self.call_id or not _status.is_resumable(error):
                 raise error
             self._first_error = error
@@ -100,6 +98,17 @@ class ToolStreamState:
         if now + delay_s >= self._resume_deadline:
             raise self._first_error
         return delay_s
+
+    def _pause_for_node(self, error: SnakepitError, now: float) -> float | None:
+        """The delay before retrying a call that wasn't accepted. Unready nodes get time to recover."""
+        if not _status.was_not_accepted(error):
+            return None
+        if error.reason == _status.NOT_READY and not self._resume_deadline:
+            self._resume_deadline = min(self._deadline, now + _attempts.TIMEOUT_S)
+        self._attempt += 1
+        if self._attempt >= self.nodes and now >= self._resume_deadline:
+            return None
+        return _attempts.backoff_s(self._attempt, self.nodes)
 
     def _pause_for_worker(self, error: SnakepitError) -> float | None:
         """The delay before the next attempt, if no worker was free and the stream may wait for one."""

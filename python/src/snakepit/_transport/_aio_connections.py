@@ -12,13 +12,13 @@ import grpc
 import grpc.aio
 
 from snakepit._proto.cluster_v1_pb2 import ListToolsRequest, ListToolsResponse
-from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest
 from snakepit._transport import _methods
 from snakepit._transport._attempts import ATTEMPT_TIMEOUT_S, request_headers
 from snakepit._transport._base_endpoints import BaseEndpoints, BaseStream, log_index, stub_of
 from snakepit._transport._channels import LARGE_BYTES, Tls, open_async_channel
 from snakepit._transport._deferred_call import DeferredCall
-from snakepit._transport._http2.aio_channel import AsyncChannel
+from snakepit._transport._http2.aio_channel import AsyncChannel, call_in_loop
 from snakepit._transport._http2.aio_stream import WINDOW_BYTES, StreamCall
 from snakepit._transport._http2.dialer import can_dial
 from snakepit._transport._http2.failure import Failure
@@ -49,8 +49,6 @@ class AsyncConnections(BaseEndpoints):
     def __init__(self, targets: Sequence[str], tls: Tls | None = None, **options: Any) -> None:
         super().__init__(targets, tls, **options)
         self._channels: dict[asyncio.AbstractEventLoop, _Channels] = {}
-        # The tools whose streams are jobs, according to a node's list or to their latest stream.
-        self._job_tools: set[str] = set()
 
     def stream(
         self,
@@ -62,15 +60,12 @@ class AsyncConnections(BaseEndpoints):
         request_id: str = "",
     ) -> AsyncStream[A]:
         """Send a request to one node and return its responses. Does not retry a broken stream."""
-        stream: AsyncStream[A] = AsyncStream(
-            *self._open_stream(method, request, timeout_s, metadata, request_id)
-        )
-        if isinstance(request, ExecuteToolRequest):
-            stream.on_first = functools.partial(self._note_tool, request.tool_name)
-        return stream
+        headers = self._headers(method, request, metadata, request_id)
+        return self._open_stream(AsyncStream, method, request, timeout_s, headers)
 
     async def close(self) -> None:
         """Close all channels. Pending calls of the running loop fail with Unknown."""
+        self._watchdog.close()
         self._closed = True
         own = self._channels.pop(asyncio.get_running_loop(), _Channels())
         # A channel can only be closed on its own loop. Those of other loops are garbage-collected.
@@ -98,6 +93,7 @@ class AsyncConnections(BaseEndpoints):
             channel = AsyncChannel(target, self._tls, self._message_bytes_max, self._histories)
             channels.http2[target] = channel
         headers += self._histories.headers
+        wait = None if channel is None or is_patient else self._watchdog.begin(target, channel.abandon)
         try:
             if channel is not None:
                 return await channel.call(
@@ -111,11 +107,10 @@ class AsyncConnections(BaseEndpoints):
         except grpc.RpcError as error:
             self._histories.read_error(error)
             raise
+        finally:
+            self._watchdog.end(wait)
         self._histories.read(await call.initial_metadata())
         return response
-
-    def _note_tool(self, name: str, first: ToolChunk) -> None:
-        (self._job_tools.add if first.job_update else self._job_tools.discard)(name)
 
     def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
         """Jobs use `_http2`, which is faster, but can't answer pings while the program blocks its loop.
@@ -180,13 +175,13 @@ class AsyncConnections(BaseEndpoints):
 class AsyncStream(BaseStream, Generic[A]):
     """The responses of one node, as they arrive. `aclose` cancels the call."""
 
-    # Called with the first response.
-    on_first: Callable[[Any], None] | None = None
-
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> A:
+        wait = self._begin_wait(
+            functools.partial(call_in_loop, asyncio.get_running_loop(), self._call.cancel)
+        )
         try:
             response = await self._call.read()
         except grpc.RpcError as error:
@@ -200,12 +195,14 @@ class AsyncStream(BaseStream, Generic[A]):
                 "the node did not respond, the client was closed, or an earlier read was cancelled",
             )
             raise self._end(cancelled) from cancelled
+        finally:
+            self._end_wait(wait)
         if not self._has_headers and self._histories is not None:
             self._has_headers = True
             # They have arrived before the response, so a cancellation cannot lose it here.
             self._histories.read(await self._call.initial_metadata())
-            if self.on_first is not None and response is not grpc.aio.EOF:
-                self.on_first(response)
+            if response is not grpc.aio.EOF:
+                self._note_first(response)
         if response is grpc.aio.EOF:
             raise StopAsyncIteration
         message: A = response

@@ -44,6 +44,7 @@ class AsyncEndpoints(AsyncConnections):
             deduplicated=method.deduplicated,
             repeatable=method.repeatable,
             runs_tool=method.runs_tool and method.waits,
+            is_bound=not self._is_of_client,
             feature=method.feature,
             absence=absence_of(self._targets, may_wait=may_wait, is_named=self._is_named),
             add_targets=self._nodes.add_named,
@@ -65,6 +66,7 @@ class AsyncEndpoints(AsyncConnections):
                 await asyncio.sleep(attempts.delay_after(error))
             else:
                 self._has_answered = True
+                self._nodes.mark_alive(attempts.target)
                 if not self._spread:
                     self._first = attempts.index
                 if self._nodes.should_ask(is_failover=attempts.is_failover):

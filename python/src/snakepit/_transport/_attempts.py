@@ -104,7 +104,8 @@ class Attempts:
     repeated once it may have been carried out. If it `runs_tool`, it is repeated while no worker is free.
     `absence` ends the attempts early if no cluster runs. `add_targets` may append to `targets` when
     none of them has answered. After each failure that may be an outage, `more_time_s` can extend the time
-    limit: it returns the seconds from now.
+    limit: it returns the seconds from now. A request that `is_bound` to its node, as a tool's is, ends when
+    that node gives it up.
 
     A slow link looks like a frozen node. So the first attempt is short, and later ones get the time that
     `request` needs on such a link. An attempt `is_patient` if its transport should also wait long for pings
@@ -121,6 +122,7 @@ class Attempts:
         "_busy_backoff",
         "_clock",
         "_feature",
+        "_is_bound",
         "_is_deduplicated",
         "_maybe_done",
         "_more_time_s",
@@ -144,6 +146,7 @@ class Attempts:
         deduplicated: bool,
         repeatable: bool = False,
         runs_tool: bool = False,
+        is_bound: bool = False,
         feature: str = "",
         request: Message | None = None,
         absence: Absence | None = None,
@@ -160,6 +163,7 @@ class Attempts:
             _status.RETRYABLE_CODES if self._at_most_once else _status.RETRYABLE_IF_DEDUPLICATED
         )
         self._is_deduplicated = deduplicated
+        self._is_bound = is_bound
         self._feature = feature
         self._request = request
         self._attempt = self._broken = 0
@@ -213,7 +217,8 @@ class Attempts:
         # Retries neither close an open circuit sooner nor change a certificate, but another node may differ.
         depends_on_node = isinstance(exception, CircuitOpen) or _status.is_untrusted(exception)
         tried_all_nodes = depends_on_node and self._attempt >= len(self._targets)
-        has_outcome = tried_all_nodes or isinstance(exception, _status.OUTCOMES)
+        is_given_up = self._is_bound and exception.reason == _status.NOT_READY
+        has_outcome = tried_all_nodes or is_given_up or isinstance(exception, _status.OUTCOMES)
         is_unanswered = exception.maybe_done and _status.DONE not in _status.read_trailers(error)
         # A proxy resets the stream if its node dies within the response.
         is_broken = is_unanswered and code is grpc.StatusCode.INTERNAL

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import grpc
 
+from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ToolChunk
 from snakepit._running import current
 from snakepit._transport import _attempts, _methods, _status, _trace_context
 from snakepit._transport._absence import DefaultTargets
@@ -17,9 +19,22 @@ from snakepit._transport._channels import LARGE_BYTES, MESSAGE_BYTES_MAX, Tls, t
 from snakepit._transport._histories import Histories
 from snakepit._transport._methods import A, Headers, Metadata, Method, Q
 from snakepit._transport._nodes import Nodes, may_follow
+from snakepit._transport._watchdog import Interrupt, Watchdog
 from snakepit.errors import Invalid, SnakepitError
 
 NO_ENDPOINTS: Final = "name at least one node, for example 127.0.0.1:7001"
+# The streams whose readers always resume on another node.
+_RESUMABLE_PATHS: Final = frozenset(
+    method.path
+    for method in (
+        _methods.WATCH_VARIABLES,
+        _methods.WATCH_WITH_JOBS,
+        _methods.READ_EVENTS,
+        _methods.STREAM_JOB,
+    )
+)
+
+S = TypeVar("S", bound="BaseStream")
 
 
 class BaseEndpoints(ABC):
@@ -60,6 +75,9 @@ class BaseEndpoints(ABC):
         self._closed = False
         # Whether a node has ever answered a request.
         self._has_answered = False
+        self._watchdog = Watchdog(self._nodes, tls)
+        # The tools whose streams are jobs, according to a node's list or to their latest stream.
+        self._job_tools: set[str] = set()
 
     @property
     def count(self) -> int:
@@ -87,18 +105,33 @@ class BaseEndpoints(ABC):
         return (*(header for header in headers if header[0] not in names), *trace)
 
     def _open_stream(
-        self, method: Method[Q, A], request: Q, timeout_s: float | None, metadata: Metadata, request_id: str
-    ) -> tuple[Any, Callable[[], None], Histories]:
-        """Send a request to one node. Returns the arguments of a `BaseStream`."""
+        self,
+        kind: type[S],
+        method: Method[Q, A],
+        request: Q,
+        timeout_s: float | None,
+        headers: Headers,
+    ) -> S:
+        """Send a request to one node."""
         index = self._begin()
         limit_s = self.budget_s(method, timeout_s)
-        headers = self._headers(method, request, metadata, request_id)
         call = self._streamer(self._targets[index], method, request)(
             request,
             timeout=None if math.isinf(limit_s) else limit_s,
             metadata=headers + self._histories.headers,
         )
-        return call, lambda: self._avoid(index), self._histories
+        stream = kind(call, lambda: self._avoid(index), self._histories)
+        if isinstance(request, ExecuteToolRequest):
+            stream.on_first = functools.partial(self._note_tool, request.tool_name)
+            stream.can_resume = request.tool_name in self._job_tools
+        else:
+            stream.can_resume = method.path in _RESUMABLE_PATHS
+        stream.watched_by = self._watchdog, self._targets[index]
+        return stream
+
+    def _note_tool(self, name: str, first: ToolChunk) -> bool:
+        (self._job_tools.add if first.job_update else self._job_tools.discard)(name)
+        return bool(first.job_update)
 
     def _streamer(self, target: str, method: Method[Q, A], request: Q) -> Callable[..., Any]:
         """The function that opens the stream for this request."""
@@ -108,18 +141,21 @@ class BaseEndpoints(ABC):
         if self._is_of_client and (call := current.get()) is not None:
             call.before_request()
         if not self._spread:
+            self._first = self._nodes.instead_of(self._first)
             return self._first
         with self._lock:
             self._first = (self._first + 1) % len(self._nodes.configured)
-            return self._first
+            return self._nodes.instead_of(self._first)
 
     def _avoid(self, index: int) -> None:
         """Begin the next request at another node, because this node's stream broke."""
         with self._lock:
             if len(self._targets) == 1:
                 self._nodes.add_named()
+            self._nodes.mark_failed(self._targets[index])
+            successor = self._nodes.instead_of(index)
             if self._first == index and not self._spread:
-                self._first = (index + 1) % len(self._targets)
+                self._first = successor if successor != index else (index + 1) % len(self._targets)
 
     @abstractmethod
     def _callable(
@@ -140,7 +176,17 @@ def stub_of(channel: Any, method: Method[Q, A], *, streamed: bool) -> Any:
 class BaseStream:
     """The state of a stream from one node."""
 
-    __slots__ = ("__weakref__", "_call", "_closed", "_has_headers", "_histories", "_on_break")
+    __slots__ = (
+        "__weakref__",
+        "_call",
+        "_closed",
+        "_has_headers",
+        "_histories",
+        "_on_break",
+        "can_resume",
+        "on_first",
+        "watched_by",
+    )
 
     def __init__(self, call: Any, on_break: Callable[[], None], histories: Histories | None = None) -> None:
         self._call = call
@@ -148,6 +194,25 @@ class BaseStream:
         self._has_headers = False
         self._on_break = on_break
         self._closed = False
+        # Whether the reader would continue on another node. `on_first` decides that from the first response.
+        self.can_resume = False
+        self.on_first: Callable[[Any], bool] | None = None
+        # The client's watchdog, and the stream's node.
+        self.watched_by: tuple[Watchdog, str] | None = None
+
+    def _begin_wait(self, interrupt: Interrupt) -> object:
+        if self.watched_by is None or not self.can_resume:
+            return None
+        watchdog, target = self.watched_by
+        return watchdog.begin(target, interrupt)
+
+    def _end_wait(self, wait: object) -> None:
+        if self.watched_by is not None:
+            self.watched_by[0].end(wait)
+
+    def _note_first(self, response: object) -> None:
+        if self.on_first is not None:
+            self.can_resume = self.on_first(response)
 
     def _failure(self, error: grpc.RpcError) -> SnakepitError:
         if self._histories is not None:

@@ -55,10 +55,12 @@ class Connections(BaseEndpoints):
         The next request then fails over to another node. `timeout_s` may be infinite, but `Stream.index`
         still limits the wait for the headers.
         """
-        return Stream(*self._open_stream(method, request, timeout_s, metadata, request_id))
+        headers = self._headers(method, request, metadata, request_id)
+        return self._open_stream(Stream, method, request, timeout_s, headers)
 
     def close(self) -> None:
         """Close all channels. Pending calls fail with Unknown."""
+        self._watchdog.close()
         with self._lock:
             self._closed = True
             channels: list[Channel | grpc.Channel] = [*self._http2.values(), *self._channels.values()]
@@ -88,6 +90,7 @@ class Connections(BaseEndpoints):
                 return framed
         channel = self._http2.get(target) or self._open_http2(target)
         headers += self._histories.headers
+        wait = None if channel is None or is_patient else self._watchdog.begin(target, channel.abandon)
         response: A
         try:
             # grpcio can send the calls of any number of threads on one connection.
@@ -102,6 +105,8 @@ class Connections(BaseEndpoints):
         except grpc.RpcError as error:
             self._histories.read_error(error)
             raise
+        finally:
+            self._watchdog.end(wait)
         self._histories.read(call.initial_metadata())
         return response
 
@@ -147,6 +152,7 @@ class Stream(BaseStream, Generic[A]):
         return self
 
     def __next__(self) -> A:
+        wait = self._begin_wait(self._call.cancel)
         try:
             response = self._read()
         except grpc.RpcError as error:
@@ -156,8 +162,11 @@ class Stream(BaseStream, Generic[A]):
         except StopIteration:
             self._read_headers()
             raise
+        finally:
+            self._end_wait(wait)
         if not self._has_headers:
             self._read_headers()
+            self._note_first(response)
         return response
 
     def index(self, timeout_s: float = ATTEMPT_TIMEOUT_S) -> int:

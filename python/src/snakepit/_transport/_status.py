@@ -29,6 +29,8 @@ EXCEPTION: Final = "x-snakepit-exception"
 TTL_LIMITS_S: Final = "x-snakepit-ttl-limits-s"
 # The job of a call of a durable tool.
 JOB: Final = "x-snakepit-job"
+# The reason of a node that has given up a request because other nodes can do better.
+NOT_READY: Final = "not_ready"
 
 _KINDS: dict[grpc.StatusCode, type[errors.SnakepitError]] = {
     grpc.StatusCode.INVALID_ARGUMENT: errors.Invalid,
@@ -120,7 +122,9 @@ def is_resumable(error: errors.SnakepitError) -> bool:
 
 def blames_node(error: grpc.RpcError) -> bool:
     """Whether the next request should go to another node. The failure of a tool is no reason for that."""
-    is_of_node = read_trailers(error).get(ERROR_KIND, "") in ("", "unavailable", "circuit_open")
+    trailers = read_trailers(error)
+    is_of_node = trailers.get(ERROR_KIND, "") in ("", "unavailable", "circuit_open")
+    is_of_node = is_of_node or trailers.get(REASON) == NOT_READY
     return is_of_node and status_code(error) in RESUMABLE_CODES
 
 
@@ -161,10 +165,10 @@ def is_untrusted(error: errors.SnakepitError) -> bool:
 
 
 def is_definitive(error: errors.SnakepitError) -> bool:
-    """Whether a node reported the error, and not a broken connection or a node that is shutting down."""
+    """Whether a node reported the error, and not a broken connection or a stopping or unready node."""
     cause = error.__cause__
     error_kind = read_trailers(cause).get(ERROR_KIND, "") if isinstance(cause, grpc.RpcError) else ""
-    return error_kind not in ("", "unavailable")
+    return error_kind not in ("", "unavailable") and error.reason != NOT_READY
 
 
 def has_begun_response(error: grpc.RpcError) -> bool:

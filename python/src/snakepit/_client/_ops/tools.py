@@ -62,7 +62,7 @@ class CallOptions:
     - `idempotent`: allow the call to run again if its worker or node fails, even if the tool isn't marked as
       idempotent.
     - `idempotency_key`: deduplicate calls. A later call with the same key returns the first call's response
-      instead of running again. Among streams, only those of serial tools accept it.
+      instead of running again. A stream accepts it only if its tool has `serial`, `rate` or `running_max`.
     - `request_id`: identifies the request in logs. It does not make retries safe, except for a durable tool,
       whose identical calls with the same id share one job.
     - `correlation_id`: attached to all of the call's events and requests.
@@ -201,21 +201,23 @@ def call(
 
 
 def may_have_lost_job(call: Call[CallResult], error: SnakepitError) -> bool:
-    """Whether a call has lost its node, so that a job may be running whose id the caller does not know."""
+    """Whether a call has lost its node, so that a job may be running that another node can wait for."""
     is_unanswered = error.maybe_done and _status.is_resumable(error) and not _status.is_definitive(error)
-    return is_unanswered and not call.method.repeatable and not error.job_id
+    is_pending = not error.job_id or error.reason == _status.NOT_READY
+    return is_unanswered and is_pending and not call.method.repeatable
 
 
 def may_have_lost_turn(call: Call[ToolChunk | None], error: SnakepitError) -> bool:
-    """Whether a stream has lost its node, and may be sent again if its tool is serial."""
+    """Whether a stream has lost its node, and may be sent again if it is a job."""
     is_unanswered = _status.is_resumable(error) and not _status.is_definitive(error)
-    return is_unanswered and not _status.is_busy(error) and bool(call.request.job_key)
+    return is_unanswered and not _status.is_busy(error) and (error.maybe_done or bool(call.request.job_key))
 
 
-def is_serial(tool: str) -> Steps[bool]:
-    """Ask a node whether a tool is serial in all pools that have it."""
+def streams_as_job(tool: str) -> Steps[bool]:
+    """Ask a node whether a tool's streams are jobs in all pools that have it."""
     specs = yield from _specs_of(tool)
-    return bool(specs) and all(spec.durable.serial for spec in specs)
+    rules = [spec.durable for spec in specs]
+    return bool(rules) and all(each.serial or each.rate_runs or each.running_max for each in rules)
 
 
 def is_durable(tool: str) -> Steps[bool]:

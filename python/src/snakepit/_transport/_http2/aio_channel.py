@@ -87,6 +87,11 @@ class AsyncChannel:
         self._closed = True
         _close(self._drivers)
 
+    def abandon(self) -> None:
+        """The node is dead: end the calls that another node can take over. Safe to call from any thread."""
+        for driver in self._drivers.copy():
+            call_in_loop(self._loop, driver.abandon)
+
     async def _connect(self, deadline: float) -> Driver:
         if self._closed:
             raise failure.closed()
@@ -163,6 +168,10 @@ class Driver:
         self.connection.grant(call, size)
         self._flush_soon()
 
+    def abandon(self) -> None:
+        """See `Connection.abandon`."""
+        self._step(self.connection.abandon)
+
     def close_if_finished(self) -> None:
         """Close a connection that is broken, or that has no calls and takes none."""
         if self._link.problem or not (self.connection.is_open or self.connection.call_count):
@@ -223,6 +232,12 @@ class Driver:
         # If the loop was blocked, answers may have arrived in time.
         self._link.drain()
         self._check_at(self.connection.check_time(time.monotonic()))
+
+
+def call_in_loop(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+    """Run a function on an event loop, from any thread. Does nothing if the loop is closed."""
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(function)
 
 
 def _wake(call: Call) -> None:

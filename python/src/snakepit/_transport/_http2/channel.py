@@ -87,6 +87,14 @@ class Channel:
         while link := self._take_idle():
             link.close()
 
+    def abandon(self) -> None:
+        """The node is dead: end the calls that another node can take over, and close idle connections."""
+        for call, link in self._running.copy().items():
+            if link is not None and not call.is_patient:
+                link.interrupt()
+        while link := self._take_idle():
+            link.close()
+
     def _run(self, call: Call) -> None:
         link = self._running[call] = self._borrow(call.deadline)
         connection = link.connection

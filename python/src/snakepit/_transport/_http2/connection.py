@@ -113,11 +113,22 @@ class Connection:
                 call, Failure(code, f"the connection to {self._target} has ended: {reason}{self._farewell}")
             )
 
+    def abandon(self) -> None:
+        """Take no further calls, and end those that another node can take over."""
+        self._refuse_above(NUMBER_MAX)
+        for call in list(self._streams.values()):
+            if not call.is_patient:
+                self.cancel(call, Failure(StatusCode.UNAVAILABLE, f"{self._target} is not responding"))
+
     # --- time ---
 
     def hear(self, now: float) -> None:
         """Note a sign of life of the peer."""
         self._heard_at, self._answer_by = now, None
+
+    def ping(self) -> None:
+        """Ask the peer for a sign of life, with the next output."""
+        self._control.append(frames.encode(frames.PING, 0, 0, bytes(8)))
 
     def keepalive_at(self) -> float:
         """When `check_time` will send a ping, or give up waiting for its answer."""
@@ -130,7 +141,7 @@ class Connection:
         if self.call_count and now >= self.keepalive_at():
             if self._answer_by is None:
                 self._answer_by = now + self._ping_timeout_ms() / 1000
-                self._control.append(frames.encode(frames.PING, 0, 0, bytes(8)))
+                self.ping()
             else:
                 self.fail("the node is not responding to pings")
         check_at = self.keepalive_at()

@@ -12,6 +12,7 @@ import sys
 MODULES = {
     "chat": "an LLM chat, tools and jobs beside Postgres, DBOS, LangGraph and Restate",
     "compare": "several builds or settings, in turn",
+    "faults": "the pauses that hung disks, partitions and dead machines cause, beside etcd; needs root",
     "flood": "a client beside a flood of requests",
     "growth": "disk, joins, restores and diffs with ten times the history, and calls beside uploads",
     "many_sessions": "the memory, disk and start time of a node with a million sessions",

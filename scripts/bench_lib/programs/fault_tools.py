@@ -1,0 +1,22 @@
+"""The tools of `scripts/bench faults`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from snakepit import Transaction, tool
+
+
+@tool
+def count(session: Transaction) -> None:
+    """Read and write a variable."""
+    session["calls"] = session.get("calls", 0) + 1
+
+
+@tool
+def tokens() -> Iterator[int]:
+    """Yield five items per second, for ten minutes."""
+    for number in range(3000):
+        yield number
+        time.sleep(0.2)

@@ -12,6 +12,8 @@ x-node: &node
   restart: always
   # Enough for pools with a drain_timeout_ms of up to five minutes.
   stop_grace_period: 330s
+  depends_on:
+    keygen: {condition: service_completed_successfully}
 
 services:
   node-1:
@@ -22,7 +24,7 @@ services:
       SNAKEPIT_ADVERTISE__PEER: node-1:7101
       SNAKEPIT_ADVERTISE__HTTP: node-1:7201
     ports: ["127.0.0.1:7001:7001", "127.0.0.1:7301:7301"]
-    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-1:/data"]
+    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-1:/data", "signing:/signing:ro"]
   node-2:
     <<: *node
     environment:
@@ -31,7 +33,7 @@ services:
       SNAKEPIT_ADVERTISE__PEER: node-2:7101
       SNAKEPIT_ADVERTISE__HTTP: node-2:7201
     ports: ["127.0.0.1:7002:7001", "127.0.0.1:7302:7301"]
-    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-2:/data"]
+    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-2:/data", "signing:/signing:ro"]
   node-3:
     <<: *node
     environment:
@@ -40,7 +42,18 @@ services:
       SNAKEPIT_ADVERTISE__PEER: node-3:7101
       SNAKEPIT_ADVERTISE__HTTP: node-3:7201
     ports: ["127.0.0.1:7003:7001", "127.0.0.1:7303:7301"]
-    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-3:/data"]
+    volumes: ["./node.toml:/etc/snakepit/node.toml:ro,z", "data-3:/data", "signing:/signing:ro"]
+  # Creates the key that signs checkpoints, unless it exists. Nodes that run as another user read it through group 0.
+  keygen:
+    image: snakepit
+    pull_policy: never
+    user: "1000:0"
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        test -e /data/signing.key || snakepit log keygen /data/signing.key --name snakepit/compose
+        chmod 440 /data/signing.key
+    volumes: ["signing:/data"]
   # Creates the cluster. Does nothing if it already exists.
   init:
     <<: *node
@@ -54,3 +67,4 @@ volumes:
   data-1:
   data-2:
   data-3:
+  signing:

@@ -45,7 +45,7 @@ spec:
     spec:
       # Enough for pools with a drain_timeout_ms of up to five minutes. An idle node stops at once.
       terminationGracePeriodSeconds: 330
-      # The user of the image. Its group may read the node key and write to the volume.
+      # The user of the image. Its group may read the keys and write to the volume.
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -87,6 +87,8 @@ spec:
             - {name: SNAKEPIT_NODE__CLUSTER_ID, value: kubernetes}
             - {name: SNAKEPIT_NODE__DATA_DIR, value: /var/lib/snakepit/data}
             - {name: SNAKEPIT_NODE__KEY, value: /run/secrets/snakepit/node.key}
+            - {name: SNAKEPIT_AUDIT__SIGNING_KEY, value: /run/secrets/snakepit/signing.key}
+            - {name: SNAKEPIT_AUDIT__CHECKPOINT_DIR, value: /var/lib/snakepit/checkpoints}
             - {name: SNAKEPIT_LISTEN__CLIENT, value: "0.0.0.0:7001"}
             - {name: SNAKEPIT_LISTEN__PEER, value: "0.0.0.0:7101"}
             - {name: SNAKEPIT_LISTEN__HTTP, value: "0.0.0.0:7201"}

@@ -15,6 +15,7 @@ impl Settings {
             &mut self.listen.certificate,
             &mut self.listen.certificate_key,
             &mut self.audit.archive_dir,
+            &mut self.audit.checkpoint_dir,
             &mut self.audit.signing_key,
         ] {
             *path = expand_home(std::mem::take(path));

@@ -141,6 +141,9 @@ settings_struct! {
         /// File with the Ed25519 key that signs checkpoints; must be the same on all nodes. If empty, checkpoints are
         /// unsigned. See docs/operations/evidence.md#signing-keys.
         signing_key: PathBuf = PathBuf::new();
+        /// Directory in which the node saves a signed checkpoint every hour, if the log has grown. Needs `signing_key`.
+        /// If empty, none are saved.
+        checkpoint_dir: PathBuf = PathBuf::new();
         /// How often the node compares its event log with those of the other nodes. Each comparison also re-reads some
         /// stored events. See docs/operations/cluster.md#corruption-detection-and-repair.
         compare_interval_ms: u64 = 5_000, 50..=60 * MINUTE_MS;

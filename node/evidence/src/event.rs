@@ -2,15 +2,18 @@
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value as Json;
-use snakepit_machine::{Cause, Event, Payload, stored};
+use snakepit_machine::{CallRecord, Cause, Event, Payload, Principal, stored};
 use snakepit_proto::hex;
-use snakepit_report::format::time;
+use snakepit_report::format::{cut_middle, time};
 use snakepit_report::terminal::escape_name;
 
-use crate::payload;
+use crate::journal::arguments_text;
+use crate::payload::{self, Change};
 
 /// Number of characters at the end of a request id that a table shows.
 const REQUEST_CHARS: usize = 8;
+/// Maximum length of arguments or a result in a table.
+const VALUE_CHARS: usize = 60;
 
 /// Names of the columns of [`row`].
 pub const HEADERS: [&str; 7] = [
@@ -19,7 +22,46 @@ pub const HEADERS: [&str; 7] = [
 
 /// An event as cells of a table.
 pub fn row(event: &Event) -> [String; 7] {
-    row_with(event, payload::change(&event.payload))
+    let mut change = payload::change(&event.payload);
+    for (name, value) in payload::values::values_of(&event.payload) {
+        let text = match (name.as_str(), value) {
+            ("arguments_if_declared", _) => continue,
+            ("arguments", Json::Object(arguments)) => format!("({})", arguments_text(&arguments)),
+            ("result", value) => format!("→ {value}"),
+            ("error", error) => error["message"].to_string(),
+            (name, value) => format!("{name} {value}"),
+        };
+        change = format!("{change} {}", cut_middle(&text, VALUE_CHARS));
+    }
+    row_with(event, change)
+}
+
+/// Split a batch of calls into one event for each call, under its own session and caller. These events are only for
+/// display: the log doesn't have them. Any other event is returned as it is.
+pub fn by_call(mut event: Event) -> Vec<Event> {
+    let calls = match &mut event.payload {
+        Payload::CallsRecorded(batch) if event.session_id.is_empty() => {
+            std::mem::take(&mut batch.calls)
+        }
+        _ => return vec![event],
+    };
+    let of_call = |call: CallRecord| Event {
+        session_id: call.session_id.clone(),
+        // A record doesn't say whether its caller was authenticated.
+        principal: Principal {
+            name: call.principal.clone(),
+            verified: false,
+        },
+        cause: Cause {
+            tool: call.tool.clone(),
+            worker: call.worker.clone(),
+            code: call.code.clone(),
+            ..event.cause.clone()
+        },
+        payload: Payload::CallsRecorded(stored::CallsRecorded { calls: vec![call] }),
+        ..event.clone()
+    };
+    calls.into_iter().map(of_call).collect()
 }
 
 /// The same with another text for the change.
@@ -87,7 +129,7 @@ impl Serialize for EventJson<'_> {
             Payload::CallsRecorded(body) => {
                 put_fields_with(self.event, &CallsWithTimes(body), &mut object)?;
             }
-            payload => put_fields_with(self.event, &payload::Change(payload), &mut object)?,
+            payload => put_fields_with(self.event, &Change::with_values(payload), &mut object)?,
         }
         object.serialize_entry("hash", &hex(self.hash))?;
         object.end()
@@ -101,7 +143,7 @@ struct CallsWithTimes<'a>(&'a stored::CallsRecorded);
 impl Serialize for CallsWithTimes<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let payload = Payload::CallsRecorded(self.0.clone());
-        let change = serde_json::to_value(payload::Change(&payload));
+        let change = serde_json::to_value(Change::with_values(&payload));
         let mut change = change.map_err(serde::ser::Error::custom)?;
         let calls = change.get_mut("calls").and_then(Json::as_array_mut);
         for (call, record) in calls.into_iter().flatten().zip(&self.0.calls) {
@@ -112,8 +154,20 @@ impl Serialize for CallsWithTimes<'_> {
 }
 
 /// Serialize all fields of an event that docs/reference/evidence-format.md defines, except `hash` and `bytes`.
-pub fn put_fields<M: SerializeMap>(event: &Event, object: &mut M) -> Result<(), M::Error> {
-    put_fields_with(event, &payload::Change(&event.payload), object)
+pub fn put_fields<M: SerializeMap>(
+    event: &Event,
+    with_values: bool,
+    object: &mut M,
+) -> Result<(), M::Error> {
+    let payload = &event.payload;
+    put_fields_with(
+        event,
+        &Change {
+            payload,
+            with_values,
+        },
+        object,
+    )
 }
 
 fn put_fields_with<M: SerializeMap>(
@@ -256,7 +310,7 @@ mod tests {
             }),
             ..Default::default()
         });
-        let json = serde_json::to_value(payload::Change(&submitted)).unwrap();
+        let json = serde_json::to_value(Change::with_values(&submitted)).unwrap();
         let options =
             json!({"idempotent": false, "retries": 0, "retry_delay_ms": null, "timeout_ms": null});
         assert_eq!(

@@ -1,6 +1,6 @@
 //! Filters for events.
 
-use snakepit_machine::{Event, EventCall, Payload};
+use snakepit_machine::{CallRecord, Event, EventCall, Payload, glob};
 use snakepit_proto::cluster::EventFilter;
 
 /// Reject a filter that no event can match because of a mistake.
@@ -33,31 +33,81 @@ pub fn is_open(filter: &EventFilter) -> bool {
     *filter == EventFilter::default()
 }
 
-/// Whether an event matches all fields of the filter.
-pub fn passes(filter: &EventFilter, event: &Event) -> bool {
+/// Whether the filter can match an event that records a call.
+pub(crate) fn can_match_calls(filter: &EventFilter) -> bool {
+    let is_call = |kind: &String| kind.starts_with("Call");
+    filter.variable.is_empty() && (filter.events.is_empty() || filter.events.iter().any(is_call))
+}
+
+/// Whether an event matches the filter, and is in the session or records a call of it. An empty `session` matches all.
+pub(crate) fn selects(session: &str, filter: &EventFilter, event: &Event) -> bool {
+    let of_session = match &event.payload {
+        Payload::CallsRecorded(batch) => {
+            let matches = |call| call_passes(session, filter, &event.cause.request_id, call);
+            return envelope_passes(filter, event) && batch.calls.iter().any(matches);
+        }
+        Payload::CallStarted(call) => &call.of_session,
+        Payload::CallEnded(call) => &call.of_session,
+        Payload::CallChunksPut(call) => &call.of_session,
+        Payload::CallKeyHeld(call) => &call.of_session,
+        _ => &event.session_id,
+    };
+    (session.is_empty() || session == event.session_id || session == of_session)
+        && envelope_passes(filter, event)
+        && origin_passes(filter, event)
+}
+
+/// Remove the calls that don't match from a batch, and return their number. The event then no longer fits its hash.
+pub fn narrow(session: &str, filter: &EventFilter, event: &mut Event) -> usize {
+    let Payload::CallsRecorded(batch) = &mut event.payload else {
+        return 0;
+    };
+    let count = batch.calls.len();
+    let matches = |call: &_| call_passes(session, filter, &event.cause.request_id, call);
+    batch.calls.retain(matches);
+    count - batch.calls.len()
+}
+
+/// Whether one call of a batch matches. `request_id` is that of the batch's event.
+fn call_passes(session: &str, filter: &EventFilter, request_id: &str, call: &CallRecord) -> bool {
+    let is = |wanted: &str, found: &str| wanted.is_empty() || wanted == found;
+    is(session, &call.session_id)
+        && is_principal(filter, &call.principal)
+        && is(&filter.tool, &call.tool)
+        && is(&filter.worker, &call.worker)
+        && is(&filter.code, &call.code)
+        && is(&filter.call_id, &call.call_id)
+        && (is(&filter.request_id, &call.request_id) || filter.request_id == request_id)
+}
+
+fn is_principal(filter: &EventFilter, name: &str) -> bool {
+    filter.principal.is_empty() || glob::matches(&filter.principal, name)
+}
+
+/// Checks the fields that are the same for all calls of a batch.
+fn envelope_passes(filter: &EventFilter, event: &Event) -> bool {
+    let (kinds, variable) = (&filter.events, filter.variable.as_str());
+    (kinds.is_empty() || kinds.iter().any(|kind| kind == event.payload.name()))
+        && event.time_ms >= filter.since_ms
+        && (filter.until_ms == 0 || event.time_ms < filter.until_ms)
+        && (variable.is_empty() || event.payload.variables().contains(&variable))
+        && (filter.node == 0 || event.cause.node == filter.node)
+}
+
+/// Checks the other fields, for an event that is not a batch.
+fn origin_passes(filter: &EventFilter, event: &Event) -> bool {
     let EventFilter {
-        events,
-        variable,
-        principal,
         tool,
         worker,
-        node,
-        since_ms,
-        until_ms,
         call_id,
         request_id,
         code,
+        ..
     } = filter;
     let cause = &event.cause;
     let (job_tool, attempt) = tool_and_attempt(&event.payload);
     let unset = |field: &str| field.is_empty();
-    (events.is_empty() || events.iter().any(|kind| kind == event.payload.name()))
-        && event.time_ms >= *since_ms
-        && (*until_ms == 0 || event.time_ms < *until_ms)
-        && (unset(variable) || event.payload.variables().contains(&variable.as_str()))
-        && (unset(principal)
-            || event.principal.name == *principal
-            || concerns_call(&event.payload, |call| call.principal == principal))
+    is_principal(filter, &event.principal.name)
         && (unset(tool)
             || cause.tool == *tool
             || job_tool == tool
@@ -68,7 +118,6 @@ pub fn passes(filter: &EventFilter, event: &Event) -> bool {
         && (unset(code)
             || cause.code == *code
             || concerns_call(&event.payload, |call| call.code == code))
-        && (*node == 0 || cause.node == *node)
         && (unset(call_id)
             || cause.call_id == *call_id
             || attempt == call_id
@@ -95,6 +144,10 @@ mod tests {
     use snakepit_machine::{Cause, Principal, stored};
 
     use super::*;
+
+    fn passes(filter: &EventFilter, event: &Event) -> bool {
+        selects("", filter, event)
+    }
 
     fn event(payload: Payload) -> Event {
         Event {
@@ -224,6 +277,37 @@ mod tests {
             },
         ] {
             assert!(passes(&filter, &recorded), "{filter:?}");
+        }
+    }
+
+    #[test]
+    fn one_call_of_a_batch_must_match_all_fields() {
+        let calls = [("a", "web/staff-1", "pay"), ("b", "web/guest", "ask")];
+        let calls = calls.map(|(session, principal, tool)| CallRecord {
+            session_id: session.into(),
+            principal: principal.into(),
+            tool: tool.into(),
+            ..Default::default()
+        });
+        let batch = event(Payload::CallsRecorded(stored::CallsRecorded {
+            calls: calls.into(),
+        }));
+        for (session, principal, tool, count) in [
+            ("", "web/*", "", 2),
+            ("", "web/staff-*", "", 1),
+            ("b", "", "", 1),
+            ("", "web/guest", "pay", 0),
+            ("a", "web/guest", "", 0),
+            // This is the node's user, who has only written the batch.
+            ("", "ada", "", 0),
+        ] {
+            let filter = EventFilter {
+                principal: principal.into(),
+                tool: tool.into(),
+                ..Default::default()
+            };
+            assert_eq!(selects(session, &filter, &batch), count > 0, "{filter:?}");
+            assert_eq!(narrow(session, &filter, &mut batch.clone()), 2 - count);
         }
     }
 

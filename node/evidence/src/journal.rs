@@ -7,11 +7,10 @@ use serde_json::{Map, Value as Json};
 use snakepit_client::{Client, EventQuery, JobId};
 use snakepit_machine::{CallRecord, Event, Payload, SEALED_PREFIX, stored};
 use snakepit_proto::bridge::ExecuteToolRequest;
-use snakepit_proto::values;
 use snakepit_report::Result;
 
+use crate::payload::values;
 use crate::source::decoded;
-use crate::value_json;
 
 /// The journal of one call.
 #[derive(Clone, Debug, Default)]
@@ -87,12 +86,7 @@ impl Journal {
     /// The arguments by name, if the log has them.
     pub fn named_arguments(&self) -> Option<Map<String, Json>> {
         let request = ExecuteToolRequest::decode(self.request()?).ok()?;
-        let arguments = request.parameters.iter().map(|(name, any)| {
-            let payload = request.binary_parameters.get(name).cloned();
-            let value = values::decode(any, &payload.unwrap_or_default());
-            (name.clone(), value_json(&value.unwrap_or_default()))
-        });
-        Some(arguments.collect())
+        Some(values::arguments(request))
     }
 
     /// Add the next event of the call with this id.

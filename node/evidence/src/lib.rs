@@ -8,6 +8,8 @@
 //! | `bases` | states from which a replay can begin |
 //! | `journal`, `writes`, `state` | what the events say about a tool call, a variable, or a moment |
 //! | `verify`, `export` | replays that are compared with the nodes, and files for auditors |
+//! | `receipt` | the events of one session with their proofs |
+//! | `resume` | checks that a reader continues the history that it has read |
 //! | `checkpoint` | signed heads of the log's Merkle tree |
 //!
 //! docs/reference/evidence-format.md defines all formats that a verifier reads.
@@ -21,10 +23,12 @@ pub mod journal;
 pub mod log;
 pub mod newest;
 mod payload;
+pub mod receipt;
+pub mod resume;
 pub mod selection;
 pub mod source;
 pub mod state;
 pub mod verify;
 pub mod writes;
 
-pub use payload::{change_json, list_change_text, value_json};
+pub use payload::{list_change_text, value_json};

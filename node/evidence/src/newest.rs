@@ -6,7 +6,8 @@ use snakepit_proto::cluster::ReadEventsRequest;
 use snakepit_storage::{StateStore, StoredEvent};
 
 use crate::filter;
-use crate::log::decode;
+use crate::log::{EventLog as _, decode};
+use crate::selection::scans_for_calls;
 
 /// Maximum number and total size of the events that one search reads.
 const SEARCH_EVENTS_MAX: usize = 10_000;
@@ -32,9 +33,9 @@ pub struct Found {
 ///
 /// A message with the mistake and a hint.
 pub fn check(request: &ReadEventsRequest) -> Result<(), String> {
-    if request.follow || !request.journal_of.is_empty() {
+    if request.follow || !request.journal_of.is_empty() || !request.previous_hash.is_empty() {
         return Err(
-            "newest_first cannot be combined with follow or journal_of; hint: omit it".into(),
+            "newest_first cannot be combined with follow, journal_of or previous_hash; hint: omit it".into(),
         );
     }
     request.filter.as_ref().map_or(Ok(()), filter::check)
@@ -46,6 +47,8 @@ pub fn check(request: &ReadEventsRequest) -> Result<(), String> {
 ///
 /// If the log cannot be read.
 pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Found> {
+    let is_scan = scans_for_calls(&request);
+    let session = request.session_id.as_str();
     let filter = request.filter.unwrap_or_default();
     let or_unlimited = |number: u64| if number == 0 { u64::MAX } else { number };
     let (first, limit) = (request.from_position.max(1), or_unlimited(request.limit));
@@ -53,19 +56,23 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
     if filter.until_ms > 0 {
         to = to.min(state.position_at(filter.until_ms - 1)?);
     }
-    let count_max = match request.session_id.as_str() {
+    let count_max = match session {
         "" => SEARCH_EVENTS_MAX,
         _ => SESSION_EVENTS_MAX,
     };
     let (mut found, mut count, mut bytes) = (Found::default(), 0, 0);
     while to >= first {
         // One more event shows whether the search is complete.
-        let wanted = match filter::is_open(&filter) {
+        let wanted = match filter::is_open(&filter) && !is_scan {
             true => limit.min(READ_EVENTS as u64) as usize + 1,
             false => READ_EVENTS,
         };
-        let events = match request.session_id.as_str() {
+        let events = match session {
             "" => state.events_back(to, wanted, READ_BYTES)?,
+            id if is_scan => match state.last_in_lifetime(id, to)? {
+                0 => Vec::new(),
+                last => state.events_back(last, wanted, READ_BYTES)?,
+            },
             id => state.session_events_back(id, to, wanted, READ_BYTES)?,
         };
         to = events.last().map_or(0, |event| event.position - 1);
@@ -81,7 +88,7 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
             }
             count += 1;
             bytes += stored.bytes.len();
-            if filter::passes(&filter, &event) {
+            if filter::selects(session, &filter, &event) {
                 found.events.push(stored);
             }
         }

@@ -13,7 +13,16 @@ use crate::log::{EventLog, decode};
 enum LogPart {
     Log,
     Session(String),
+    /// Also the calls of the session that are recorded outside it. They have no index.
+    SessionWithCalls(String),
     Call(String),
+}
+
+/// Whether a request needs a scan for the calls of its session.
+pub fn scans_for_calls(request: &ReadEventsRequest) -> bool {
+    request.with_calls
+        && !request.session_id.is_empty()
+        && request.filter.as_ref().is_none_or(filter::can_match_calls)
 }
 
 /// The events that a request selects, and how far they have been read.
@@ -31,6 +40,8 @@ pub struct Selection {
     has_begun: bool,
     /// Whether an event has reached `filter.until_ms`. Times never decrease, so no later one matches.
     is_too_late: bool,
+    /// Whether a read has reached the end of the log.
+    has_caught_up: bool,
 }
 
 impl Selection {
@@ -40,12 +51,15 @@ impl Selection {
     ///
     /// A message if the filter is invalid.
     pub fn new(request: ReadEventsRequest) -> Result<Self, String> {
+        let with_calls = scans_for_calls(&request);
         let event_filter = request.filter.unwrap_or_default();
         filter::check(&event_filter)?;
         let or_unlimited = |number: u64| if number == 0 { u64::MAX } else { number };
         Ok(Self {
             source: if !request.journal_of.is_empty() {
                 LogPart::Call(request.journal_of)
+            } else if with_calls {
+                LogPart::SessionWithCalls(request.session_id)
             } else if !request.session_id.is_empty() {
                 LogPart::Session(request.session_id)
             } else {
@@ -57,6 +71,7 @@ impl Selection {
             remaining: or_unlimited(request.limit),
             has_begun: false,
             is_too_late: false,
+            has_caught_up: false,
         })
     }
 
@@ -78,23 +93,31 @@ impl Selection {
         }
         let end = log.last_position().min(self.to);
         if self.is_complete() || self.is_too_late || self.next > end {
+            self.has_caught_up = true;
             return Ok(None);
         }
         let from = self.next;
         let mut events = match &self.source {
             LogPart::Log => log.read(from),
             LogPart::Session(id) => log.read_session(id, from),
+            // A few new events are cheaper to scan than the lifetime is to look up.
+            LogPart::SessionWithCalls(_) if self.has_caught_up => log.read(from),
+            LogPart::SessionWithCalls(id) => read_lifetime(log, id, from),
             LogPart::Call(id) => log.read_call(id, from),
         }?;
         // The positions of a session's events are not consecutive.
         self.next = events.last().map_or(end, |event| event.position) + 1;
         events.retain(|event| event.position <= self.to);
-        if !filter::is_open(&self.filter) {
+        let session = match &self.source {
+            LogPart::SessionWithCalls(id) => id,
+            _ => "",
+        };
+        if !session.is_empty() || !filter::is_open(&self.filter) {
             let mut matching = Vec::new();
             for event in events {
                 let decoded = decode(&event)?;
                 self.is_too_late = (1..=decoded.time_ms).contains(&self.filter.until_ms);
-                if filter::passes(&self.filter, &decoded) {
+                if filter::selects(session, &self.filter, &decoded) {
                     matching.push(event);
                 }
             }
@@ -104,6 +127,17 @@ impl Selection {
         self.remaining -= events.len() as u64;
         Ok(Some(events))
     }
+}
+
+/// Read the next events of the whole log, but skip the time in which a session didn't exist.
+fn read_lifetime(log: &impl EventLog, id: &str, from: u64) -> io::Result<Vec<StoredEvent>> {
+    // The lookup reads earlier events, which may be unavailable. The scan doesn't need them.
+    if log.last_in_lifetime(id, from).is_ok_and(|last| last < from) {
+        let mut events = log.read_session(id, from)?;
+        events.truncate(1);
+        return Ok(events);
+    }
+    log.read(from)
 }
 
 #[cfg(test)]
@@ -169,6 +203,7 @@ mod tests {
             (1_500, 2_900, "", None),
             (0, 0, "a101", None),
             (2, 0, "a101", None),
+            (0, 0, "b2902", None),
             (0, 0, "", Some(some_time)),
         ] {
             let mut request = ReadEventsRequest {
@@ -176,6 +211,7 @@ mod tests {
                 to_position,
                 session_id: session_id.into(),
                 filter,
+                with_calls: true,
                 ..ReadEventsRequest::default()
             };
             let (expected, _) = positions(&state, request.clone());

@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::checkpoint::origin;
 use crate::log::EventLog;
+use crate::resume::replaced_message;
 use crate::selection;
 
 /// Events in the order of their positions.
@@ -49,6 +50,28 @@ impl LogSource {
             Self::Node(state, _) => offline(state.clone(), query),
             Self::Backup(backup) => offline(backup.clone(), query),
         }
+    }
+
+    /// Fail unless the log has the event that an earlier run has read last.
+    pub(crate) async fn check_has_event(&self, position: u64, hash: &[u8]) -> Result {
+        if position <= self.tree_head(0).await?.size
+            && self.tree_head(position).await?.chain_hash == hash
+        {
+            return Ok(());
+        }
+        match self {
+            Self::Node(state, _) => return Err(Error::failed(replaced_message(state, position))),
+            Self::Cluster(client) => {
+                // The node's error names the restore.
+                let mut query = EventQuery::range(position + 1, position);
+                query.previous_hash = hash.to_vec();
+                client.read_events(query).next().await.transpose()?;
+            }
+            Self::Backup(_) => {}
+        }
+        Err(failed!(
+            "this log lacks event {position}: it ends earlier, is another cluster's, or was restored"
+        ))
     }
 
     /// The head of the log's Merkle tree of the first `size` events; 0 for all events.

@@ -20,7 +20,7 @@ use snakepit_storage::{Replay, ReplayError, StoredEvent};
 use tokio::runtime::Handle;
 
 use crate::bases::is_before;
-use crate::checkpoint::{Checkpoint, VerifyingKey};
+use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};
 use crate::export::unknown_field;
 use crate::source;
 use crate::source::{Events, LogSource, for_replay};
@@ -72,11 +72,15 @@ pub struct NodeLog {
     pub needs_newer_verifier: bool,
 }
 
-/// Read a signed checkpoint. `key` is the text of the public key, or the path of a file with it.
-pub fn read_checkpoint(path: &Path, key: &str) -> Result<Checkpoint> {
-    let key = verifying_key(key)?;
+/// Read a checkpoint that one of the `keys` has signed. Each is the text of a public key, or the path of a file with it.
+pub fn read_checkpoint(path: &Path, keys: &[String]) -> Result<Checkpoint> {
+    let keys = keys.iter().map(|key| verifying_key(key));
+    let keys = keys.collect::<Result<Vec<_>>>()?;
     let note = std::fs::read_to_string(path).map_err(Error::file("read", path))?;
-    Checkpoint::open(without_byte_order_mark(&note), &key).map_err(|error| {
+    let note = without_byte_order_mark(&note);
+    let mut results = keys.iter().map(|key| Checkpoint::open(note, key));
+    let result = results.find(|result| *result != Err(NoteError::Unsigned));
+    result.unwrap_or(Err(NoteError::Unsigned)).map_err(|error| {
         failed!("{}: {error}", path.display())
             .hint("get the checkpoint and the key from a source that you trust")
     })

@@ -6,6 +6,7 @@
 //! | `notes` | warnings and progress, passed to the caller's callback |
 //! | `terminal` | all writes to standard output and standard error, with control characters escaped |
 //! | `format` | hashes, sizes, times and durations as text |
+//! | `times` | times and durations from text |
 //! | `file` | output files |
 
 mod error;
@@ -13,6 +14,7 @@ pub mod file;
 pub mod format;
 pub mod notes;
 pub mod terminal;
+pub mod times;
 
 pub use error::{Error, Kind, Result};
 pub use notes::Notes;

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
 
 /// Characters that resemble the check mark after a verified caller's name.
 const CHECK_MARKS: [char; 8] = ['✓', '✔', '✅', '☑', '🗸', '🗹', '√', '⍻'];
@@ -54,6 +55,19 @@ impl Stream {
             }
             Self::Error => io::stderr().write_all(text.as_bytes()),
         }
+    }
+}
+
+/// If standard output is a file, sync it to disk.
+///
+/// # Errors
+///
+/// The disk has failed or is full.
+pub fn sync_output() -> io::Result<()> {
+    let output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    match output.metadata()?.is_file() {
+        true => output.sync_data(),
+        false => Ok(()),
     }
 }
 

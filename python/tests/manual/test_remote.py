@@ -99,6 +99,8 @@ def test_three_servers_a_laptop_and_a_colleague(network: Network, examples: list
         else:
             reader.type(block.text)
     wait_until(lambda: "the token" in ann.run("snakepit session ls || true"))
+    for server in servers:
+        assert "— snakepit/team" in server.run("cat /var/lib/snakepit/checkpoints/*")
     sent = packets.read_bytes()
     assert len(sent) > 100_000
     for text in (b"team-a", b"sp_ann", b"sp_eva", b"showcase"):
@@ -123,6 +125,7 @@ def test_from_insecure_to_encryption(network: Network, examples: list[Block]) ->
     clients = [network.add("plain", "10.0.0.11"), network.add("encrypted", "10.0.0.12")]
     reader = Reader({machine.name: machine for machine in (*servers, *clients)}, servers)
     [create, move, settings, *_] = [block.text for block in read(PAGE, THREE_SERVERS)]
+    settings = re.sub(r"\[audit\]\n(.+\n)+", "", settings)
     write_settings(servers, re.sub('key = ".*"', "insecure = true", settings))
     reader.type("each$ sudo systemctl enable --now snakepit")
     addresses = ",".join(f"{address}:7001" for address in SERVERS.values())

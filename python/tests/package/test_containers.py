@@ -99,6 +99,7 @@ def test_compose(podman: Podman, image: str, examples: list[Block], is_locked_do
     podman.run(f"{compose} down; {compose} up --detach; {WAIT}")
     assert add_one(podman, ENDPOINTS) == 3
     assert podman.run("snakepit log verify").count(" ok\n") == 3
+    assert "— snakepit/compose" in podman.run(f"{compose} exec -T node-1 sh -c 'cat /data/checkpoints/*'")
     podman.run(f"{compose} down --volumes")
 
 
@@ -130,7 +131,8 @@ def start_pod(podman: Podman, image: str) -> str:
     podman.run(
         f"""
         rm -rf pod; mkdir -p pod/data pod/key; snakepit cluster keygen pod/key/node.key
-        chown -R 0:{group} pod; chmod 2775 pod/data; chmod 440 pod/key/node.key
+        snakepit log keygen pod/key/signing.key
+        chown -R 0:{group} pod; chmod 2775 pod/data; chmod 440 pod/key/*
         podman run --detach --name=pod "$@"
         """,
         *options,
@@ -146,6 +148,7 @@ def test_pod(podman: Podman, image: str) -> None:
     shell = start_pod(podman, image)
     podman.run(f"{shell}; snakepit pool add demo --adapter snakepit.demo.showcase --size 1 --wait 1m")
     assert podman.run(f"{shell}; snakepit call add a=2 b=40") == "42\n"
+    eventually(lambda: podman.run("grep -r '— snakepit' pod/data/checkpoints"))
     assert podman.run("podman stop --time=60 pod > /dev/null; podman wait pod") == "0\n"
 
 
@@ -175,7 +178,8 @@ def test_debian_package_under_systemd(podman: Podman, examples: list[Block]) -> 
         server(command.text)
     assert (unit("ActiveState"), unit("UnitFileState")) == ("inactive", "disabled")
     podman.run("snakepit cluster keygen node.key; podman cp node.key server:/root/")
-    server("install -D -o snakepit -m 400 node.key /etc/snakepit/node.key")
+    server("snakepit log keygen signing.key")
+    server("install -D -o snakepit -m 400 -t /etc/snakepit node.key signing.key")
     server(f"echo {shlex.quote(settings.text)} > /etc/snakepit/node.toml; systemctl enable --now snakepit")
     options = "--endpoints 10.0.0.1:7001 --node-key node.key"
     podman.run(f"snakepit cluster init {options}; snakepit session create kept {options}")

@@ -175,11 +175,11 @@ def check(
 ) -> Verified:
     """Verify an export without files."""
     text = manifest if isinstance(manifest, bytes) else json.dumps(manifest, ensure_ascii=False).encode()
-    public_key = None if key is None else _key.read(key)
+    keys = [] if key is None else [_key.read(key)]
     return verify(
         io.BytesIO(data),
         _manifest.read(text),
-        public_key,
+        keys,
         checkpoint=checkpoint,
         old_checkpoint=old_checkpoint,
     )

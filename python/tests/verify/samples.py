@@ -640,6 +640,22 @@ KINDS = [
         f'{{"name":"first","submitted":3,"step":"ask","digest":"{DIGEST.hex()}","result":null}}',
     ),
     Sample(
+        "JobEntryRecorded",
+        {
+            "job_entry_recorded": pb.JobEntryRecorded(
+                name="first", number=1, phase="start", wait={"jobs": {"a": 2}}
+            )
+        },
+        '{"name":"first","submitted":0,"previous":0,"number":1,"phase":"start","start":0,"kind":"",'
+        '"operation":"","arguments":null,"outcome":"","result":null,"state":null,"deadline_ms":0,'
+        '"wait":{"variable":"","by":[],"jobs":{"a":2}},"event":0,"children":{}}',
+    ),
+    Sample(
+        "JobAnswered",
+        {"job_answered": pb.JobAnswered(name="first", submitted=3, question=5)},
+        '{"name":"first","submitted":3,"question":5,"value":null}',
+    ),
+    Sample(
         "JobsPaused",
         {"jobs_paused": pb.JobsPaused(node=2, paused=True, reason="maintenance")},
         '{"node":2,"paused":true,"reason":"maintenance"}',

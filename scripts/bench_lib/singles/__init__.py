@@ -10,6 +10,7 @@ import sys
 
 # The modules of this folder. Only the chosen one is imported, because some need further packages.
 MODULES = {
+    "audit": "a receipt with ten times the history, and an export with and without decoded values",
     "chat": "an LLM chat, tools and jobs beside Postgres, DBOS, LangGraph and Restate",
     "compare": "several builds or settings, in turn",
     "faults": "the pauses that hung disks, partitions and dead machines cause, beside etcd; needs root",

@@ -69,6 +69,7 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
     archive(&mut checks, &client, &nodes).await;
     clocks(&mut checks, &live);
     chain(&mut checks, &client, &nodes).await;
+    signing(&mut checks, &client, &live).await;
     match pools::fetch(&client, |_| {}).await {
         Ok(pools) if pools.is_empty() => {
             let remedy = "to call tools, add a pool with `snakepit pool add`";
@@ -295,6 +296,36 @@ async fn chain(checks: &mut Checks, client: &Client, nodes: &[NodeStatus]) {
     } else {
         let remedy = "run the check again when all nodes are up";
         checks.warn(name, errors.join(", "), remedy);
+    }
+}
+
+/// Check that all nodes sign checkpoints, and with the same key.
+async fn signing(checks: &mut Checks, client: &Client, live: &[&StatusResponse]) {
+    let (mut keys, mut unsigned) = (BTreeSet::new(), Vec::new());
+    for status in live {
+        // The check of the chain heads reports the nodes that can't be asked.
+        if let Some(own) = &status.own
+            && let Ok(reached) = client.reach(own).await
+            && let Ok(checkpoint) = reached.client.checkpoint(status.position).await
+        {
+            if checkpoint.key.is_empty() {
+                unsigned.push(status.node_id.to_string());
+            }
+            keys.insert(checkpoint.key);
+        }
+    }
+    let remedy =
+        "set audit.signing_key to the same key on every node; `snakepit log keygen` creates one";
+    if !unsigned.is_empty() {
+        let found = format!(
+            "node {} cannot sign checkpoints or exports",
+            unsigned.join(", ")
+        );
+        checks.warn("signing", found, remedy);
+    } else if keys.len() > 1 {
+        checks.warn("signing", "the nodes sign with different keys", remedy);
+    } else if !keys.is_empty() {
+        checks.ok("signing", "checkpoints and exports are signed");
     }
 }
 

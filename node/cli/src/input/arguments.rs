@@ -4,24 +4,12 @@ use std::time::Duration;
 
 use clap::Command;
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
-use jiff::{Span, SpanRelativeTo};
 use serde_json::Value as Json;
 use snakepit_client::bytes_to_json;
 use snakepit_config::expand_home;
 use snakepit_machine::json;
 use snakepit_report::format::without_byte_order_mark;
-
-/// Parse a duration: `500ms`, `30s`, `1h30m`, `2d`. A number without a unit is in seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    if let Ok(seconds) = text.parse::<u64>() {
-        return Ok(Duration::from_secs(seconds));
-    }
-    let span = text.parse::<Span>();
-    let duration = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
-    duration
-        .and_then(Duration::try_from)
-        .map_err(|_| format!("{text:?} is not a duration such as 500ms, 30s, 1h30m or 2d"))
-}
+pub(crate) use snakepit_report::times::duration;
 
 /// Replace `~` and `$HOME` at the beginning of all paths. A shell does this for `--out ~/x`, but not for `--out=~/x`, and
 /// not in most environment variables.

@@ -10,7 +10,9 @@ mod parameters;
 pub(crate) mod parsing;
 pub(crate) mod signals;
 
+pub(crate) use snakepit_report::times::time_ms;
+
 pub(crate) use self::arguments::{duration, millis, or_unlimited, pair, value};
 pub(crate) use self::globals::{ConsistencyArg, Globals};
-pub(crate) use self::moment::{MomentArg, start_time_ms, time_ms};
+pub(crate) use self::moment::{MomentArg, start_time_ms};
 pub(crate) use self::parameters::Parameters;

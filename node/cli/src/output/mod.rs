@@ -29,7 +29,8 @@ macro_rules! note {
 pub(crate) use note;
 
 /// Explains the mark in the columns with the names of callers.
-pub(crate) const VERIFIED: &str = "✓ after a name: the node authenticated this caller";
+pub(crate) const VERIFIED: &str =
+    "✓ after a name: the node authenticated this user; in USER/NAME, the user vouches for NAME";
 
 /// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -79,10 +79,18 @@ async fn open(request: &Request, query: &CallQuery) -> Result<Vec<Block>> {
 
 /// The calls in the log, the newest one first.
 async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Block> {
-    let found = request.client.find_ended_calls(query, ROWS as usize, from);
-    let found = match found.await {
-        Ok(found) => found,
-        Err(error) => return vec![Block::problem(&error)],
+    let mut cursor = from;
+    let found = loop {
+        let search = request
+            .client
+            .find_ended_calls(query, ROWS as usize, cursor);
+        match search.await {
+            Ok(found) => match found.next {
+                Some(next) if found.calls.is_empty() => cursor = next,
+                _ => break found,
+            },
+            Err(error) => return vec![Block::problem(&error)],
+        }
     };
     let step = |label: &str, CallCursor { to, skip }| {
         let (to, skip) = (field(to), field(skip as u64));

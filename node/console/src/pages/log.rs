@@ -1,8 +1,12 @@
 //! The event log with filters, the newest event first, and a single event.
 
-use snakepit_client::{EventFilter, EventQuery, decode_event};
+use std::time::{Duration, Instant};
+
+use snakepit_client::{Client, EventFilter, EventQuery, decode_event};
 use snakepit_evidence::event::EventJson;
-use snakepit_machine::Payload;
+use snakepit_evidence::filter;
+use snakepit_machine::{Event, Payload};
+use snakepit_report::times::time_ms;
 
 use super::{ROWS, older_link, values};
 use crate::events;
@@ -12,7 +16,7 @@ use crate::live::{self, Subject};
 use crate::request::Request;
 
 /// The filters that are text: their names in the address, and their labels.
-const FILTERS: [(&str, &str); 7] = [
+const FILTERS: [(&str, &str); 9] = [
     ("principal", "Who"),
     ("tool", "Tool"),
     ("session", "Session"),
@@ -20,18 +24,24 @@ const FILTERS: [(&str, &str); 7] = [
     ("worker", "Worker"),
     ("code", "Code"),
     ("call", "Call"),
+    ("since", "Since"),
+    ("until", "Until"),
 ];
+/// A page that took longer to find is not searched again whenever the log grows.
+const LIVE_SEARCH_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn page(request: Request) -> Result {
     let text = |name| request.text(name).to_owned();
     let (kind, to) = (request.text("event"), request.number("to")?);
-    let subject = match request.text("session") {
-        "" => Subject::Log,
-        id => Subject::Session(id),
+    let time = |name| match request.text(name).trim() {
+        "" => Ok(0),
+        // Pages show times with this suffix.
+        text => time_ms(text.trim_end_matches(" UTC")).map_err(Problem::invalid),
     };
-    let live = live::start(&request, subject).await?;
+    let live = live::start(&request, Subject::Log).await?;
     let query = EventQuery {
         session: text("session"),
+        with_calls: true,
         to,
         limit: ROWS.into(),
         filter: EventFilter {
@@ -42,11 +52,15 @@ pub(crate) async fn page(request: Request) -> Result {
             worker: text("worker"),
             code: text("code"),
             call_id: text("call"),
+            since_ms: time("since")?,
+            until_ms: time("until")?,
             ..EventFilter::default()
         },
         ..EventQuery::default()
     };
-    let (found, next) = events::newest(&request.client, query).await?;
+    let started = Instant::now();
+    let (found, next) = search(&request.client, query).await?;
+    let is_live = to == 0 && started.elapsed() < LIVE_SEARCH_MAX;
     let step = |label: &str, to: u64| {
         let to = field(to);
         let filters = FILTERS.map(|(name, _)| (name, request.text(name)));
@@ -62,13 +76,33 @@ pub(crate) async fn page(request: Request) -> Result {
     });
     let page = page.part("filters", "", [filters(&request).into()]);
     let page = page.part("events", "", [table, Block::steps(steps)]);
-    Ok(if to == 0 { page.live(live) } else { page })
+    Ok(if is_live { page.live(live) } else { page })
+}
+
+/// The newest matching events, and where the search continues. It finds none only if there are none.
+async fn search(client: &Client, mut query: EventQuery) -> Result<(Vec<Event>, Option<u64>)> {
+    loop {
+        let (mut found, next) = events::newest(client, query.clone()).await?;
+        for event in &mut found {
+            filter::narrow(&query.session, &query.filter, event);
+        }
+        match next {
+            Some(next) if found.is_empty() => query.to = next,
+            _ => return Ok((found, next)),
+        }
+    }
 }
 
 fn filters(request: &Request) -> Form {
     let kinds = Payload::NAMES.iter().copied();
     let kind = Field::filter("event", "Event", request.text("event"), kinds);
-    let others = FILTERS.map(|(name, label)| Field::line(name, label, request.text(name)));
+    let others = FILTERS.map(|(name, label)| {
+        let field = Field::line(name, label, request.text(name));
+        match name {
+            "since" | "until" => field.hint("7d or 2026-11-26"),
+            _ => field,
+        }
+    });
     Form::search("/log", "Filter", [kind].into_iter().chain(others))
 }
 

@@ -1,16 +1,17 @@
 //! Authorizes access to the metrics on the HTTP port. Health checks are public and bypass this gate.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use hyper::HeaderMap;
 use tonic::{Code, Status};
 
-use super::users::Users;
-use super::warnings::RejectionLog;
+use super::users::{TokenHash, Users};
 use super::{denied, take_token};
 use crate::failure::unavailable;
 use crate::listen::{Caller, Untrusted};
 use crate::request::Permission;
+use crate::telemetry::access::Access;
 
 /// Logged instead of the request's path, which is untrusted text.
 const LISTENER: &str = "listen.http";
@@ -20,7 +21,6 @@ const LISTENER: &str = "listen.http";
 pub(crate) struct MetricsGate {
     /// Resolves tokens to users. Unset until the node has started.
     users: Arc<OnceLock<Arc<Users>>>,
-    rejections: Arc<RejectionLog>,
 }
 
 impl MetricsGate {
@@ -38,15 +38,22 @@ impl MetricsGate {
     pub(crate) async fn check(
         &self,
         caller: Caller,
+        peer: Option<SocketAddr>,
         headers: &mut HeaderMap,
     ) -> Result<(), Status> {
-        let result = self.authenticate(caller, headers).await;
-        result.inspect_err(|status| self.rejections.report(LISTENER, status))
+        let record = |user: &str, status: &Status| {
+            Access::at_gate(user, LISTENER, peer).record_error(status)
+        };
+        let token = take_token(headers).inspect_err(|status| record("", status))?;
+        let result = self.authenticate(caller, token).await;
+        result.inspect_err(|status| match self.users.get().zip(token) {
+            Some((users, token)) => record(&users.name_of(token), status),
+            None => record("", status),
+        })
     }
 
     /// Trusted callers need no token, but a caller who sends one is limited to its permissions.
-    async fn authenticate(&self, caller: Caller, headers: &mut HeaderMap) -> Result<(), Status> {
-        let token = take_token(headers)?;
+    async fn authenticate(&self, caller: Caller, token: Option<TokenHash>) -> Result<(), Status> {
         let untrusted = caller.untrusted();
         match token {
             Some(token) if untrusted.is_none_or(Untrusted::may_send_token) => {
@@ -92,7 +99,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert("authorization", token.parse().unwrap());
-            let result = gate.check(caller, &mut headers).await;
+            let result = gate.check(caller, None, &mut headers).await;
             let result = result.map_err(|status| status.code());
             assert_eq!(result, expected, "{caller:?} {token:?}");
             assert!(headers.is_empty(), "no later code can log the token");

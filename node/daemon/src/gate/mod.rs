@@ -13,7 +13,7 @@
 //! | `receive_limit` | Limits the total size of incomplete requests |
 //! | `lineage` | Rejects clients that have used a restored cluster |
 //! | `relay` | Forwards requests to members that the client can't reach |
-//! | `warnings` | Logs rejected and suspicious requests |
+//! | `warnings` | Logs suspicious requests |
 
 mod cross_origin;
 mod lineage;
@@ -59,7 +59,6 @@ pub(crate) use self::token::is_malformed_token;
 use self::token::take_token;
 use self::users::TokenHash;
 pub(crate) use self::users::Users;
-use self::warnings::RejectionLog;
 pub(crate) use self::web::{WebCaller, WebGate};
 use crate::failure::{ErrorKind, status_with_metadata, unavailable, with_reason};
 use crate::gate::receive_limit::with_receive_quota;
@@ -67,6 +66,7 @@ use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, RequestOptions, VerifiedUser};
+use crate::telemetry::access::Access;
 
 /// Client-streaming methods. Their messages are processed as they arrive, so their total size isn't limited.
 const CLIENT_STREAMING_METHODS: [&str; 3] = [
@@ -95,7 +95,6 @@ pub(crate) struct Gate {
     client_address_hint: Option<Arc<str>>,
     /// Resolves tokens to users. `None` if the server ignores tokens.
     users: Option<Arc<Users>>,
-    rejections: Arc<RejectionLog>,
 }
 
 impl Gate {
@@ -123,7 +122,6 @@ impl Gate {
             receive_limit: None,
             client_address_hint: Some(settings.address("").client.into()),
             users: None,
-            rejections: Arc::default(),
         }
     }
 
@@ -149,6 +147,10 @@ impl Gate {
             Err(_) if required_permission(request.uri().path()) == Some(Permission::Public) => None,
             token => token?,
         };
+        if let Some(token) = token {
+            // For the record of a denial.
+            request.extensions_mut().insert(token);
+        }
         let permission = self.check(request, token.is_some())?;
         if token.is_none()
             && permission != Permission::Public
@@ -242,8 +244,20 @@ impl Gate {
         }
     }
 
-    fn reject(&self, path: &str, status: Status) -> Response<Body> {
-        self.rejections.report(path, &status);
+    /// Records why a request was not admitted, and builds its response.
+    fn reject(&self, request: &Request<Body>, status: Status) -> Response<Body> {
+        let token = request.extensions().get::<TokenHash>();
+        let user = self.users.as_ref().zip(token);
+        let user = user
+            .map(|(users, token)| users.name_of(*token))
+            .unwrap_or_default();
+        // An unknown path is untrusted text.
+        let path = Some(request.uri().path()).filter(|path| required_permission(path).is_some());
+        let method = path
+            .and_then(|path| path.rsplit('/').next())
+            .unwrap_or_default();
+        let peer = Remote::address_in(request.extensions());
+        Access::at_gate(&user, method, peer).record_error(&status);
         status.into_http()
     }
 }
@@ -305,7 +319,7 @@ where
         let (token, permission) = match gate.admit(&mut request) {
             Ok(admitted) => admitted,
             Err(status) => {
-                let response = gate.reject(request.uri().path(), status);
+                let response = gate.reject(&request, status);
                 return Either::Left(Either::Left(ready(Ok(response))));
             }
         };
@@ -360,7 +374,7 @@ where
     }
     let user = match users.find(token, permission).await {
         Ok(user) => user,
-        Err(status) => return Ok(gate.reject(request.uri().path(), status)),
+        Err(status) => return Ok(gate.reject(&request, status)),
     };
     let new_revocation = || users.revocation(token, Permission::Public, user.clone());
     if let Some(remote) = request.extensions().get::<Remote>()

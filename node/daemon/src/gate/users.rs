@@ -117,6 +117,13 @@ impl Users {
         self.cache.borrow().find(token, permission)
     }
 
+    /// Returns the name of a token's user, or an empty string.
+    pub(super) fn name_of(&self, token: TokenHash) -> String {
+        let cache = self.cache.borrow();
+        let user = cache.users.get(&token);
+        user.map(|user| user.name.clone()).unwrap_or_default()
+    }
+
     /// Reloads the users if they may have changed, so that new permissions apply at once. Never waits for another
     /// reload.
     async fn refresh(&self) {

@@ -2,6 +2,7 @@
 //! pages have none.
 
 use std::future::pending;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hyper::header::{HeaderValue, ORIGIN};
@@ -12,13 +13,13 @@ use tonic::{Code, Status};
 use super::permissions::required_permission;
 use super::revocation::Revocation;
 use super::users::{TokenHash, Users};
-use super::warnings::RejectionLog;
 use super::{NODE_KEY_USER, connection_limit_message, cross_origin, denied, take_token};
 use crate::failure::Failure;
 use crate::gate::warnings::warn_about_principal;
 use crate::listen::{Caller, Remote, Untrusted};
 use crate::quota::Quota;
 use crate::request::{Permission, VerifiedUser};
+use crate::telemetry::access::Access;
 
 /// Logged instead of the request's path, which is untrusted text.
 const LISTENER: &str = "listen.web";
@@ -33,12 +34,14 @@ pub(crate) struct WebGate {
     /// The origins whose pages may use the HTTP API.
     origins: Arc<[String]>,
     pub(super) receive_limit: Arc<Quota>,
-    rejections: Arc<RejectionLog>,
 }
 
 /// An authenticated caller of the web port.
 #[derive(Clone, Debug)]
-pub(crate) struct WebCaller(Credential);
+pub(crate) struct WebCaller {
+    credential: Credential,
+    pub(crate) peer: Option<SocketAddr>,
+}
 
 #[derive(Clone, Debug)]
 enum Credential {
@@ -63,7 +66,6 @@ impl WebGate {
             address: settings.web_address().into(),
             origins: origins(&settings.listen.web_origins).flatten().collect(),
             receive_limit: Quota::new(settings.limits.received_bytes_max),
-            rejections: Arc::default(),
         }
     }
 
@@ -74,7 +76,10 @@ impl WebGate {
     /// Returns a status with the reason for the rejection and a hint.
     pub(crate) async fn check(&self, request: &mut Parts) -> Result<WebCaller, Status> {
         let result = self.authenticate(request).await;
-        result.inspect_err(|status| self.rejections.report(LISTENER, status))
+        let peer = Remote::address_in(&request.extensions);
+        let access = Access::at_gate("", LISTENER, peer);
+        let credential = result.inspect_err(|status| access.record_error(status))?;
+        Ok(WebCaller { credential, peer })
     }
 
     /// Rejects cross-origin requests, even with a token, unless their origin is in `listen.web_origins`. Returns the
@@ -92,11 +97,12 @@ impl WebGate {
         }
         let reason = "cross-origin request rejected; hint: to allow another origin, add it to listen.web_origins; a reverse proxy must forward the Host header, in nginx with `proxy_set_header Host $http_host;`";
         let status = denied(Code::PermissionDenied, reason);
-        self.rejections.report(LISTENER, &status);
+        Access::at_gate("", LISTENER, Remote::address_in(&request.extensions))
+            .record_error(&status);
         Err(status)
     }
 
-    async fn authenticate(&self, request: &mut Parts) -> Result<WebCaller, Status> {
+    async fn authenticate(&self, request: &mut Parts) -> Result<Credential, Status> {
         let token = take_token(&mut request.headers)?;
         warn_about_principal(&request.headers);
         let remote = request.extensions.get::<Remote>();
@@ -111,7 +117,7 @@ impl WebGate {
             let revocation = users.revocation(token, Permission::Public, user.clone());
             protect_connection(remote, &user.name, revocation)?;
             let name = user.name.clone();
-            return Ok(WebCaller(Credential::Token(users.clone(), token, name)));
+            return Ok(Credential::Token(users.clone(), token, name));
         }
         if let Some(reason) = cross_origin::rejection_reason(request, &self.address) {
             return Err(denied(Code::PermissionDenied, reason));
@@ -121,12 +127,10 @@ impl WebGate {
         }
         let reason = match caller {
             Caller::Node => {
-                return Ok(WebCaller(Credential::Connection(Some(
-                    NODE_KEY_USER.clone(),
-                ))));
+                return Ok(Credential::Connection(Some(NODE_KEY_USER.clone())));
             }
             Caller::LocalUser | Caller::TrustedAnonymous => {
-                return Ok(WebCaller(Credential::Connection(None)));
+                return Ok(Credential::Connection(None));
             }
             Caller::Untrusted(Untrusted::Anonymous | Untrusted::Plaintext) => {
                 "authentication required; hint: send a user's token in the header `authorization: Bearer TOKEN`, and use https from other machines"
@@ -153,15 +157,20 @@ fn protect_connection(
 impl WebCaller {
     /// Returns the user whose quota the request counts against. Empty without a token.
     pub(crate) fn name(&self) -> &str {
-        match &self.0 {
+        match &self.credential {
             Credential::Token(_, _, name) => name,
             Credential::Connection(_) => "",
         }
     }
 
+    /// Describes an operation of this caller for the node's log.
+    pub(crate) fn access<'a>(&'a self, operation: &'a str) -> Access<'a> {
+        Access::at_gate(self.name(), operation, self.peer)
+    }
+
     /// Whether the caller has full access without a token.
     pub(crate) fn is_trusted(&self) -> bool {
-        matches!(self.0, Credential::Connection(_))
+        matches!(self.credential, Credential::Connection(_))
     }
 
     /// Checks that the caller may use a gRPC method.
@@ -170,7 +179,7 @@ impl WebCaller {
     ///
     /// Returns a status with the reason for the rejection.
     pub(crate) async fn admit(&self, service: &str, method: &str) -> Result<Admission, Status> {
-        let (users, token) = match &self.0 {
+        let (users, token) = match &self.credential {
             Credential::Connection(user) => {
                 let (user, revocation) = (user.clone(), Box::pin(pending()));
                 return Ok(Admission { user, revocation });
@@ -180,7 +189,8 @@ impl WebCaller {
         let path = format!("/{service}/{method}");
         let permission = required_permission(&path);
         let permission = permission.ok_or_else(|| Status::unimplemented(path))?;
-        let user = users.find(token, permission).await?;
+        let user = users.find(token, permission).await;
+        let user = user.inspect_err(|status| self.access(method).record_error(status))?;
         Ok(Admission {
             revocation: users.revocation(token, permission, user.clone()),
             user: Some(user),

@@ -1,5 +1,4 @@
-//! Rebuilds a job's row from the event log: for watches, for jobs whose session has expired, and for finished jobs
-//! whose row was pruned while an open job still depends on them.
+//! Rebuilds a job's row from the event log: for watches, and for finished jobs whose row or session is gone.
 
 use std::io;
 
@@ -131,39 +130,47 @@ fn add_last_attempt(state: &StateStore, row: &mut JobRow) -> io::Result<()> {
     Ok(())
 }
 
-/// Maximum number of a session's events to search for the one that finished a job.
+/// Maximum number of a session's events to search for a caller who may not read the log.
 const SEARCHED_EVENTS_MAX: usize = 100_000;
 
-/// Rebuilds a job's final row. Returns `None` unless the latest job with this name finished in a session that has since
-/// expired.
-pub(super) fn last_row_before_expiry(
+/// Rebuilds the final row of the latest job with this name, and says why it is no longer stored. Only a caller who may
+/// read the log finds the jobs of a deleted session.
+pub(super) fn last_row_in_log(
     state: &StateStore,
     id: &str,
     name: &str,
     now_ms: u64,
-) -> Result<Option<JobRow>, Failure> {
+    may_read_log: bool,
+) -> Result<Option<(JobRow, &'static str)>, Failure> {
+    const EXPIRED: &str = "its session has expired";
     let rows = state.rows();
-    let (search_from, mut has_expired) = match rows.session(id)? {
-        // A new session has reused the id, so start the search before its events.
+    let (search_from, mut why) = match rows.session(id)? {
         Some(session) if rows.is_alive(&*session, now_ms)? => {
-            (state.position_at(session.created_ms)?, false)
+            match rows.session_jobs(id)?.ended.epoch {
+                // This session has pruned no job yet, so only an earlier one with its id can have it.
+                0 | 1 => (state.position_at(session.created_ms)?, EXPIRED),
+                _ => (u64::MAX, "only the event log still has it"),
+            }
         }
         // If the session still has a row, it has expired but the expiry isn't logged yet.
-        session => (u64::MAX, session.is_some()),
+        _ => (u64::MAX, EXPIRED),
     };
     let (mut searched, mut is_found) = (0, false);
     let last = find_last_event(state, id, search_from, |event| {
         match &event.payload {
-            Payload::SessionExpired(_) => has_expired = true,
-            Payload::SessionDeleted(_) => return true,
+            Payload::SessionExpired(_) => why = EXPIRED,
+            Payload::SessionDeleted(_) if !may_read_log => return true,
+            Payload::SessionDeleted(_) => why = "its session was deleted",
             Payload::JobEnded(end) => is_found = end.name == name,
             _ => {}
         }
         searched += 1;
-        is_found || searched == SEARCHED_EVENTS_MAX
+        is_found || (searched == SEARCHED_EVENTS_MAX && !may_read_log)
     })?;
-    let end = last.filter(|_| is_found && has_expired);
-    Ok(end.map_or(Ok(None), |end| row_after_event(state, &end))?)
+    let Some(end) = last.filter(|_| is_found) else {
+        return Ok(None);
+    };
+    Ok(row_after_event(state, &end)?.map(|row| (row, why)))
 }
 
 /// Returns the subject whose key encrypted a job's values. A later session with the same id may have a different
@@ -248,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_job_stays_readable_while_an_open_one_depends_on_it() {
+    fn a_pruned_job_is_found_as_a_dependency_and_in_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateStore::open(dir.path()).unwrap();
         let mut index = 0;
@@ -304,5 +311,12 @@ mod tests {
         assert_eq!(["before", "after", "other"].map(read), [ended, ended, None]);
         apply(2, vec![cancel("sum")]);
         assert_eq!(read("before"), None);
+
+        let in_log = |name| {
+            let found = last_row_in_log(&state, "s", name, 0, false).unwrap();
+            found.map(|(job, why)| (job.state(), why))
+        };
+        let pruned = (JobState::Cancelled, "only the event log still has it");
+        assert_eq!(["other", "unknown"].map(in_log), [Some(pruned), None]);
     }
 }

@@ -77,10 +77,7 @@ impl Jobs {
         job: &JobRow,
     ) -> Result<(), Failure> {
         // Auditors and callers that need no token could read the values from the event log anyway. Tools can't.
-        let can_read_log = |user: &VerifiedUser| user.can(Permission::Audit);
-        if (context.call.is_none() && context.user.as_deref().is_none_or(can_read_log))
-            || job.belongs_to(&self.resolve_user(context)?)
-        {
+        if context.may_read_log() || job.belongs_to(&self.resolve_user(context)?) {
             return Ok(());
         }
         // The caller may be a job that another user has retried. It still needs the results of its original submitter's

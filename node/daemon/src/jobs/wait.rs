@@ -14,7 +14,7 @@ use snakepit_storage::state_store::is_unreachable;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
-use super::past::{job_subject, last_row_before_expiry};
+use super::past::{job_subject, last_row_in_log};
 use super::workflows::Audience;
 use super::{JobExt as _, Jobs};
 use crate::failure::{ErrorKind, Failure, status_with_metadata};
@@ -38,12 +38,12 @@ impl Jobs {
         check_job_name(&request.name)?;
         let barrier = self.replica.barrier(context).await?;
         let mut row_and_job = match self.read_job(context, request, barrier.time_ms).await {
-            // Only requests with `with_history` search expired sessions. Clients that wait for a job must still learn
+            // Only requests with `with_history` search the log. Clients that wait for a job must still learn
             // that it is gone.
             Err(Failure::Rejected(not_found))
                 if request.with_history && not_found.kind == RejectionKind::NotFound =>
             {
-                let job = Box::pin(self.expired_job(context, request, barrier.time_ms)).await?;
+                let job = Box::pin(self.past_job(context, request, barrier.time_ms)).await?;
                 return Ok((barrier.index, job.ok_or(not_found)?));
             }
             row_and_job => row_and_job?,
@@ -80,23 +80,25 @@ impl Jobs {
         Ok((index, job))
     }
 
-    /// Rebuilds a job from an expired session, with the values that the caller may see.
-    async fn expired_job(
+    /// Rebuilds a job that only the log has, with the values that the caller may see.
+    async fn past_job(
         &self,
         context: &RequestContext,
         request: &GetJobRequest,
         now_ms: u64,
     ) -> Result<Option<Job>, Failure> {
         let (id, name) = (request.session_id.clone(), request.name.clone());
+        let may_read_log = context.may_read_log();
         let read = self.replica.read_blocking(move |state| {
-            let Some(row) = last_row_before_expiry(state, &id, &name, now_ms)? else {
+            let Some((row, gone)) = last_row_in_log(state, &id, &name, now_ms, may_read_log)?
+            else {
                 return Ok(None);
             };
             let subject = job_subject(state, &row)?;
-            Ok(Some((row, subject)))
+            Ok(Some((row, gone, subject)))
         });
-        let (row, subject) = match read.await {
-            Ok(Some(row_and_subject)) => row_and_subject,
+        let (row, gone, subject) = match read.await {
+            Ok(Some(found)) => found,
             // This node may be missing the segment, and the job may never have existed, so report it as not found. An
             // unreachable archive is temporary, so that error is passed on.
             Err(Failure::Storage(error))
@@ -117,10 +119,8 @@ impl Jobs {
         let mut job = job_from_row(&self.replica.state.rows(), &row)?;
         // Drop the stored hint, which may suggest a retry.
         job.reason = match without_hint(&job.reason) {
-            "" => "its session has expired".to_owned(),
-            why => format!(
-                "{why}; its session has expired, so it cannot be retried; hint: submit a new job"
-            ),
+            "" => gone.to_owned(),
+            why => format!("{why}; {gone}, so it cannot be retried; hint: submit a new job"),
         };
         let read = self.add_values_with_key(key, request, (Arc::new(row), job));
         read.await.map(Some)

@@ -13,10 +13,19 @@ use super::limit::Slot;
 #[derive(Clone, Debug)]
 pub(crate) struct Remote {
     pub(crate) caller: Caller,
+    pub(super) address: Option<SocketAddr>,
     pub(super) slot: Arc<Slot>,
 }
 
 impl Remote {
+    /// The address from which a request came. Requests that the web port passes on carry only that address.
+    pub(crate) fn address_in(extensions: &tonic::Extensions) -> Option<SocketAddr> {
+        match extensions.get::<Self>() {
+            Some(remote) => remote.address,
+            None => extensions.get().copied(),
+        }
+    }
+
     /// Protects the connection from eviction until `access_lost`, now that a token has identified its user. Returns
     /// false if that user has too many connections.
     pub(crate) fn protect_connection(

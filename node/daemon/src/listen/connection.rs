@@ -25,7 +25,7 @@ use super::write_batching::WriteBatching;
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Socket,
-    remote: Remote,
+    pub(super) remote: Remote,
     /// Whether the TLS handshake negotiated HTTP/2.
     pub(super) is_http2: bool,
     pub(super) batching: Option<WriteBatching>,
@@ -51,7 +51,11 @@ impl Connection {
         let slot = Arc::new(slot);
         Self {
             stream,
-            remote: Remote { caller, slot },
+            remote: Remote {
+                caller,
+                address: None,
+                slot,
+            },
             evicted,
             is_http2: false,
             batching: None,

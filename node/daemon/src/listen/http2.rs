@@ -209,7 +209,12 @@ mod tests {
         let send = |stall_timeout| {
             let (caller, slot) = (Caller::TrustedAnonymous, Arc::new(limit.acquire()));
             count.send_replace(1);
-            let (remote, count) = (Remote { caller, slot }, Some(count.clone()));
+            let remote = Remote {
+                caller,
+                address: None,
+                slot,
+            };
+            let count = Some(count.clone());
             let body = Body::from(vec![7_u8; 1 << 20]);
             chunked_body(body, RunningRequest { remote, count }, stall_timeout)
         };

@@ -238,6 +238,7 @@ impl Acceptor {
         let mut connection = Connection::new(stream, caller, slot, is_protected);
         connection.batching = self.batch_responses.then(Default::default);
         connection.is_http2 = is_http2;
+        connection.remote.address = Some(peer);
         connection
     }
 }

@@ -26,7 +26,8 @@ pub(super) async fn check(
     let caller = remote.map_or(Caller::Untrusted(Untrusted::Anonymous), |remote| {
         remote.caller
     });
-    match gate.check(caller, request.headers_mut()).await {
+    let peer = Remote::address_in(request.extensions());
+    match gate.check(caller, peer, request.headers_mut()).await {
         Ok(()) => next.run(request).await,
         Err(status) => denied_response(&status),
     }

@@ -108,6 +108,7 @@ impl Replica {
             name: "",
             origin: Arc::new(origin),
             user: options.user,
+            trail: None,
             consistency: options.consistency.unwrap_or_default(),
             has_consistency: options.consistency.is_some(),
             arrays: options.arrays,

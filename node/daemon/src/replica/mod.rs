@@ -332,6 +332,9 @@ impl Replica {
         {
             log_request(context, &session, proposed.outcome.as_ref().err());
         }
+        if let Err(rejection) = &proposed.outcome {
+            context.record_commit_denial(&session_id, rejection);
+        }
         Ok((proposed.index, proposed.outcome?))
     }
 }

@@ -8,17 +8,19 @@
 //! | `user` | Authenticated users, and the sessions that they may access |
 //! | `roles` | Roles and their permissions |
 //! | `principal` | The name that the event log records as the sender |
+//! | `trail` | What the node's log records about denials and exports |
 
 mod options;
 mod principal;
 mod roles;
+mod trail;
 mod user;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use snakepit_keys::KeyStore;
-use snakepit_machine::{Origin, attempt_of};
+use snakepit_machine::{Origin, Rejection, RejectionKind, attempt_of};
 use snakepit_pool::{CallContext, Reads};
 use snakepit_proto::values::Arrays;
 use snakepit_raft::Consistency;
@@ -28,11 +30,13 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::options::RequestOptions;
 pub(crate) use self::principal::{call_principal, request_principal};
 pub(crate) use self::roles::{INVITATION_ROLE, Permission, is_allowed, role_names, roles_with};
+pub(crate) use self::trail::Trail;
 pub(crate) use self::user::{
     JOBS_CONFIG, JOBS_PREFIX, VerifiedUser, has_jobs_config, jobs_session,
 };
 use crate::failure::Failure;
 use crate::quota::QuotaPermit;
+use crate::telemetry::access::{Access, Kind};
 use crate::telemetry::correlation::CorrelationId;
 use crate::telemetry::trace::TraceContext;
 use crate::telemetry::warnings;
@@ -66,6 +70,8 @@ pub struct RequestContext {
     pub origin: Arc<Origin>,
     /// The user who sent the request, if the node has verified one.
     pub user: Option<Arc<VerifiedUser>>,
+    /// `None` unless a client or a tool sent the request.
+    pub(crate) trail: Option<Arc<Trail>>,
     /// How fresh the data must be.
     pub consistency: Consistency,
     /// Whether the caller specified the consistency.
@@ -123,6 +129,30 @@ impl RequestContext {
         self.user.as_ref().map_or("", |user| &user.name)
     }
 
+    /// Whether the sender is an auditor, or a client that needs no token.
+    pub(crate) fn may_read_log(&self) -> bool {
+        let is_auditor = |user: &VerifiedUser| user.can(Permission::Audit);
+        self.call.is_none() && self.user.as_deref().is_none_or(is_auditor)
+    }
+
+    /// Records an export in the node's log, or a denial that doesn't fail the request as a whole.
+    pub(crate) fn record_access(&self, kind: Kind, session_id: &str, detail: &str) {
+        let mut access = Access::by(&self.origin.principal, self.name, session_id);
+        access.peer = self.trail.as_ref().and_then(|trail| trail.peer);
+        access.record(kind, detail);
+    }
+
+    /// Records the denial of an atomic tool's commit. The node proposes that itself, so no request fails with it.
+    pub(crate) fn record_commit_denial(&self, session_id: &str, rejection: &Rejection) {
+        if rejection.kind == RejectionKind::Denied
+            && self.trail.is_none()
+            && !self.origin.call_id.is_empty()
+        {
+            Access::by(&self.origin.principal, "Commit", session_id)
+                .record(Kind::Denial, &rejection.message);
+        }
+    }
+
     /// Like [`Reads::note_writes`](snakepit_pool::Reads::note_writes), if a tool call sent the request.
     pub(crate) fn note_writes(&self, version_of: impl Fn(&str) -> Option<u64>) -> Vec<String> {
         let reads = self.call.as_ref().and_then(|call| call.reads.as_ref());
@@ -139,6 +169,9 @@ impl RequestContext {
     /// Fails if the user may not access a session, or if a tool accesses a session other than its call's. An empty id,
     /// for data outside any session, is always allowed.
     pub(crate) fn check_session(&self, session_id: &str) -> Result<(), Failure> {
+        if let Some(trail) = self.trail.as_ref().filter(|_| !session_id.is_empty()) {
+            trail.session.get_or_init(|| session_id.to_owned());
+        }
         if self
             .granted_jobs_session
             .get()

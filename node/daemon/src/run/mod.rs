@@ -106,6 +106,10 @@ fn node_id(settings: &Settings) -> u64 {
 fn signing_key(settings: &Settings) -> anyhow::Result<Option<SigningKey>> {
     let path = &settings.audit.signing_key;
     if path.as_os_str().is_empty() {
+        anyhow::ensure!(
+            settings.audit.checkpoint_dir.as_os_str().is_empty(),
+            "audit.checkpoint_dir needs audit.signing_key; hint: create a key with `snakepit log keygen`"
+        );
         return Ok(None);
     }
     let key = SigningKey::load(path).map_err(|error| {
@@ -269,6 +273,7 @@ pub async fn run(
     if let Some(traces) = traces {
         wait_for_stop("trace exporter", traces.stop()).await;
     }
+    telemetry::access::report_suppressed();
     tracing::info!("the node has stopped");
     // Keep the data directory locked until now.
     drop(lock);
@@ -288,6 +293,7 @@ fn start_background_tasks(node: &Arc<Node>, log: Arc<LogStore>, stop: &Cancellat
     tasks::spawn(integrity::run(replica.clone(), stop.clone()));
     tasks::spawn(node.archive.clone().run_archiver(stop.clone()));
     tasks::spawn_until(stop, node.backups.clone().run());
+    tasks::spawn_until(stop, crate::retention::save_checkpoints(replica.clone()));
     tasks::spawn(node.history_pruner.clone().run(stop.clone()));
     tasks::spawn(node.subjects.clone().run_key_sync(stop.clone()));
     tasks::spawn_until(stop, node.clone().sample_activity());

@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::jobs::{JobExt as _, ResolvedSubmit, Serial, add_job_id_to_error, check_arguments_size};
 use crate::messages::convert::ResponseStream;
 use crate::messages::requests;
+use crate::telemetry::access::Kind;
 
 service! {
     impl jobs_server::Jobs {
@@ -178,6 +179,9 @@ pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Rep
     let jobs = &node.jobs;
     request.session_id = jobs.resolve_session(context, &request.session_id).await?;
     let (index, mut job) = jobs.get_job(context, &request).await?;
+    if job.refusal_kind == snakepit_machine::RejectionKind::Denied.name() {
+        context.record_access(Kind::Denial, &job.session_id, &job.refusal);
+    }
     node.catalog.explain_jobs(slice::from_mut(&mut job)).await?;
     if let Some(result) = job.result.take() {
         job.result = Some(node.dispatcher.convert_arrays(result, context.arrays).await);

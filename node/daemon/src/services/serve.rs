@@ -1,8 +1,9 @@
 //! The path that every request takes: admission, tracing, metrics and response headers. A service is a table of methods
 //! (see `service!`), with one handler function for each.
 
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
@@ -14,10 +15,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::failure::Failure;
+use crate::listen::Remote;
 use crate::messages::convert::ViewContext;
-use crate::request::{RequestContext, VerifiedUser};
+use crate::request::{RequestContext, Trail, VerifiedUser};
 use crate::services::Node;
 use crate::telemetry::RequestSpan;
+use crate::telemetry::access::Access;
 use crate::telemetry::correlation::{self, CorrelationId};
 use crate::telemetry::trace::keys;
 
@@ -90,9 +93,14 @@ impl Method {
             always: false,
         }
     }
+
+    fn is_for_peers(&self) -> bool {
+        self.service.starts_with("snakepit.peer.")
+    }
+
     /// Starts a request's span. Peer requests get none, because nodes poll each other several times a second.
     fn start_span(&self, headers: &HeaderMap) -> RequestSpan {
-        if self.service.starts_with("snakepit.peer.") {
+        if self.is_for_peers() {
             return RequestSpan::default();
         }
         RequestSpan::serve(self.service, self.name, headers)
@@ -180,6 +188,8 @@ struct InFlight {
     start: Instant,
     span: RequestSpan,
     correlation_id: CorrelationId,
+    /// `None` if the request was not admitted.
+    trail: Option<Arc<Trail>>,
 }
 
 impl InFlight {
@@ -212,6 +222,12 @@ impl InFlight {
             _ => node.replica.explain_expiry(failure).await,
         };
         let mut status = node.replica.status(failure);
+        match &self.trail {
+            // The node that has received the client's request records the denial.
+            _ if self.method.is_for_peers() => {}
+            Some(trail) => trail.access().record_error(&status),
+            None => Access::at_gate("", self.method.name, None).record_error(&status),
+        }
         self.finish(node, status.code(), status.metadata_mut());
         status
     }
@@ -234,8 +250,11 @@ impl Node {
         let headers = metadata.as_ref();
         let user = extensions.get::<Arc<VerifiedUser>>().cloned();
         let span = method.start_span(headers);
-        let (correlation_id, reply) = match self.admit(method, headers, user, &span).await {
+        let peer = Remote::address_in(&extensions);
+        let mut trail = None;
+        let (correlation_id, reply) = match self.admit(method, headers, user, peer, &span).await {
             Ok(context) => {
+                trail.clone_from(&context.trail);
                 let correlation_id = context.correlation_id.clone();
                 let reads = context.response_reads.clone();
                 let node = self.clone();
@@ -257,6 +276,7 @@ impl Node {
             start,
             span,
             correlation_id,
+            trail,
         };
         match reply {
             Ok((index, message)) => {
@@ -273,6 +293,7 @@ impl Node {
         method: Method,
         headers: &HeaderMap,
         user: Option<Arc<VerifiedUser>>,
+        peer: Option<SocketAddr>,
         span: &RequestSpan,
     ) -> Result<RequestContext, Failure> {
         if method.always && user.is_some() {
@@ -285,6 +306,12 @@ impl Node {
             false => self.context(headers, user)?,
         };
         context.name = method.name;
+        context.trail = Some(Arc::new(Trail {
+            principal: context.origin.principal.clone(),
+            operation: method.name,
+            peer,
+            session: OnceLock::new(),
+        }));
         if let Some(trace) = span.child_context() {
             context.trace = trace;
         }

@@ -3,6 +3,7 @@
 //! None of them may contain secrets. Record names, sizes and digests, but never values, arguments, tokens or a worker's
 //! environment variables.
 
+pub(crate) mod access;
 pub(crate) mod correlation;
 mod help;
 mod log;

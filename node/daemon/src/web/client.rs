@@ -204,6 +204,9 @@ impl Retries<'_> {
         if let Some(user) = &self.client.user {
             extensions.insert(user.clone());
         }
+        if let Some(peer) = self.client.sender.peer {
+            extensions.insert(peer);
+        }
         let mut metadata = MetadataMap::from_headers(self.client.headers.clone());
         if self.maybe_done {
             headers::insert_text(&mut metadata, headers::REPEAT, "yes");

@@ -27,6 +27,7 @@ use crate::gate::{Users, WebGate, is_malformed_token};
 use crate::listen::{Listener, REQUESTS_GRACE, serve_http};
 use crate::locks::Locked as _;
 use crate::services::Node;
+use crate::telemetry::access::Kind;
 
 /// Serves a node's web port until `stop`. `client_address` is the node's gRPC address, which the console connects to.
 pub(crate) async fn serve(
@@ -117,7 +118,12 @@ fn console(
 ) -> Router {
     let check = async |State(gate): State<WebGate>, request: Request, next: Next| -> Response {
         let (mut head, body) = request.into_parts();
-        let problem = match gate.check(&mut head).await {
+        let sender = gate.check(&mut head).await;
+        if let Some(user) = sender.as_ref().ok().filter(|it| !it.is_trusted()) {
+            user.access("console")
+                .record(Kind::Denial, "the console accepts no tokens");
+        }
+        let problem = match sender {
             Ok(sender) if sender.is_trusted() => return next.run(Request::from_parts(head, body)).await,
             Err(status) if status.code() == tonic::Code::PermissionDenied || is_malformed_token(&status) => to_plain_text(&status),
             _ => "this console is only for the Unix user who runs it\nhint: run `snakepit console` on your own machine, after `snakepit login`\n".into(),

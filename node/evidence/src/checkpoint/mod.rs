@@ -48,15 +48,12 @@ pub enum NoteError {
 impl Checkpoint {
     /// Sign the checkpoint. Returns the signed note.
     pub fn sign(&self, key: &SigningKey) -> String {
-        let text = self.to_text();
-        let verifying = key.verifying();
-        let mut signature = verifying.id().to_vec();
-        signature.extend_from_slice(&key.sign(&text));
-        format!(
-            "{text}\n{SIGNATURE_PREFIX}{} {}\n",
-            verifying.name(),
-            STANDARD.encode(signature)
-        )
+        sign_note(&self.to_text(), key)
+    }
+
+    /// Read a checkpoint without checking its signatures.
+    pub fn unverified(note: &str) -> Result<Self, NoteError> {
+        Self::parse(note.split_once(SEPARATOR).map_or(note, |(text, _)| text))
     }
 
     /// Verify that `key` signed a note, and return its checkpoint. Signatures of other keys are ignored.
@@ -132,6 +129,18 @@ impl Checkpoint {
             }),
         }
     }
+}
+
+/// Sign a text that ends with a newline. Returns the signed note.
+pub(crate) fn sign_note(text: &str, key: &SigningKey) -> String {
+    let verifying = key.verifying();
+    let mut signature = verifying.id().to_vec();
+    signature.extend_from_slice(&key.sign(text));
+    format!(
+        "{text}\n{SIGNATURE_PREFIX}{} {}\n",
+        verifying.name(),
+        STANDARD.encode(signature)
+    )
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
-use snakepit_client::{EventQuery, GetCheckpointResponse};
+use snakepit_client::{EventFilter, EventQuery, GetCheckpointResponse};
 use snakepit_proto::hex;
-use snakepit_report::{Error, Result, failed, file};
+use snakepit_report::{Error, Kind, Result, failed, file};
 use snakepit_storage::file_digest;
 use tempfile::TempDir;
 
@@ -29,28 +29,12 @@ pub async fn write_file(
     source: &LogSource,
     query: EventQuery,
     form: Form,
+    with_values: bool,
     path: &Path,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<(PathBuf, Json)> {
-    if !query.session.is_empty() || query.filter != Default::default() {
-        return Err(Error::usage(
-            "an export to a file must contain all events of a range; hint: omit the filters, or omit --out",
-        ));
-    }
-    let first = query.from;
     let newest = source.tree_head(0).await?;
-    let mut end = newest.size;
-    if query.to > 0 {
-        end = end.min(query.to);
-    }
-    if query.limit > 0 {
-        end = end.min(first.saturating_add(query.limit - 1));
-    }
-    if first > end {
-        return Err(Error::usage(format!(
-            "the range begins at {first} and ends at {end}; hint: use positions that exist in the log"
-        )));
-    }
+    let (first, end) = range(source, &query, newest.size).await?;
     let before = match first {
         1 => GetCheckpointResponse {
             chain_hash: vec![0; 32].into(),
@@ -71,17 +55,29 @@ pub async fn write_file(
         }
         Form::Jsonl | Form::Cloudevents => path.to_owned(),
     };
-    let mut writer = ExportWriter::open(&lines, form, &newest.origin, first, &before)?;
+    let mut writer = ExportWriter::open(&lines, form, with_values, &newest.origin, first, &before)?;
     let last = writer.last;
+    if last >= first {
+        let checked = source.check_has_event(last, &writer.chain_hash).await;
+        checked.map_err(|error| match error.kind {
+            Kind::Failed => error
+                .context(&format!("cannot continue {}", lines.display()))
+                .append_hint("export to a different file"),
+            _ => error,
+        })?;
+    }
     if last > end {
         return Err(Error::usage(format!(
             "{} has events up to {last}, but the range ends at {end}; hint: use a different file",
             lines.display()
         )));
     }
+    writer.truncate()?;
     let count = end + 1 - first;
     if last < end {
-        let mut events = source.events(EventQuery::range(last + 1, end))?;
+        let mut rest = EventQuery::range(last + 1, end);
+        rest.previous_hash.clone_from(&writer.chain_hash);
+        let mut events = source.events(rest)?;
         while let Some(stored) = events.next().await {
             writer.append(&stored?)?;
             progress(writer.last + 1 - first, count);
@@ -91,7 +87,7 @@ pub async fn write_file(
     let format = writer.format;
     let (mut bytes, mut sha256) = writer.finish(&head)?;
     if form == Form::Parquet {
-        parquet::pack(&lines, path)?;
+        parquet::pack(&lines, path, with_values)?;
         (bytes, sha256) = file_digest(path).map_err(Error::file("read", path))?;
         std::fs::remove_file(&lines).map_err(Error::file("delete", &lines))?;
     }
@@ -110,12 +106,57 @@ pub async fn write_file(
         "bytes": bytes,
         "sha256": hex(&sha256),
     });
+    if with_values {
+        manifest["values"] = json!(true);
+    }
     if !head.note.is_empty() {
         manifest["checkpoint"] = json!(head.note);
     }
     let manifest_path = path.with_added_extension("manifest.json");
     file::write(&manifest_path, format!("{manifest:#}\n").as_bytes())?;
     Ok((manifest_path, manifest))
+}
+
+/// The first and the last position that a query selects in a log of `size` events.
+async fn range(source: &LogSource, query: &EventQuery, size: u64) -> Result<(u64, u64)> {
+    let EventFilter {
+        since_ms, until_ms, ..
+    } = query.filter;
+    let times = EventFilter {
+        since_ms,
+        until_ms,
+        ..EventFilter::default()
+    };
+    if !query.session.is_empty() || query.filter != times {
+        return Err(Error::usage(
+            "an export to a file must contain all events of a range or of a session; hint: omit the filters, or omit --out",
+        ));
+    }
+    let first_at = async |time_ms| -> Result<u64> {
+        let mut query = EventQuery::range(0, size).with_limit(1);
+        query.filter.since_ms = time_ms;
+        let event = source.events(query)?.next().await.transpose()?;
+        Ok(event.map_or(size + 1, |event| event.position))
+    };
+    let (mut first, mut end) = (query.from, size);
+    if since_ms > 0 {
+        first = first.max(first_at(since_ms).await?);
+    }
+    if until_ms > 0 {
+        end = first_at(until_ms).await? - 1;
+    }
+    if query.to > 0 {
+        end = end.min(query.to);
+    }
+    if query.limit > 0 {
+        end = end.min(first.saturating_add(query.limit - 1));
+    }
+    if first > end {
+        return Err(Error::usage(format!(
+            "the range begins at {first} and ends at {end}; hint: use positions or times at which the log has events"
+        )));
+    }
+    Ok((first, end))
 }
 
 /// If an export is a table, convert it to lines with a manifest, in a temporary folder. Returns the folder and

@@ -28,6 +28,7 @@ use snakepit_report::{Error, Result, failed};
 
 use super::form::Form;
 use super::writer::decode_whole;
+use crate::payload::Change;
 
 /// Maximum number of rows in a row group.
 pub(super) const GROUP_ROWS_MAX: usize = 16_384;
@@ -60,7 +61,12 @@ const SCHEMA: &str = "message event {
 const SECOND_FORMAT_COLUMNS: usize = 18;
 
 /// The columns of an event, in the order of the schema.
-fn fields(event: &Event, stored: &StoredEvent) -> [Field; 20] {
+fn fields(event: &Event, stored: &StoredEvent, with_values: bool) -> [Field; 20] {
+    let payload = &event.payload;
+    let change = serde_json::to_string(&Change {
+        payload,
+        with_values,
+    });
     let text = |text: &str| Field::Str(text.into());
     let text_or_null = |value: &str| match value {
         "" => Field::Null,
@@ -77,7 +83,7 @@ fn fields(event: &Event, stored: &StoredEvent) -> [Field; 20] {
         text(&event.session_id),
         Field::ULong(event.revision),
         text(event.payload.name()),
-        text(&crate::change_json(&event.payload).unwrap_or_default()),
+        text(&change.unwrap_or_default()),
         text(&principal.name),
         Field::Bool(principal.verified),
         text_or_null(&cause.request_id),
@@ -98,7 +104,7 @@ fn fields(event: &Event, stored: &StoredEvent) -> [Field; 20] {
 }
 
 /// Convert an export of JSON lines into a table.
-pub(crate) fn pack(lines: &Path, table: &Path) -> Result {
+pub(crate) fn pack(lines: &Path, table: &Path, with_values: bool) -> Result {
     let mut input = BufReader::new(File::open(lines).map_err(Error::file("read", lines))?);
     let cannot_write = |error| Error::file("write", table)(io::Error::other(error));
     let out = AtomicFile::create(table).map_err(Error::file("write", table))?;
@@ -118,7 +124,7 @@ pub(crate) fn pack(lines: &Path, table: &Path) -> Result {
         let stored = Form::Jsonl.parse(&line);
         let stored = stored.ok_or_else(|| failed!("{} is damaged", lines.display()))?;
         bytes += stored.event.len();
-        rows.push(fields(&decode_whole(&stored)?, &stored));
+        rows.push(fields(&decode_whole(&stored)?, &stored, with_values));
     }
     let out = writer.into_inner().map_err(cannot_write)?;
     out.finish().map_err(Error::file("write", table))

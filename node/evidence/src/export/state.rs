@@ -44,7 +44,8 @@ pub fn write_state(entries: &[(Key, Json)], path: &Path) -> Result<u64> {
     write().map_err(Error::file("write", path))
 }
 
-/// The row of a variable, and those of its items. The row of a list has no value, so that no text is there twice.
+/// The row of a variable, and those of its items. The row of a list has no value, so that no text is there twice. The
+/// type `list` is the exception, because queries written for 0.5.0 read its value there.
 fn rows(((session, name), variable): &(Key, Json)) -> impl Iterator<Item = [Field; 6]> {
     let text = |text: Option<&str>| text.map_or(Field::Null, |text| Field::Str(text.to_owned()));
     let number = |number: Option<u64>| number.map_or(Field::Null, Field::ULong);
@@ -61,8 +62,9 @@ fn rows(((session, name), variable): &(Key, Json)) -> impl Iterator<Item = [Fiel
     // An embedding is an array too, but its numbers mean nothing on their own.
     let items = variable["value"]
         .as_array()
-        .filter(|_| variable["type"] == "any");
-    let own = row(None, variable.get("value").filter(|_| items.is_none()));
+        .filter(|_| variable["type"] == "any" || variable["type"] == "list");
+    let has_value = items.is_none() || variable["type"] == "list";
+    let own = row(None, variable.get("value").filter(|_| has_value));
     let items = items.into_iter().flatten().zip(0..);
     std::iter::once(own).chain(items.map(move |(item, index)| row(Some(index), Some(item))))
 }

@@ -33,6 +33,7 @@ pub fn decode_whole(stored: &StoredEvent) -> Result<Event> {
 pub(crate) struct ExportWriter {
     path: PathBuf,
     form: Form,
+    with_values: bool,
     /// The oldest format whose verifiers accept all events in the file.
     pub format: ExportFormat,
     /// Origin of the log.
@@ -42,7 +43,8 @@ pub(crate) struct ExportWriter {
     bytes: u64,
     /// Position of the last event in the file; one less than the first position if there is none.
     pub last: u64,
-    chain_hash: Vec<u8>,
+    /// The chain hash at `last`.
+    pub chain_hash: Vec<u8>,
     tree: Frontier,
 }
 
@@ -56,6 +58,7 @@ impl ExportWriter {
     pub(super) fn open(
         path: &Path,
         form: Form,
+        with_values: bool,
         origin: &str,
         first: u64,
         before: &GetCheckpointResponse,
@@ -72,7 +75,12 @@ impl ExportWriter {
         let mut writer = Self {
             path: path.to_owned(),
             form,
-            format: ExportFormat::of(form),
+            // A table gets its values when it is packed.
+            with_values: with_values && form != Form::Parquet,
+            format: match with_values {
+                true => ExportFormat::Fifth,
+                false => ExportFormat::of(form),
+            },
             origin: origin.to_owned(),
             out: BufWriter::new(file),
             sha256: Sha256::new(),
@@ -87,8 +95,17 @@ impl ExportWriter {
             let mut line = Vec::new();
             let read = existing.read_until(b'\n', &mut line);
             read.map_err(cannot("read"))?;
-            match form.parse(&line) {
-                Some(stored) if stored.position == writer.last + 1 => writer.count(&line, &stored),
+            match form.parse_line(&line) {
+                Some((_, Some(shows_values))) if shows_values != writer.with_values => {
+                    let option = if shows_values { "with" } else { "without" };
+                    return Err(Error::usage(format!(
+                        "{} was begun {option} --values; hint: continue it in the same way, or use a different file",
+                        path.display()
+                    )));
+                }
+                Some((stored, _)) if stored.position == writer.last + 1 => {
+                    writer.count(&line, &stored)
+                }
                 _ => break,
             }
         }
@@ -98,10 +115,17 @@ impl ExportWriter {
                 path.display()
             )));
         }
-        let file = writer.out.get_mut();
-        file.set_len(writer.bytes).map_err(cannot("truncate"))?;
-        file.seek(SeekFrom::End(0)).map_err(cannot("write"))?;
         Ok(writer)
+    }
+
+    /// Remove what follows the last complete line. Until this is called, the file is unchanged.
+    pub(super) fn truncate(&mut self) -> Result {
+        let file = self.out.get_mut();
+        file.set_len(self.bytes)
+            .map_err(Error::file("truncate", &self.path))?;
+        file.seek(SeekFrom::End(0))
+            .map_err(Error::file("write", &self.path))?;
+        Ok(())
     }
 
     /// Append the next event.
@@ -116,6 +140,7 @@ impl ExportWriter {
         }
         let line = Line {
             form: self.form,
+            with_values: self.with_values,
             origin: &self.origin,
             event: &decode_whole(stored)?,
             stored,

@@ -7,6 +7,8 @@ use snakepit_machine::{Payload, Value, json};
 use snakepit_proto::events::schema::{Content, Field, Shape, Type, Wire, shapes};
 use snakepit_proto::{events, hex, values};
 
+use super::values::{Values, add_field, has_values};
+
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
 const ADDED_FIELDS: [(&str, u32); 6] = [
@@ -25,31 +27,38 @@ fn first_added(message: &str) -> u32 {
 }
 
 /// Serializes a change as the field `change`.
-pub(crate) struct Change<'a>(pub &'a Payload);
+pub(crate) struct Change<'a> {
+    pub payload: &'a Payload,
+    /// Whether to add the field `values`, which verifiers before 0.6.0 reject.
+    pub with_values: bool,
+}
 
-/// The change of an event as JSON text, as in the field `change` of an export.
-///
-/// # Errors
-///
-/// Never: all fields can be serialized.
-pub fn change_json(payload: &Payload) -> serde_json::Result<String> {
-    serde_json::to_string(&Change(payload))
+impl<'a> Change<'a> {
+    pub fn with_values(payload: &'a Payload) -> Self {
+        Self {
+            payload,
+            with_values: true,
+        }
+    }
 }
 
 impl Serialize for Change<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut bytes = Vec::with_capacity(self.0.encoded_len());
-        self.0.encode(&mut bytes);
+        let mut bytes = Vec::with_capacity(self.payload.encoded_len());
+        self.payload.encode(&mut bytes);
         // The payload is a field of the message `Event`.
-        let (Some((_, Content::Bytes(bytes))), Some(shape)) =
-            (Wire(&bytes).field(), events::schema::shape(self.0.name()))
-        else {
+        let (Some((_, Content::Bytes(bytes))), Some(shape)) = (
+            Wire(&bytes).field(),
+            events::schema::shape(self.payload.name()),
+        ) else {
             return Err(S::Error::custom("the payload is not in the schema"));
         };
         Message {
             shape,
             bytes,
-            first_added: first_added(self.0.name()),
+            first_added: first_added(self.payload.name()),
+            values_of: Some(self.payload.name())
+                .filter(|kind| self.with_values && has_values(kind)),
         }
         .serialize(serializer)
     }
@@ -61,6 +70,8 @@ struct Message<'a> {
     bytes: &'a [u8],
     /// See [`ADDED_FIELDS`].
     first_added: u32,
+    /// The kind of the event, if its values shall be added.
+    values_of: Option<&'static str>,
 }
 
 impl Serialize for Message<'_> {
@@ -68,6 +79,7 @@ impl Serialize for Message<'_> {
         let mut rest = Wire(self.bytes);
         let contents: Vec<_> = std::iter::from_fn(|| rest.field()).collect();
         let mut object = serializer.serialize_map(None)?;
+        let mut values = Values::new();
         for (number, field) in &self.shape.fields {
             if field.name == "past" {
                 continue;
@@ -77,8 +89,18 @@ impl Serialize for Message<'_> {
             if contents.is_empty() && *number >= self.first_added {
                 continue;
             }
+            if let (Some(kind), Type::Bytes) = (self.values_of, field.kind) {
+                for content in &contents {
+                    if let Content::Bytes(bytes) = content {
+                        add_field(&mut values, kind, &field.name, bytes);
+                    }
+                }
+            }
             let name = field.name.strip_suffix("_json").unwrap_or(&field.name);
             object.serialize_entry(name, &FieldJson { field, contents })?;
+        }
+        if self.values_of.is_some() {
+            object.serialize_entry("values", &values)?;
         }
         object.end()
     }
@@ -181,6 +203,7 @@ impl Serialize for Item<'_> {
                     shape,
                     bytes,
                     first_added: first_added(&field.message),
+                    values_of: None,
                 }
                 .serialize(serializer),
                 None => Err(S::Error::custom("the message is not in the schema")),

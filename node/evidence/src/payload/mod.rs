@@ -2,8 +2,9 @@
 
 mod json;
 mod text;
+pub(crate) mod values;
 
 pub(crate) use json::Change;
-pub use json::{change_json, value_json};
+pub use json::value_json;
 pub(crate) use text::change;
 pub use text::list_change_text;

@@ -112,7 +112,7 @@ pub(crate) fn change(payload: &Payload) -> String {
         Payload::BackupMade(body) => format!("1 to {}", body.position),
         Payload::WorkersControlled(body) => format!("{} {}", body.action, body.workers.join(", ")),
         Payload::ProgramRenewed(body) => body.program_id.clone(),
-        Payload::UserPut(body) => format!("{} as {}", body.name, body.roles.join(", ")),
+        Payload::UserPut(body) => return user_text(body),
         Payload::UserRemoved(body) => body.name.clone(),
         Payload::ClusterRestored(body) => {
             let position = body.position;
@@ -197,6 +197,19 @@ pub(crate) fn change(payload: &Payload) -> String {
         }
     };
     cut(&text, VALUE_CHARS)
+}
+
+/// Everything that a `UserPut` can change. The start of the newest token's hash shows when it was replaced.
+fn user_text(user: &stored::UserPut) -> String {
+    let sessions = match user.sessions.is_empty() {
+        true => "all sessions".to_owned(),
+        false => user.sessions.join(", "),
+    };
+    let mut text = format!("{} as {} in {sessions}", user.name, user.roles.join(", "));
+    if let Some(token) = user.tokens.first() {
+        text += &format!(", token {:.4}", snakepit_proto::hex(&token.hash));
+    }
+    text
 }
 
 /// The name is cut by itself, so that a long one does not hide what has happened.

@@ -355,19 +355,22 @@ class AsyncClient:
         end: int = 0,
         limit: int = 0,
         follow: bool = False,
+        previous_hash: bytes = b"",
     ) -> AsyncLog:
         """Iterate over the event log in order, from position `start` to `end` (0 means the latest event).
 
         Returns at most `limit` events. Each event must match all the filters you pass:
 
         - `events`: event kinds, such as `VariableSet`.
-        - `principal`, `tool`: the caller and the tool that made the change.
+        - `principal`, `tool`: the caller and the tool that made the change. `principal` can be a glob.
         - `code`: the code identity of the worker.
         - `node`: the node that received the request.
         - `since`, `until`: a time range that includes `since` and excludes `until`.
 
         With `follow`, the iterator keeps waiting for new events. If its node fails, it resumes on another
-        node without gaps or duplicates.
+        node without gaps or duplicates. It raises Refused if a restore has replaced the last event that it
+        saw. To continue an earlier reader with the same check, pass `start=event.position + 1` and
+        `previous_hash=event.hash`.
         """
         filters = {
             "variable": variable,
@@ -379,7 +382,9 @@ class AsyncClient:
             "call_id": call_id,
             "request_id": request_id,
         }
-        query = LogQuery(_id_of(session), events, filters, since, until, start, end, limit, follow)
+        query = LogQuery(
+            _id_of(session), events, filters, since, until, start, end, limit, follow, previous_hash
+        )
         return AsyncLog(self._sender, LogState(query))
 
     # --- pools ---

@@ -10,23 +10,37 @@ import sys
 from base64 import b64encode
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, NoReturn, TextIO
+from typing import Final, NamedTuple, NoReturn, TextIO
 
-from . import _key, _manifest
+from . import _key, _manifest, _receipt
+from ._change import show_time
 from ._export import Verified, verify
 from ._fault import Fault, Newer, Unusable
 from ._line import jobs_for
+from ._timeline import describe
 
 VERIFIED: Final = 0
 FAILED: Final = 1
 USAGE: Final = 2
 
-ABOUT: Final = "Verify an export of the log without trusting its author."
+ABOUT: Final = "Verify an export of the log, or a session's receipt, without trusting its author."
 CODES: Final = "exit codes: 0 verified, 1 does not verify or needs a newer verifier, 2 wrong usage"
 # An export comes from others, and can have any text.
 _CONTROL: Final = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 # The maximum size of a checkpoint, a manifest and a key.
 SMALL_BYTES_MAX: Final = 1024 * 1024
+_WITHOUT_KEY: Final = (
+    ("signed by", "not checked: no key was given"),
+    ("verdict", "consistent, but the author is unknown"),
+)
+
+
+class _Result(NamedTuple):
+    """What is printed about a valid file: as JSON, or as labelled lines after the timeline."""
+
+    report: dict[str, object]
+    lines: list[tuple[str, str]]
+    timeline: list[str]
 
 
 class _Parser(argparse.ArgumentParser):
@@ -40,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
     # The code creates no reference cycles, so garbage collection would only cost time.
     gc.disable()
     try:
-        verified = _verify(_flags(arguments))
+        result = _verify(_flags(arguments))
     except Unusable as error:
         _print_error(error, None, is_json)
         return USAGE
@@ -49,7 +63,7 @@ def main(arguments: Sequence[str]) -> int:
         return FAILED
     finally:
         gc.enable()
-    _print_result(verified, is_json)
+    _print_result(result, is_json)
     return VERIFIED
 
 
@@ -60,26 +74,46 @@ def _flags(arguments: Sequence[str]) -> argparse.Namespace:
         "export",
         metavar="EXPORT",
         type=Path,
-        help="file of events; EXPORT.manifest.json must be in its folder",
+        help="a receipt, or a file of events with EXPORT.manifest.json in its folder",
     )
     add("--checkpoint", metavar="FILE", type=Path, help="signed checkpoint to compare the export with")
     add("--old-checkpoint", metavar="FILE", type=Path, help="earlier checkpoint that must also match")
-    add("--key", metavar="KEY", help="key of the cluster, or a file that contains it")
+    add(
+        "--key",
+        metavar="KEY",
+        action="append",
+        default=[],
+        help="key of the cluster, or a file that contains it; repeat it if the key was rotated",
+    )
+    add("--timeline", action="store_true", help="print the events of a receipt, once it is verified")
     add("--json", action="store_true", help="write the result as a JSON object")
     return parser.parse_args(arguments)
 
 
-def _verify(flags: argparse.Namespace) -> Verified:
-    export: Path = flags.export
-    manifest = _small(export.with_name(export.name + ".manifest.json"), "the manifest")
-    key = None if flags.key is None else _key.read(_key_text(flags.key))
+def _verify(flags: argparse.Namespace) -> _Result:
+    keys = [_key.read(_key_text(key)) for key in flags.key]
     checkpoint = _note(flags.checkpoint, "the checkpoint")
     old_checkpoint = _note(flags.old_checkpoint, "the old checkpoint")
+    export: Path = flags.export
     try:
         with export.open("rb") as file:
-            parsed = _manifest.read(manifest)
-            jobs = jobs_for(parsed.last - parsed.first + 1)
-            return verify(file, parsed, key, checkpoint=checkpoint, old_checkpoint=old_checkpoint, jobs=jobs)
+            if _receipt.is_receipt(file.peek()):
+                notes = {"the checkpoint": checkpoint, "the old checkpoint": old_checkpoint}
+                given = {label: note for label, note in notes.items() if note is not None}
+                timeline: list[str] = []
+                on_event = (lambda event: timeline.append(describe(event))) if flags.timeline else None
+                receipt = _receipt.verify(file, keys, given, on_event)
+                return _Result(_receipt_report(receipt), _receipt_lines(receipt), timeline)
+            if flags.timeline:
+                raise Unusable("only a receipt has a timeline", "export one session with --session and --out")
+            manifest = _manifest.read(
+                _small(export.with_name(export.name + ".manifest.json"), "the manifest")
+            )
+            jobs = jobs_for(manifest.last - manifest.first + 1)
+            verified = verify(
+                file, manifest, keys, checkpoint=checkpoint, old_checkpoint=old_checkpoint, jobs=jobs
+            )
+            return _Result(_report(verified), _lines(verified), [])
     except OSError as error:
         raise Unusable(f"cannot read the export: {error}", "pass the path of the events file") from error
 
@@ -154,9 +188,7 @@ def _lines(verified: Verified) -> list[tuple[str, str]]:
         # The tree also covers earlier events. The hashes of the chain are in no checkpoint.
         lines.append(("chain", f"continues from {manifest.previous_hash.hex()[:12]}, which is not signed"))
     if verified.signed_by is None:
-        lines.append(("signed by", "not checked: no key was given"))
-        lines.append(("verdict", "consistent, but the author is unknown"))
-        return lines
+        return [*lines, *_WITHOUT_KEY]
     lines.append(("signed by", verified.signed_by))
     if verified.signed_to < manifest.last:
         unsigned = f"{max(verified.signed_to + 1, manifest.first)} to {manifest.last}"
@@ -166,11 +198,52 @@ def _lines(verified: Verified) -> list[tuple[str, str]]:
     return lines
 
 
-def _print_result(verified: Verified, is_json: bool) -> None:
+def _receipt_report(receipt: _receipt.Receipt) -> dict[str, object]:
+    statement = receipt.statement
+    return {
+        "verified": True,
+        "origin": statement.origin,
+        "session": statement.session,
+        "events": statement.events,
+        "size": statement.size,
+        "time": show_time(statement.time_ms),
+        "root": b64encode(statement.root).decode(),
+        "releases": statement.releases,
+        "other_code": receipt.other_code,
+        "omits": _receipt.OMITS,
+        "compared": [{"what": item.label, "size": item.checkpoint.size} for item in receipt.compared],
+        "signed_by": receipt.signed_by,
+    }
+
+
+def _receipt_lines(receipt: _receipt.Receipt) -> list[tuple[str, str]]:
+    statement = receipt.statement
+    end = f"position {statement.size}, {show_time(statement.time_ms)}"
+    lines = [
+        ("log", statement.origin),
+        ("session", statement.session),
+        ("events", f"{statement.events}, complete up to {end}"),
+        ("omits", _receipt.OMITS),
+    ]
+    lines += [("release", digest) for digest in statement.releases]
+    lines += [("code", f"{code}, which is not a known release") for code in receipt.other_code]
+    for item in receipt.compared:
+        size = item.checkpoint.size
+        rest = "; later events rest on the signature alone" if size < statement.position else ""
+        lines.append(("compared", f"{item.label} of size {size}{rest}"))
+    if receipt.signed_by is None:
+        return [*lines, *_WITHOUT_KEY]
+    return [*lines, ("signed by", receipt.signed_by), ("verdict", "verified")]
+
+
+def _print_result(result: _Result, is_json: bool) -> None:
     if is_json:
-        _write(sys.stdout, json.dumps(_report(verified), indent=2))
+        timeline = {"timeline": result.timeline} if result.timeline else {}
+        _write(sys.stdout, json.dumps(result.report | timeline, indent=2))
         return
-    for name, value in _lines(verified):
+    if result.timeline:
+        _write(sys.stdout, "\n".join(map(_one_line, result.timeline)) + "\n")
+    for name, value in result.lines:
         _write(sys.stdout, f"{name:<11}{_one_line(value)}")
 
 

@@ -67,16 +67,17 @@ def _plain(value: object) -> object:
     return value
 
 
-def _bytes(value: bytes) -> object:
+def show_bytes(value: bytes) -> object:
+    """Bytes as JSON."""
     return {"__snakepit_bytes__": b64encode(value).decode()}
 
 
 def _journaled(value: bytes) -> object:
-    return _bytes(value) if value else None
+    return show_bytes(value) if value else None
 
 
 def _chunks(chunks: list[bytes]) -> object:
-    return [_bytes(chunk) for chunk in chunks]
+    return [show_bytes(chunk) for chunk in chunks]
 
 
 def _documents(texts: list[str]) -> object:
@@ -95,7 +96,8 @@ def _null(flag: bool) -> object:
     return None
 
 
-def _array(array: Fields) -> object:
+def show_array(array: Fields) -> object:
+    """An embedding or a tensor as JSON."""
     dtype, shape, data = array["dtype"], array["shape"], array["data"]
     if dtype not in DTYPES:
         raise Damaged("Array.dtype is unknown")
@@ -131,10 +133,10 @@ _VALUES: Final[dict[str, Render]] = {
     "string_value": _plain,
     "boolean_value": _plain,
     "null_value": _null,
-    "bytes_value": _bytes,
+    "bytes_value": show_bytes,
     "map_json": document,
     "list_json": document,
-    "array_value": _array,
+    "array_value": show_array,
     "sealed_value": _sealed,
 }
 

@@ -45,7 +45,7 @@ def _constant(text: str) -> Json:
     raise NotJson(f"{text} is not JSON")
 
 
-def _decoder(pairs: Callable[[list[tuple[str, Json]]], dict[str, Json]]) -> json.JSONDecoder:
+def _decoder(pairs: Callable[[list[tuple[str, Json]]], Json]) -> json.JSONDecoder:
     return json.JSONDecoder(
         object_pairs_hook=pairs, parse_int=str.encode, parse_float=_real, parse_constant=_constant
     )
@@ -54,6 +54,8 @@ def _decoder(pairs: Callable[[list[tuple[str, Json]]], dict[str, Json]]) -> json
 _STRICT: Final = _decoder(_unique)
 # Accepts duplicate keys; the last value counts.
 _LENIENT: Final = _decoder(dict)
+# Turns objects into lists, which keep the values of duplicate keys.
+_FLAT: Final = _decoder(lambda pairs: [part for pair in pairs for part in pair])
 
 
 def parse(text: str) -> tuple[Json, int]:
@@ -76,6 +78,20 @@ def document(text: str) -> Json:
     if text.count("[") + text.count("{") > DEPTH_MAX and _depth(value) > DEPTH_MAX:
         return None
     return None if "\\u" in text and has_surrogate(value) else value
+
+
+def whole_document(data: bytes) -> Json:
+    """Like `document`, for bytes that no node has checked. Raises NotJson if any part of them is invalid."""
+    try:
+        text = data.decode()
+        value = cast(Json, _LENIENT.decode(text))
+        is_suspect = "\\u" in text or text.count("[") + text.count("{") > DEPTH_MAX
+        parts = _FLAT.decode(text) if is_suspect else None
+    except (ValueError, RecursionError) as error:
+        raise NotJson("invalid JSON") from error
+    if _depth(parts) > DEPTH_MAX or has_surrogate(parts):
+        raise NotJson("nested too deeply, or has half of a surrogate pair")
+    return value
 
 
 def _depth(document: Json) -> int:

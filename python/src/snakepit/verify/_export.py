@@ -12,7 +12,7 @@ from . import _note, _parquet
 from ._documents import format_json
 from ._fault import Fault, Newer
 from ._forms import CLOUDEVENTS, FIRST_FORMAT, PARQUET, Form, is_newer
-from ._key import Key
+from ._key import Key, signer
 from ._line import Batch, read_all
 from ._manifest import Manifest
 from ._note import Checkpoint
@@ -38,7 +38,7 @@ class Verified:
     manifest: Manifest
     # The checkpoints that the export matches.
     compared: tuple[ExpectedCheckpoint, ...]
-    # The name of the key that was used to check signatures, and the last position that they cover.
+    # The names of the keys whose signatures were checked, and the last position that they cover.
     signed_by: str | None
     signed_to: int
 
@@ -46,7 +46,7 @@ class Verified:
 def verify(
     file: BinaryIO,
     manifest: Manifest,
-    key: Key | None = None,
+    keys: Sequence[Key] = (),
     *,
     checkpoint: str | None = None,
     old_checkpoint: str | None = None,
@@ -66,15 +66,16 @@ def verify(
         expected.append(ExpectedCheckpoint(_note.read(manifest.checkpoint, label), label))
         if (size := expected[-1].checkpoint.size) != manifest.last:
             raise Fault(f"the manifest's checkpoint has size {size}, but the export ends at {manifest.last}")
-    if key is not None and not expected:
+    if keys and not expected:
         raise Fault("the manifest has no checkpoint", "get one, and pass it with --checkpoint")
     if old_checkpoint is not None:
         expected.append(
             ExpectedCheckpoint(_note.read(old_checkpoint, "the old checkpoint"), "the old checkpoint")
         )
+    signers = {signer(keys, item.checkpoint, item.label) for item in expected if keys}
     for item in expected:
-        _check_checkpoint(item, manifest, key)
-    signed_to = 0 if key is None else max(item.checkpoint.size for item in expected)
+        _check_checkpoint(item, manifest)
+    signed_to = max(item.checkpoint.size for item in expected) if keys else 0
     reader = _Reader(file, manifest, expected, jobs, signed_to)
     reader.run()
     if is_newer(manifest.format):
@@ -84,7 +85,7 @@ def verify(
         position, problem = reader.unknown
         checked = _checked_so_far(manifest, signed_to)
         raise Newer(f"{problem}, so a newer release wrote it; {checked}", position)
-    return Verified(manifest, tuple(expected), None if key is None else key.name, signed_to)
+    return Verified(manifest, tuple(expected), ", ".join(sorted(signers)) or None, signed_to)
 
 
 def _checked_so_far(manifest: Manifest, signed_to: int) -> str:
@@ -94,11 +95,9 @@ def _checked_so_far(manifest: Manifest, signed_to: int) -> str:
     return f"the stored bytes up to event {signed_to} are signed, but not all readable fields were checked"
 
 
-def _check_checkpoint(expected: ExpectedCheckpoint, manifest: Manifest, key: Key | None) -> None:
-    """Check everything in a checkpoint that does not depend on the events."""
+def _check_checkpoint(expected: ExpectedCheckpoint, manifest: Manifest) -> None:
+    """Check the fields of a checkpoint that do not depend on the events."""
     checkpoint, label = expected.checkpoint, expected.label
-    if key is not None:
-        key.check(checkpoint, label)
     if checkpoint.origin != manifest.origin:
         raise Fault(
             f"{label} is of {_printable(checkpoint.origin)}, but the export to {_printable(manifest.origin)}",
@@ -181,7 +180,7 @@ class _Reader:
         manifest = self._manifest
         contents, size = sha256(), 0
         source = "/" + manifest.origin if manifest.form == CLOUDEVENTS else None
-        form = Form(source, manifest.format == FIRST_FORMAT, is_newer(manifest.format))
+        form = Form(source, manifest.format == FIRST_FORMAT, is_newer(manifest.format), manifest.with_values)
 
         def batches() -> Iterator[list[bytes]]:
             nonlocal size

@@ -10,6 +10,7 @@ from ._documents import Json
 
 FIRST_FORMAT: Final = "snakepit-export/1"
 FORMATS: Final = tuple(f"snakepit-export/{number}" for number in range(1, 6))
+FORMATS_WITH_VALUES: Final = FORMATS[4:]
 JSONL: Final = "jsonl"
 CLOUDEVENTS: Final = "cloudevents"
 PARQUET: Final = "parquet"
@@ -32,6 +33,7 @@ class Form(NamedTuple):
     is_first_format: bool = False
     # In a newer format, only the hash and the stored bytes have a known meaning.
     is_newer_format: bool = False
+    with_values: bool = False
 
     @property
     def names(self) -> tuple[str, str]:

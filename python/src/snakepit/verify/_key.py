@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
 
 from ._documents import from_base64
 from ._fault import Fault, Unusable
-from ._note import Checkpoint, is_name
+from ._note import Note, is_name
 
 ED25519: Final = b"\x01"
 
@@ -23,8 +24,8 @@ class Key:
     key_id: bytes
     public: bytes
 
-    def check(self, checkpoint: Checkpoint, label: str) -> None:
-        """Check the signature. Raises Fault if it is invalid, Unusable if it cannot be checked here."""
+    def has_signed(self, note: Note, label: str) -> bool:
+        """Whether the key has signed. Raises Fault for a wrong signature, Unusable if it can't be checked."""
         try:
             from cryptography.exceptions import InvalidSignature
             from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -35,20 +36,30 @@ class Key:
             ) from error
         signatures = [
             signature
-            for signature in checkpoint.signatures
+            for signature in note.signatures
             if (signature.name, signature.key_id) == (self.name, self.key_id)
         ]
-        if not signatures:
-            raise Fault(f"{label} is not signed by {self.name}", "check that this is the cluster's key")
         public = Ed25519PublicKey.from_public_bytes(self.public)
         for signature in signatures:
             try:
-                public.verify(signature.signature, checkpoint.text)
+                public.verify(signature.signature, note.text)
             except InvalidSignature:
                 raise Fault(
                     f"the signature of {self.name} on {label} is wrong",
                     "the checkpoint was changed: get a new copy, and keep this one",
                 ) from None
+        return bool(signatures)
+
+
+def signer(keys: Sequence[Key], note: Note, label: str) -> str:
+    """The name of the first key that has signed a note. Raises Fault if none has."""
+    for key in keys:
+        if key.has_signed(note, label):
+            return key.name
+    raise Fault(
+        f"{label} is not signed by {' or '.join(key.name for key in keys)}",
+        "check that this is the cluster's key; if it was rotated, pass --key for each one",
+    )
 
 
 def read(text: str) -> Key:

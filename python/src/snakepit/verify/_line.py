@@ -17,6 +17,7 @@ from ._documents import Json, NotJson, difference, from_base64, parse
 from ._fault import Fault
 from ._forms import Form
 from ._schema import EVENT
+from ._values import add_values
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -55,7 +56,7 @@ def read(lines: Sequence[bytes], first: int, form: Form) -> Batch:
 
 
 def _read(line: bytes, position: int, form: Form) -> Event:
-    fields = _parse(line)
+    fields = parse_line(line)
     hash_name, bytes_name = form.names
     encoded, shown_hash = fields.get(bytes_name), fields.get(hash_name)
     data = from_base64(encoded) if isinstance(encoded, str) else None
@@ -66,7 +67,7 @@ def _read(line: bytes, position: int, form: Form) -> Event:
     if form.is_newer_format:
         return Event(data, shown_hash)
     try:
-        event = readable(_wire.decode(EVENT, data))
+        event = readable_event(data, form.with_values)
     except _wire.UnknownField as error:
         return Event(data, shown_hash, str(error))
     if event["position"] != number(position):
@@ -77,7 +78,17 @@ def _read(line: bytes, position: int, form: Form) -> Event:
     return Event(data, shown_hash)
 
 
-def _parse(line: bytes) -> dict[str, Json]:
+def readable_event(data: bytes, with_values: bool) -> dict[str, object]:
+    """The readable fields of a stored event. Raises Damaged."""
+    event = _wire.decode(EVENT, data)
+    shown = readable(event)
+    if with_values:
+        add_values(shown, event)
+    return shown
+
+
+def parse_line(line: bytes) -> dict[str, Json]:
+    """The JSON object of a line. Raises Fault or NotJson."""
     if not line:
         raise Fault("the file ends before it")
     if not line.endswith(b"\n"):

@@ -8,7 +8,7 @@ from typing import Final
 
 from ._documents import Json, NotJson, format_json, from_hash, has_surrogate, parse
 from ._fault import Fault, Newer
-from ._forms import FORMATS, FORMS, is_newer
+from ._forms import FORMATS, FORMATS_WITH_VALUES, FORMS, is_newer
 from ._note import ORIGIN, SIZE_MAX
 
 FIELDS: Final = (
@@ -45,6 +45,7 @@ class Manifest:
     size: int
     sha256: bytes
     checkpoint: str | None
+    with_values: bool
 
 
 def read(data: bytes) -> Manifest:
@@ -68,8 +69,11 @@ def read(data: bytes) -> Manifest:
                 f"{format_json(fields['form'])}, so nothing was checked"
             )
         return _validate(fields)
+    optional = {"checkpoint"}
+    if fields["format"] in FORMATS_WITH_VALUES and fields.get("values") is True:
+        optional.add("values")
     for name in fields:
-        if name not in FIELDS and name != "checkpoint":
+        if name not in FIELDS and name not in optional:
             raise Fault(f"the manifest has the unknown field {format_json(name)}")
     if fields["format"] not in FORMATS:
         raise Fault(f"the manifest's format is {format_json(fields['format'])}, not {' or '.join(FORMATS)}")
@@ -105,6 +109,7 @@ def _validate(fields: dict[str, Json]) -> Manifest:
         size=_number(fields, "bytes"),
         sha256=_hash(fields["sha256"], "sha256"),
         checkpoint=checkpoint if isinstance(checkpoint, str) else None,
+        with_values="values" in fields,
     )
     if first == 1 and any(manifest.previous_hash):
         raise Fault("the manifest's previous_hash is not zero, although there is no event before event 1")

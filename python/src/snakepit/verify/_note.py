@@ -29,14 +29,20 @@ class Signature:
 
 
 @dataclass(frozen=True, slots=True)
-class Checkpoint:
-    """The fields of a note, the signed text, and its signatures."""
+class Note:
+    """A text and its signatures."""
+
+    text: bytes
+    signatures: tuple[Signature, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Checkpoint(Note):
+    """A note about a tree, with the fields of its text."""
 
     origin: str
     size: int
     root: bytes
-    text: bytes
-    signatures: tuple[Signature, ...]
 
 
 def read(note: str, label: str) -> Checkpoint:
@@ -57,8 +63,14 @@ def read(note: str, label: str) -> Checkpoint:
     root = from_base64(root_text)
     if root is None or len(root) != 32:
         raise Fault(f"{label} has no root of 32 bytes in base64", _HINT)
-    signatures = tuple(_signature(line, label) for line in signature_lines[:-1].split("\n"))
-    return Checkpoint(origin, int(size), root, f"{text}\n".encode(), signatures)
+    return Checkpoint(f"{text}\n".encode(), signatures(signature_lines, label), origin, int(size), root)
+
+
+def signatures(lines: str, label: str) -> tuple[Signature, ...]:
+    """Read the lines after the text of a note. Raises Fault."""
+    if not lines.endswith("\n"):
+        raise Fault(f"{label} is not a signed note", _HINT)
+    return tuple(_signature(line, label) for line in lines[:-1].split("\n"))
 
 
 def _signature(line: str, label: str) -> Signature:

@@ -35,6 +35,9 @@ class Real:
             return math.isfinite(parsed) and math.copysign(1, parsed) == math.copysign(1, number)
         return self._is_single and math.isfinite(number) and _reads_as_single(other, parsed, number)
 
+    def __float__(self) -> float:
+        return self._number
+
     def __repr__(self) -> str:
         return repr(self._number)
 

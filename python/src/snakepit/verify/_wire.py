@@ -21,6 +21,8 @@ REPEATED_UINT64: Final = 11
 REPEATED_TEXTS: Final = 12
 
 WIRE_TYPES: Final = {UINT64: 0, UINT32: 0, SINT64: 0, BOOL: 0, DOUBLE: 1}
+# The sizes of the wire types that have a fixed one.
+_FIXED_BYTES: Final = {1: 8, 5: 4}
 
 Fields = dict[str, Any]
 # Encoding, key in Fields, name if the key is that of a oneof, and shape of the content.
@@ -129,6 +131,32 @@ def _append(shape: Shape, previous: Any, entry: Entry, data: bytes) -> Any:
             number, offset = _varint(data, offset)
             values.append(number)
     return values
+
+
+def split(data: bytes) -> list[tuple[int, int | bytes]]:
+    """The numbers and contents of a message's fields, without a schema. Raises Damaged."""
+    fields: list[tuple[int, int | bytes]] = []
+    offset = 0
+    try:
+        while offset < len(data):
+            tag, offset = _varint(data, offset)
+            field, wire_type = divmod(tag, 8)
+            if field == 0 or wire_type not in {0, 1, 2, 5}:
+                raise Damaged(f"a field has the tag {tag}")
+            if wire_type in _FIXED_BYTES:
+                number = _FIXED_BYTES[wire_type]
+            else:
+                number, offset = _varint(data, offset)
+            if wire_type == 0:
+                fields.append((field, number))
+            else:
+                fields.append((field, data[offset : offset + number]))
+                offset += number
+    except IndexError:
+        raise Damaged("a number is cut off") from None
+    if offset > len(data):
+        raise Damaged("a field is cut off")
+    return fields
 
 
 def _varint(data: bytes, offset: int) -> tuple[int, int]:

@@ -1,17 +1,19 @@
 //! `snakepit log replay` and `tail`: select events, and print them as a table or as JSON lines.
 
-use std::path::PathBuf;
-use std::pin::Pin;
+use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
 
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use snakepit_client::{EventFilter, EventQuery, StoredEvent};
 use snakepit_evidence::event::{self, EventJson};
 use snakepit_evidence::filter;
 use snakepit_evidence::source::{Events, LogSource, decode, online};
+use snakepit_report::Kind;
 use snakepit_report::format::{cut_middle, without_fraction};
 
+use super::cursor;
 use super::long_values::{Compared, LongValues};
-use super::printing;
+use super::printing::{self, Lines};
 use crate::input::signals::stopped;
 use crate::input::time_ms;
 use crate::output::columns;
@@ -21,6 +23,8 @@ use crate::{Context, Error, Result, note};
 const CHANGE_CHARS: usize = 60;
 /// Number of past events to print if no position is given.
 const PAST_EVENTS: u64 = 10;
+/// Maximum number of events that are printed before the cursor is saved.
+const CURSOR_EVENTS: usize = 1_000;
 
 /// Selects events, and the source to read them from.
 #[derive(Clone, Debug, clap::Args)]
@@ -53,7 +57,7 @@ pub(crate) struct Filters {
     /// Only events for this variable
     #[arg(long, value_name = "NAME")]
     variable: Option<String>,
-    /// Only events caused by this principal
+    /// Only events caused by this principal; may be a pattern such as `web/staff-*`
     #[arg(long, value_name = "NAME")]
     principal: Option<String>,
     /// Only calls to this tool, and the changes they made
@@ -121,9 +125,13 @@ pub(crate) struct Tail {
     /// Only events in this session
     #[arg(short, long, value_name = "ID")]
     session: Option<String>,
-    /// First position to print [default: the last ten events]
+    /// First position to print [default: the last ten events, or the first one with --since or --cursor]
     #[arg(long, value_name = "POSITION")]
     from: Option<u64>,
+    /// Print JSON lines, and keep the last position and hash in FILE. The next run resumes there, regardless of --from
+    /// and --since
+    #[arg(long, value_name = "FILE")]
+    cursor: Option<PathBuf>,
     #[command(flatten)]
     filters: Filters,
     /// Stop after this many events; 0 follows until Ctrl-C
@@ -133,35 +141,40 @@ pub(crate) struct Tail {
 
 pub(super) async fn tail(context: &Context, args: Tail) -> Result {
     let client = context.client()?;
-    let from = match args.from {
-        Some(from) => from,
-        None => (client.status().await?.position + 1).saturating_sub(PAST_EVENTS),
-    };
-    let mut next = None;
-    let events = online(client.read_events(EventQuery {
-        from,
+    let mut query = EventQuery {
         limit: args.limit,
         session: args.session.unwrap_or_default(),
+        with_calls: true,
         follow: true,
         filter: args.filters.filter()?,
         ..Default::default()
-    }));
-    let events = events
+    };
+    let saved = args.cursor.as_deref().map(cursor::load).transpose()?;
+    query.from = match (saved.flatten(), args.from) {
+        (Some((position, hash)), _) => {
+            query.previous_hash = hash;
+            // A relative time such as `1h` would skip what has happened during a longer pause.
+            query.filter.since_ms = 0;
+            position.saturating_add(1)
+        }
+        (None, Some(from)) => from,
+        (None, None) if args.cursor.is_some() || query.filter.since_ms > 0 => 1,
+        (None, None) => (client.status().await?.position + 1).saturating_sub(PAST_EVENTS),
+    };
+    let mut next = None;
+    let events = online(client.read_events(query.clone()))
         .take_until(Box::pin(stopped()))
         .inspect_ok(|stored| next = Some(stored.position + 1));
-    let result = if context.is_json() {
-        let print = async |stored: StoredEvent| {
-            let (event, hash) = (&decode(&stored)?, &stored.hash);
-            context.json_line(&EventJson { event, hash })
-        };
-        events.try_for_each(print).await
+    let result = if context.is_json() || args.cursor.is_some() {
+        follow_as_json(events, &query, args.cursor.as_deref()).await
     } else {
         let is_wide = context.globals.wide;
-        let mut values = LongValues::default();
-        let rows = events.map(|stored| Ok(row(&values.compare(&stored?)?, is_wide)));
+        let rows = compared(events, query).map_ok(|event| row(&event, is_wide));
         columns::follow(event::HEADERS.to_vec(), flexible(is_wide), rows).await
     };
-    if let Some(next) = next {
+    // After a restore, a bare position would skip events.
+    let can_resume = !matches!(&result, Err(error) if error.kind == Kind::Failed);
+    if let Some(next) = next.filter(|_| can_resume && args.cursor.is_none()) {
         note!("resume with --from {next}");
     }
     result
@@ -170,9 +183,11 @@ pub(super) async fn tail(context: &Context, args: Tail) -> Result {
 pub(super) async fn replay(context: &Context, selection: EventOptions) -> Result {
     let source = context.events_in(selection.dir.as_deref())?;
     let session = selection.session.clone();
-    let mut events = source.events(selection.query()?)?.peekable();
+    let mut query = selection.query()?;
+    query.with_calls = true;
+    let mut events = source.events(query.clone())?.peekable();
     let is_empty = Pin::new(&mut events).peek().await.is_none();
-    print_events(context, Box::pin(events)).await?;
+    print_events(context, Box::pin(events), query).await?;
     if let Some(session) = session.filter(|_| is_empty) {
         explain_missing(&source, session).await?;
     }
@@ -192,18 +207,60 @@ async fn explain_missing(source: &LogSource, session: String) -> Result {
     Ok(())
 }
 
-async fn print_events(context: &Context, events: Events) -> Result {
+/// Print events as they arrive. The cursor is saved after them, so a crash can repeat events, but never skips one.
+async fn follow_as_json(
+    events: impl Stream<Item = Result<StoredEvent>>,
+    query: &EventQuery,
+    cursor: Option<&Path>,
+) -> Result {
+    let mut chunks = pin!(events.ready_chunks(CURSOR_EVENTS));
+    while let Some(chunk) = chunks.next().await {
+        let (mut lines, mut last) = (Lines::default(), None);
+        let result: Result = chunk.into_iter().try_for_each(|stored| {
+            let stored = stored?;
+            add_json(query, &stored, &mut lines)?;
+            last = Some(stored);
+            Ok(())
+        });
+        lines.print()?;
+        if let Some((path, last)) = cursor.zip(last) {
+            cursor::save(path, &last)?;
+        }
+        result?;
+    }
+    Ok(())
+}
+
+fn add_json(query: &EventQuery, stored: &StoredEvent, lines: &mut Lines) -> Result {
+    let mut event = decode(stored)?;
+    filter::narrow(&query.session, &query.filter, &mut event);
+    lines.push(&EventJson {
+        event: &event,
+        hash: &stored.hash,
+    })
+}
+
+/// What a table has a row for: each event, and each matching call of a batch.
+fn compared(
+    events: impl Stream<Item = Result<StoredEvent>>,
+    query: EventQuery,
+) -> impl Stream<Item = Result<Compared>> {
+    let mut values = LongValues::default();
+    let rows = events.map(move |stored| {
+        let mut compared = values.compare(&stored?)?;
+        filter::narrow(&query.session, &query.filter, &mut compared.event);
+        Ok::<_, Error>(stream::iter(compared.by_call().map(Ok)))
+    });
+    rows.try_flatten()
+}
+
+async fn print_events(context: &Context, events: Events, query: EventQuery) -> Result {
     if context.is_json() {
-        return printing::json_lines(events, |stored, lines| {
-            let event = &decode(stored)?;
-            let hash = &stored.hash;
-            lines.push(&EventJson { event, hash })
-        })
-        .await;
+        return printing::json_lines(events, move |stored, lines| add_json(&query, stored, lines))
+            .await;
     }
     let is_wide = context.globals.wide;
-    let mut values = LongValues::default();
-    let events = events.map(move |stored| values.compare(&stored?));
+    let events = compared(events, query);
     let row = move |compared: &_| Ok(row(compared, is_wide));
     printing::table(event::HEADERS, flexible(is_wide), events, row).await
 }

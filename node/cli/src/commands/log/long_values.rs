@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use snakepit_client::StoredEvent;
+use snakepit_evidence::event::by_call;
 use snakepit_evidence::source::decode;
 use snakepit_evidence::writes::variable;
 use snakepit_machine::{Event, Value};
@@ -72,6 +73,15 @@ impl LongValues {
 }
 
 impl Compared {
+    /// See [`by_call`].
+    pub fn by_call(self) -> impl Iterator<Item = Self> {
+        let mut previous = self.previous;
+        by_call(self.event).into_iter().map(move |event| Self {
+            event,
+            previous: previous.take(),
+        })
+    }
+
     /// What has changed in a long value, such as `chat: + "hello" (v7)`.
     pub fn change(&self) -> Option<String> {
         let (name, version, value) = variable(&self.event.payload);

@@ -1,6 +1,7 @@
 //! `snakepit log`: the event log of a running cluster, of the data directory of a stopped node, or of a backup.
 
 mod archive;
+mod cursor;
 mod events;
 mod export;
 mod long_values;
@@ -18,9 +19,9 @@ use crate::{Context, Result};
 pub(crate) enum Verb {
     /// Print the event log: who changed what, in which tool call, on which worker
     Replay(EventOptions),
-    /// Replay each node's log and compare the result with the node's current state, or verify an export
+    /// Replay each node's log and compare the result with the node's current state, or verify an export or a receipt
     Verify(verify::Args),
-    /// Export events as JSON lines or Parquet
+    /// Export events as JSON lines or Parquet, or write a session's receipt
     Export(export::Args),
     /// Print the latest events and follow new ones
     Tail(events::Tail),

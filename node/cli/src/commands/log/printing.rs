@@ -20,6 +20,10 @@ const CHUNK_EVENTS: usize = 1_024;
 pub(super) struct Lines(Vec<u8>);
 
 impl Lines {
+    pub fn print(&self) -> Result {
+        print(&String::from_utf8_lossy(&self.0))
+    }
+
     /// Add a line.
     pub fn push(&mut self, value: &impl Serialize) -> Result {
         serde_json::to_writer(&mut self.0, value).map_err(Error::failed)?;
@@ -39,7 +43,7 @@ pub(super) async fn json_lines(
 ) -> Result {
     let mut chunks = format_chunks(events, add);
     while let Some((lines, result)) = chunks.next().await {
-        print(&String::from_utf8_lossy(&lines.0))?;
+        lines.print()?;
         result?;
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Export to verify with `python -m snakepit.verify`: a file written by `log export --out`, with its manifest in
+    /// Export or receipt to verify with `python -m snakepit.verify`: a file written by `log export --out`, with any manifest in
     /// the same directory [default: verify the nodes' logs]
     #[arg(conflicts_with = "dir")]
     export: Option<PathBuf>,
@@ -26,9 +26,9 @@ pub(crate) struct Args {
     /// Signed checkpoint that the log must match
     #[arg(long, value_name = "FILE", requires = "key")]
     checkpoint: Option<PathBuf>,
-    /// Public key to verify the checkpoint or export with, or a file that contains it
+    /// Public key to verify the checkpoint or export with, or a file that contains it; repeat it if the key was rotated
     #[arg(long, value_name = "KEY")]
-    key: Option<String>,
+    key: Vec<String>,
     /// Start at the last base before this log position or time, and trust that base [default: replay all events]
     #[arg(long, value_name = "POSITION|TIME", conflicts_with = "export")]
     since: Option<MomentArg>,
@@ -60,13 +60,13 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if let Some(export) = &args.export {
         return verify_export(context, export, args);
     }
-    if args.key.is_some() && args.checkpoint.is_none() {
+    if !args.key.is_empty() && args.checkpoint.is_none() {
         return Err(Error::usage("--key verifies a checkpoint or an export")
             .hint("add --checkpoint FILE, or the file of the export"));
     }
-    let checkpoint = match (&args.checkpoint, &args.key) {
-        (Some(path), Some(key)) => Some(read_checkpoint(path, key)?),
-        _ => None,
+    let checkpoint = match &args.checkpoint {
+        Some(path) => Some(read_checkpoint(path, &args.key)?),
+        None => None,
     };
     let mut nodes = match args.dir.is_empty() {
         true => {
@@ -121,7 +121,7 @@ fn verify_export(context: &Context, export: &Path, args: &Args) -> Result {
     if let Some(path) = &args.checkpoint {
         command.arg("--checkpoint").arg(path);
     }
-    if let Some(key) = &args.key {
+    for key in &args.key {
         command.arg("--key").arg(key);
     }
     if context.is_json() {

@@ -124,7 +124,7 @@ impl Jobs {
         &self,
         context: &RequestContext,
     ) -> Result<LoadedEntry, Failure> {
-        self.replica.catch_up(context.deadline).await?;
+        self.replica.catch_up_for(context).await?;
         let job = self.calling_job(context)?;
         let key = self.replica.session_key(context, &job.session_id).await?;
         let call_id = context.origin.call_id.clone();

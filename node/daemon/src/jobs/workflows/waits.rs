@@ -29,7 +29,7 @@ impl Jobs {
         context: &RequestContext,
         waits: BTreeMap<u32, u64>,
     ) -> Result<PollWaitsResponse, Failure> {
-        let now_ms = self.replica.catch_up(context.deadline).await?.time_ms;
+        let now_ms = self.replica.catch_up_for(context).await?.time_ms;
         let job = self.calling_job(context)?;
         let key = self.replica.session_key(context, &job.session_id).await?;
         let view = context.view(now_ms);

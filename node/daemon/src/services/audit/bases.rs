@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, row_streams};
 use crate::tasks;
+use crate::telemetry::access::Kind;
 
 /// The size of one message, and how many are buffered for the client.
 const PART_BYTES: usize = 256 << 10;
@@ -62,6 +63,9 @@ pub(super) async fn read(
         )
         .into());
     }
+    scope
+        .context
+        .record_access(Kind::Export, "", &format!("the base {:?}", request.name));
     let (parts, outgoing) = mpsc::channel(PART_BUFFER);
     tasks::spawn_blocking(move || {
         let _permits = (scope.context, permit);

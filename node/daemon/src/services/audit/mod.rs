@@ -15,6 +15,7 @@ use super::serve::service;
 use crate::messages::convert::ResponseStream;
 use crate::services::{Reply, Scope, row_streams};
 use crate::tasks;
+use crate::telemetry::access::Kind;
 
 mod bases;
 mod events;
@@ -50,11 +51,12 @@ pub(crate) async fn read_events(
     scope: Scope,
     request: ReadEventsRequest,
 ) -> Reply<ResponseStream<StoredEvent>> {
+    events::record_access(&scope, &request);
     let (messages, outgoing) = mpsc::channel(MESSAGE_BUFFER);
     tasks::spawn(async move {
         let replica = &scope.node.replica;
         replica.wait_for_latest(&scope.context).await;
-        if let Err(failure) = events::send(&scope.node, request, &messages).await {
+        if let Err(failure) = events::send(&scope, request, &messages).await {
             let _ = messages.send(Err(replica.status(failure))).await;
         }
     });
@@ -86,6 +88,7 @@ async fn list_segments(scope: Scope, _: ListSegmentsRequest) -> Reply<ListSegmen
 
 async fn read_rows(scope: Scope, _: ReadRowsRequest) -> Reply<ResponseStream<RowBytes>> {
     let permit = row_streams::acquire_permit(&scope)?;
+    scope.context.record_access(Kind::Export, "", "all rows");
     let (rows, outgoing) = mpsc::channel(MESSAGE_BUFFER);
     tasks::spawn_blocking(move || {
         // Until the last row is sent, the stream counts both as a request in flight and as a bulk read.

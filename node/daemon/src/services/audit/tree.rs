@@ -3,12 +3,15 @@
 use std::io;
 
 use snakepit_evidence::checkpoint::{Checkpoint, origin};
+use snakepit_evidence::receipt::Statement;
+use snakepit_machine::{ID_BYTES_MAX, Rejection};
 use snakepit_proto::cluster::*;
 use snakepit_storage::StateStore;
 use snakepit_storage::tree::{Hash, leaf_hash};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, check_length};
 use crate::services::{Reply, Scope};
+use crate::telemetry::access::Kind;
 
 pub(crate) async fn checkpoint(
     scope: Scope,
@@ -22,6 +25,12 @@ pub(crate) async fn checkpoint(
         root: head.root,
     };
     let key = replica.signing_key.as_ref();
+    let statement = match request.session_id.is_empty() {
+        true => String::new(),
+        false => statement(&scope, checkpoint.clone(), request.session_id)
+            .await?
+            .to_note(key),
+    };
     let response = GetCheckpointResponse {
         note: key.map(|key| checkpoint.sign(key)).unwrap_or_default(),
         key: key.map(|key| key.verifying().to_text()).unwrap_or_default(),
@@ -30,9 +39,25 @@ pub(crate) async fn checkpoint(
         root: head.root.to_vec().into(),
         peaks: hashes_to_bytes(head.peaks),
         chain_hash: head.chain_hash.to_vec().into(),
-        statement: String::new(),
+        statement,
     };
     Ok((0, response))
+}
+
+async fn statement(
+    scope: &Scope,
+    tree: Checkpoint,
+    session_id: String,
+) -> Result<Statement, Failure> {
+    check_length("session_id", &session_id, ID_BYTES_MAX)?;
+    scope
+        .context
+        .record_access(Kind::Export, &session_id, "a receipt");
+    let read = scope.node.replica.read_blocking(move |state| {
+        let statement = Statement::of(state, &tree, &session_id)?;
+        Ok(statement.ok_or_else(|| Rejection::no_session(&session_id))?)
+    });
+    read.await
 }
 
 pub(crate) async fn inclusion(

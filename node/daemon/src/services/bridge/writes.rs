@@ -13,6 +13,7 @@ use crate::messages::convert;
 use crate::messages::requests::{decode_value, expected_version};
 use crate::replica::events::event_at;
 use crate::services::{Reply, Scope};
+use crate::telemetry::access::Kind;
 
 async fn register_command(
     scope: &Scope,
@@ -206,6 +207,9 @@ pub(crate) async fn set_variables(
         let kind = rejection.kind.name().to_owned();
         response.error_kinds.insert(identifier.clone(), kind);
         let rejection = rejection_with_message(&identifier, rejection);
+        if let (RejectionKind::Denied, Some(trail)) = (rejection.kind, &context.trail) {
+            trail.access().record(Kind::Denial, &rejection.message);
+        }
         let details = rejection.details();
         let details = ErrorDetails {
             reason: details.reason.map_or("", |it| it.name()).into(),

@@ -22,6 +22,7 @@ use super::values::{self, InitialValue};
 use crate::failure::Failure;
 use crate::messages::convert::ViewContext;
 use crate::replica::events::event_at;
+use crate::request::Trail;
 use crate::services::{Node, Reply, Scope};
 use crate::tasks;
 
@@ -95,6 +96,7 @@ pub(crate) async fn watch(
         filter,
         call_token: scope.context.call_token.clone(),
         view: scope.context.view(0),
+        trail: scope.context.trail.clone(),
         list_changes,
         position,
         updates,
@@ -191,6 +193,7 @@ struct Watch {
     /// The call token if a tool is watching, otherwise empty.
     call_token: String,
     view: ViewContext,
+    trail: Option<Arc<Trail>>,
     /// Whether the client accepts list changes instead of whole lists.
     list_changes: bool,
     /// The position of the last event processed.
@@ -207,6 +210,9 @@ impl Watch {
     async fn run(mut self, initial: InitialState, log_end: u64, subscription: Subscription) {
         if let Err(failure) = self.follow(initial, log_end, subscription).await {
             let status = self.node.replica.status(failure);
+            if let Some(trail) = &self.trail {
+                trail.access().record_error(&status);
+            }
             let _ = self.updates.send(Err(status)).await;
         }
     }

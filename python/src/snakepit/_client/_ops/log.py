@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -16,6 +17,7 @@ from snakepit._proto import events_v1_pb2 as events
 from snakepit._stored_paths import keep_stored_path
 from snakepit._transport import _attempts, _methods, _status
 from snakepit._values._change import Cause
+from snakepit._values._encoding import decode_json
 from snakepit._values._event_fields import fields_of
 from snakepit._values._from_message import from_message
 from snakepit.errors import Invalid, SnakepitError, Unavailable
@@ -53,10 +55,25 @@ class LogEvent:
 
     @property
     def fields(self) -> dict[str, Any]:
-        """The event's fields as Python values. Values from sealed sessions are encrypted."""
+        """The event's fields as Python values. Values from sealed sessions are encrypted.
+
+        Calls, jobs and steps have their decoded arguments or results in `fields["values"]`.
+        """
+        # Imported late, because loading the verifier's tables would slow down the start of every client.
+        from snakepit.verify._values import to_text, values_of
+
         event = events.Event.FromString(self.data)
         payload = event.WhichOneof("payload")
-        return fields_of(getattr(event, payload)) if payload else {}
+        fields = fields_of(getattr(event, payload)) if payload else {}
+        values = values_of(self.kind, fields)
+        if values is not None:
+            text = to_text(values).encode()
+            try:
+                fields["values"] = decode_json(text)
+            except Invalid:
+                # The log also has arguments that their tool has rejected, such as malformed markers.
+                fields["values"] = json.loads(text)
+        return fields
 
 
 def decode_event(stored: cluster.StoredEvent) -> LogEvent:
@@ -95,6 +112,7 @@ class LogQuery:
     end: int
     limit: int
     follow: bool
+    previous_hash: bytes = b""
 
 
 class LogState:
@@ -110,6 +128,7 @@ class LogState:
             )
         self._query = query
         self._next = max(1, query.start)
+        self._previous_hash = query.previous_hash
         self._count = 0
         self._position = 0
         self._attempt = 0
@@ -138,6 +157,8 @@ class LogState:
             limit=max(1, query.limit - self._count) if query.limit else 0,
             session_id=query.session,
             follow=query.follow,
+            previous_hash=self._previous_hash,
+            with_previous=query.follow and not self._previous_hash,
             filter=cluster.EventFilter(
                 events=query.events, since_ms=_ms(query.since), until_ms=_ms(query.until), **query.filters
             ),
@@ -159,9 +180,14 @@ class LogState:
         """The event to pass on; None if it was passed on before."""
         self._attempt = 0
         self._failing_since = None
+        if not message.event:
+            # The answer to `with_previous`.
+            self._previous_hash = message.hash
+            return None
         if message.position < self._next or self._is_full:
             return None
         self._next = message.position + 1
+        self._previous_hash = message.hash
         self._position = message.position
         self._count += 1
         return decode_event(message)

@@ -4,6 +4,7 @@ use snakepit_machine::types::ANY;
 use snakepit_machine::{self as machine, ListKey, ProgramRow, SessionRow, VariableRow};
 use snakepit_proto::session::{ExportSessionRequest, ListItems, SessionExport};
 use snakepit_proto::times;
+use snakepit_report::format::time;
 use snakepit_storage::StateView;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,6 +14,7 @@ use crate::messages::convert::{self, ResponseStream, ViewContext};
 use crate::messages::readable::Readable;
 use crate::services::{Reply, Scope, row_streams};
 use crate::tasks;
+use crate::telemetry::access::Kind;
 
 mod past;
 
@@ -53,6 +55,16 @@ async fn read(
     request: ExportSessionRequest,
     parts: PartSink,
 ) -> Reply<SessionExport> {
+    scope.context.check_session(&request.session_id)?;
+    let detail = match (request.at_position, request.at_ms) {
+        (0, 0) => "the current state".to_owned(),
+        (0, time_ms) => format!("the state at {}", time(time_ms)),
+        (position, _) => format!("the state at position {position}"),
+    };
+    // Record it first, because an export that fails or is cancelled may already have sent parts.
+    scope
+        .context
+        .record_access(Kind::Export, &request.session_id, &detail);
     if request.at_position > 0 || request.at_ms > 0 {
         return past::read(scope, request, parts).await;
     }
@@ -214,6 +226,9 @@ pub(crate) async fn export_parts(
         };
         if let (Ok(_), Some(reads)) = (&last_part, &scope.context.response_reads) {
             reads.commit_to_call();
+        }
+        if let (Err(status), Some(trail)) = (&last_part, &scope.context.trail) {
+            trail.access().record_error(status);
         }
         let _ = messages.send(last_part).await;
     });

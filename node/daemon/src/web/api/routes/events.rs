@@ -7,7 +7,7 @@ use futures_util::stream::{self, StreamExt as _};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 use snakepit_evidence::event::EventJson;
-use snakepit_evidence::filter;
+use snakepit_evidence::{filter, resume};
 use snakepit_proto::cluster::{EventFilter, ReadEventsRequest, StoredEvent};
 use snakepit_proto::{events, hex};
 
@@ -22,9 +22,13 @@ const PAGE_BYTES: usize = 8 << 20;
 pub(super) struct LogEvent(snakepit_machine::Event, bytes::Bytes);
 
 impl LogEvent {
-    fn from_stored(stored: StoredEvent) -> Result<Self> {
-        let event =
+    /// Of a batch of calls, this keeps those that the request selects.
+    fn from_stored(stored: StoredEvent, request: &ReadEventsRequest) -> Result<Self> {
+        let mut event =
             events::decode(&stored.event).map_err(|error| Failure::from(invalid_data(error)))?;
+        if let Some(wanted) = &request.filter {
+            filter::narrow(&request.session_id, wanted, &mut event);
+        }
         Ok(Self(event, stored.hash))
     }
 }
@@ -67,6 +71,7 @@ macro_rules! with_filter {
             /// Event kinds, such as `VariableSet`.
             event: Vec<String>,
             variable: String,
+            /// A name, or a pattern such as `web/staff-*`.
             principal: String,
             tool: String,
             call_id: String,
@@ -91,6 +96,7 @@ macro_rules! with_filter {
                 filter::check(&filter).map_err(Problem::invalid)?;
                 Ok(ReadEventsRequest {
                     session_id: self.session.clone(),
+                    with_calls: true,
                     filter: Some(filter),
                     ..ReadEventsRequest::default()
                 })
@@ -102,6 +108,8 @@ macro_rules! with_filter {
 with_filter!(ListQuery {
     /// Only events after this position.
     after: u64,
+    /// The `hash` of the event at `after`. The request fails if a restore has replaced that event. Not with `page`.
+    previous_hash: Option<String>,
     since: Option<Time>,
     until: Option<Time>,
     newest_first: bool,
@@ -118,6 +126,11 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
     );
     let mut request = query.request(since_ms, until_ms)?;
     request.from_position = query.after.saturating_add(1);
+    if let Some(hash) = &query.previous_hash {
+        let hash = resume::parse_hash(hash).filter(|_| query.page.is_none());
+        let problem = "previous_hash needs 64 hexadecimal digits, and no page; hint: send the last event's position as after, and its hash";
+        request.previous_hash = hash.ok_or_else(|| Problem::invalid(problem))?.into();
+    }
     request.newest_first = query.newest_first;
     // One extra event shows where the next page starts.
     request.limit = u64::from(query.limit.0) + 1;
@@ -132,7 +145,7 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
         scope.node.replica.barrier(&scope.context).await?;
         read_events(scope, request).await
     };
-    let mut event_stream = caller.read(request, read).await?;
+    let mut event_stream = caller.read(request.clone(), read).await?;
     let (mut page_events, mut bytes) = (Vec::new(), 0);
     while let Some(next) = event_stream.next().await.transpose()? {
         if next.event.is_empty()
@@ -142,7 +155,7 @@ pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<
             return page(page_events, next.position.to_string());
         }
         bytes += next.event.len();
-        page_events.push(LogEvent::from_stored(next));
+        page_events.push(LogEvent::from_stored(next, &request));
     }
     page(page_events, String::new())
 }
@@ -180,9 +193,10 @@ async fn find_start(
     let (position, hash) = read.await?;
     let id = event_id(position, &hash);
     if after.is_some_and(|after| after != position) || last_id.is_some_and(|last| last != id) {
-        return Err(Failure::Refused(
-            "the event to resume after is not in the log; hint: if the cluster was restored, read the log again".into(),
-        ));
+        let position = after.unwrap_or(position);
+        let message =
+            replica.read_blocking(move |state| Ok(resume::replaced_message(state, position)));
+        return Err(Failure::Refused(message.await?));
     }
     Ok((position, id))
 }
@@ -201,11 +215,15 @@ pub(super) async fn follow(
         (request.from_position, request.follow) = (position + 1, true);
         Ok((0, (id, read_events(scope, request).await?.1)))
     };
-    let (id, stored) = caller.read(query.request(0, 0)?, start).await?;
-    let events = stored.map(|stored| {
+    let request = query.request(0, 0)?;
+    let (id, stored) = caller.read(request.clone(), start).await?;
+    let events = stored.map(move |stored| {
         let stored = stored?;
         let id = event_id(stored.position, &stored.hash);
-        Ok(Event::message(Some(id), &LogEvent::from_stored(stored)?))
+        Ok(Event::message(
+            Some(id),
+            &LogEvent::from_stored(stored, &request)?,
+        ))
     });
     let api = caller.api;
     let until_unavailable = async move {

@@ -16,8 +16,8 @@ use snakepit_proto::session::{
 use super::calls::CallResult;
 use super::submits::{Submitted, accepted};
 use super::{
-    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default,
-    page, parse_id,
+    Accepted, Caller, Event, Events, Limit, Paged, Problem, Result, Time, Value, non_default, page,
+    parse_id,
 };
 use crate::failure::{ErrorKind, unavailable};
 use crate::jobs::{JobExt as _, get_job_request, job_to_response, parse_job_id};

@@ -1,0 +1,45 @@
+//! Checks that a reader continues the history that it has read. After a restore, the same position can hold another event.
+
+use std::io;
+
+use snakepit_report::format::time;
+use snakepit_storage::StateStore;
+
+use crate::log::decode;
+
+/// Parse a chain hash of 64 hexadecimal digits.
+pub fn parse_hash(text: &str) -> Option<Vec<u8>> {
+    Some(blake3::Hash::from_hex(text).ok()?.as_bytes().to_vec())
+}
+
+/// Whether the log has an event at this position, with this chain hash.
+///
+/// # Errors
+///
+/// If the event cannot be read.
+pub fn has_event(state: &StateStore, position: u64, hash: &[u8]) -> io::Result<bool> {
+    Ok(position <= state.head().position && state.chain_hash(position)? == hash)
+}
+
+/// Why a reader cannot continue after a position, with a hint. It names each restore that may have replaced the event.
+pub fn replaced_message(state: &StateStore, position: u64) -> String {
+    let history = state.history().ok().flatten();
+    let restores = history
+        .into_iter()
+        .flat_map(|it| it.beginnings.iter().skip(1));
+    let restores = restores.map(|it| it.position).filter(|it| *it <= position);
+    let describe = |position| match state.event(position).and_then(|it| decode(&it)) {
+        Ok(event) => format!("at position {position} on {}", time(event.time_ms)),
+        Err(_) => format!("at position {position}"),
+    };
+    let restores: Vec<_> = restores.map(describe).collect();
+    let problem = format!("event {position}, the event to resume after, is not in the log");
+    match restores.is_empty() {
+        true => format!("{problem}; hint: check that it was read from this cluster"),
+        false => format!(
+            "{problem}: the cluster was restored {}; hint: keep the events that you have, and read again from the \
+             position of the restore",
+            restores.join(" and ")
+        ),
+    }
+}

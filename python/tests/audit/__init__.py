@@ -1,0 +1,1 @@
+"""Tests of what auditors do: read the log, follow it, and check receipts."""

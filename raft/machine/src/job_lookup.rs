@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::job::journal_page_key;
 use crate::rows::{read, wrong_type};
 use crate::{
     AttemptRow, Dependent, ID_BYTES_MAX, JOB_DEPENDENTS_MAX, JobPlace, JobRow, JobSteps,
@@ -240,4 +239,9 @@ impl Waiters {
     pub(crate) fn known(&self) -> usize {
         self.is_open.len()
     }
+}
+
+/// The key of a full journal page. It expires with the job's steps, and can't collide with them: job names have no `@`.
+pub(crate) fn journal_page_key(session_id: &str, epoch: u64, name: &str, page: u32) -> RowKey {
+    RowKey::JobSteps(session_id.to_owned(), epoch, format!("{name}@{page}"))
 }

@@ -17,6 +17,7 @@
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
 //! | `timeline` | Lists the steps that a job has stored |
+//! | `operations` | Decrypts a workflow's journal, and describes it for people |
 //! | `workflows` | Journals, waits and questions |
 
 pub(crate) mod arguments;
@@ -25,6 +26,7 @@ pub(crate) mod cron;
 mod follow;
 mod keys;
 mod list;
+mod operations;
 mod past;
 mod permissions;
 mod preview;

@@ -8,8 +8,8 @@ use snakepit_proto::session::{Job, JobStep, StepResult};
 use snakepit_storage::StateStore;
 
 use super::job_events;
+use super::operations::add_operations;
 use super::preview::preview_json;
-use super::workflows::add_operations;
 use crate::failure::Failure;
 use crate::replica::events::find_last_event;
 use crate::replica::sealing::{decrypt_bytes, step_aad};

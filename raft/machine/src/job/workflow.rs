@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{RowKey, glob};
+use crate::glob;
 
 /// Number of entries per journal page. This is part of the stored format.
 pub(crate) const JOURNAL_PAGE_ENTRIES: u32 = 64;
@@ -88,9 +88,4 @@ impl OpenWait {
     pub fn has_timed_out(&self, time_ms: u64) -> bool {
         self.deadline_ms != 0 && self.deadline_ms < time_ms
     }
-}
-
-/// The key of a full journal page. It expires with the job's steps, and can't collide with them: job names have no `@`.
-pub(crate) fn journal_page_key(session_id: &str, epoch: u64, name: &str, page: u32) -> RowKey {
-    RowKey::JobSteps(session_id.to_owned(), epoch, format!("{name}@{page}"))
 }

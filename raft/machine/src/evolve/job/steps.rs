@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Jobs, invalid_event};
-use crate::job::journal_page_key;
+use crate::job_lookup::journal_page_key;
 use crate::{JobRows as _, OPEN_EPOCH, Row, RowKey, RowsError, stored};
 
 impl Jobs<'_> {

@@ -4,7 +4,8 @@ use std::mem::take;
 use std::sync::Arc;
 
 use super::{Fold, Jobs, invalid_event};
-use crate::job::{JOURNAL_PAGE_ENTRIES, journal_page_key};
+use crate::job::JOURNAL_PAGE_ENTRIES;
+use crate::job_lookup::journal_page_key;
 use crate::stored::{JobAnswered, JobEntryRecorded, WaitCondition};
 use crate::{
     EntryPhase, JobPlace, JobRows as _, OPEN_EPOCH, OpenWait, Row, RowKey, RowsError, WorkflowRow,

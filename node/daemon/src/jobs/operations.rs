@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
-use snakepit_machine::{EntryPhase, Event, JOB_STEPS_MAX};
+use snakepit_machine::{EntryPhase, Event, JOB_STEPS_MAX, Payload};
 use snakepit_proto::session::{Job, JobStep, StepResult};
 use snakepit_storage::StateStore;
 
-use super::take_entry;
-use crate::failure::Failure;
+use crate::failure::{Failure, invalid_data};
 use crate::jobs::preview::preview_json;
 use crate::replica::events::event_at;
+use crate::replica::sealing::{decrypt_bytes, journal_aad};
 
 /// How much of the journal one request may read, in bytes. An entry counts as at least `ENTRY_BYTES_MIN`.
 const READ_BYTES_MAX: usize = 64 << 20;
@@ -22,7 +22,7 @@ const CHILDREN_MAX: usize = 5;
 
 /// Adds the latest operations of the journal whose last entry is at `position`, in the order in which they began. The caller
 /// must have checked that its client may see the job's values.
-pub(crate) fn add_operations(
+pub(super) fn add_operations(
     state: &StateStore,
     mut position: u64,
     key: Option<&Key>,
@@ -104,4 +104,22 @@ fn describe(event: &Event, entry: &JobEntryRecorded) -> JobStep {
 fn preview(encoded: &[u8]) -> String {
     let value = StepResult::decode(encoded).unwrap_or_default().value;
     preview_json(&value.unwrap_or_default().value)
+}
+
+/// Takes the journal entry out of an event, and decrypts it.
+pub(super) fn take_entry(
+    event: &mut Event,
+    key: Option<&Key>,
+) -> Result<JobEntryRecorded, Failure> {
+    let Payload::JobEntryRecorded(entry) = &mut event.payload else {
+        return Err(invalid_data(format!("event {} is no journal entry", event.position)).into());
+    };
+    let mut entry = std::mem::take(entry);
+    if key.is_some() {
+        let aad = journal_aad(&event.session_id, &entry.name);
+        for field in [&mut entry.arguments, &mut entry.result, &mut entry.state] {
+            *field = decrypt_bytes(key, &aad, field)?.into_owned();
+        }
+    }
+    Ok(entry)
 }

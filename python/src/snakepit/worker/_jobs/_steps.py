@@ -24,7 +24,7 @@ from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._step_writes import StoredWrites
-from snakepit.worker._jobs import _hazards
+from snakepit.worker._jobs import _collector, _hazards
 from snakepit.worker._jobs._step_shield import survive_siblings
 from snakepit.worker._jobs._step_values import ASYNC_STREAM, STREAM, StepValues, pack
 
@@ -94,6 +94,7 @@ def step(
     definition = Step(function, name, each_call, retries, retry_delay_s)
 
     def run(*positional: Any, **named: Any) -> Any:
+        _collector.refuse(definition.name)
         if (body := workflow_body.get()) is not None:
             return body.call_step(definition, positional, named)
         if workflow_step.get() is not None:
@@ -104,6 +105,7 @@ def step(
         return (yield from run(*positional, **named))
 
     async def run_async(*positional: Any, **named: Any) -> Any:
+        _collector.refuse(definition.name)
         if (body := workflow_body.get()) is not None:
             return await body.call_step_async(definition, positional, named)
         if workflow_step.get() is not None:

@@ -257,7 +257,11 @@ class Body:
                 f"the stored {what} of {author} no longer fits its class or annotation",
                 "restore that, or roll back",
             )
-        raise error
+        try:
+            raise error
+        finally:
+            # A cycle would leave the cleanup of the callers' generators to the garbage collector.
+            del error
 
 
 def _copy_data(value: Any) -> Any:

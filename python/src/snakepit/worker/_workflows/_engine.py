@@ -14,11 +14,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import sys
 import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NoReturn
 
+from snakepit.worker._jobs import _collector
 from snakepit.worker._workflows._model import (
     CANCELLED,
     NEVER,
@@ -90,12 +92,14 @@ class Engine:
 
     def run(self, function: Callable[[], Any]) -> Verdict:
         """Run the workflow's function, and commit what it has recorded."""
+        _collector.watch()
         try:
             ending = Verdict("returned", value=function())
         except asyncio.CancelledError:
             ending = Verdict("cancelled")
         except BaseException as error:
-            ending = Verdict("raised", value=error)
+            # Dropping the traceback closes a suspended function's generators now.
+            ending = self.verdict or Verdict("raised", value=error)
         if self._replay:
             with contextlib.suppress(Closed):
                 self._diverge(
@@ -114,6 +118,7 @@ class Engine:
 
     def issue(self, operation: Operation) -> None:
         """Add an operation. Equal calls are told apart by their order."""
+        _collector.refuse(_describe(operation))
         self.check_open()
         if threading.get_ident() != self.thread:
             self.block(f"{_describe(operation)} was called from another thread", "use asyncio.gather")
@@ -138,7 +143,8 @@ class Engine:
             has_ended = asyncio.Event()
             operation.wake = has_ended.set
             try:
-                await has_ended.wait()
+                with contextlib.nullcontext() if cancellation is None else _anyio_shield():
+                    await has_ended.wait()
             except asyncio.CancelledError as error:
                 self.check_open()
                 cancellation = error
@@ -168,6 +174,10 @@ class Engine:
         """Raise `Closed` if the attempt is over."""
         if self.verdict is not None:
             self._unwinder.unwind()
+
+    def has_work(self) -> bool:
+        """Whether there is more to do than to wait."""
+        return len(self._pending) > len(self._waits) or any(wait.is_cancelled for wait in self._waits)
 
     def advance(self, only: Operation | None = None) -> None:
         """Deliver the next entry. `only` is the operation that blocks the function's thread, if any."""
@@ -434,6 +444,12 @@ class Engine:
             entry = self._journal.commit(entry, operation, changes)
         self._length = entry.number or self._length
         return entry
+
+
+def _anyio_shield() -> contextlib.AbstractContextManager[object]:
+    """AnyIO cancels a task in every iteration of the loop, which would delay each entry."""
+    scope = getattr(sys.modules.get("anyio"), "CancelScope", None)
+    return contextlib.nullcontext() if scope is None else scope(shield=True)
 
 
 def _without_reopened(entries: list[Entry]) -> deque[Entry]:

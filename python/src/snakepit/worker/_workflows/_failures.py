@@ -23,6 +23,8 @@ _BUILT_IN_ATTRIBUTES: Final = {
     OSError: ("errno", "strerror", "filename", "filename2"),
     ImportError: ("name", "path"),
 }
+_CONTAINERS: Final[dict[str, Any]] = {"list": list, "tuple": tuple, "dict": dict}
+_ITSELF: Final = {"itself": True}
 _VALIDATION_ERROR: Final = "pydantic_core._pydantic_core:ValidationError"
 _URLLIB_ERROR: Final = "urllib.error:HTTPError"
 
@@ -32,7 +34,10 @@ def describe(error: BaseException, depth: int = 0) -> Stored:
     stored: Stored = {"message": message_of(error), "attributes": {}}
     stored["args"] = [_encode(it, depth) or {"value": message_of(it)} for it in error.args]
     for name, value in _attributes(error).items():
-        if (encoded := _encode(value, depth)) is not None:
+        if type(value) is list and len(value) == 1 and value[0] is error:
+            # Django's `ValidationError` lists itself.
+            stored["attributes"][name] = _ITSELF
+        elif (encoded := _encode(value, depth)) is not None:
             stored["attributes"][name] = encoded
     if isinstance(error, BaseExceptionGroup):
         stored["args"] = [{"value": error.message}]
@@ -90,7 +95,7 @@ def _instantiate(kind: Any, stored: Stored) -> BaseException:
     BaseException.__setattr__(error, "args", tuple(args))
     for name, value in stored["attributes"].items():
         with contextlib.suppress(AttributeError):
-            BaseException.__setattr__(error, name, _decode(value))
+            BaseException.__setattr__(error, name, [error] if value == _ITSELF else _decode(value))
     return error
 
 
@@ -144,6 +149,11 @@ def _encode(value: Any, depth: int) -> Stored | None:
             return {"error": describe(value, depth + 1)} if depth < _DEPTH_MAX else None
         if package.startswith(("httpx", "requests")):
             encoded = _encode_http(value, package)
+        elif package == "tenacity":
+            encoded = _encode_attempt(value, depth)
+        elif _holds_errors(value):
+            items = list(value.items() if isinstance(value, dict) else value)[:_MEMBERS_MAX]
+            encoded = {"container": type(value).__name__, "items": [_encode(it, depth) for it in items]}
         else:
             text = _encoding.encode_json(_snapshots.take(value, set()), hook=_encoding.mark_array)
             if len(text) > _VALUE_BYTES_MAX:
@@ -157,9 +167,26 @@ def _encode(value: Any, depth: int) -> Stored | None:
 def _decode(stored: Stored) -> Any:
     if "error" in stored:
         return rebuild(stored["error"])
+    if "container" in stored:
+        return _CONTAINERS[stored["container"]](map(_decode, stored["items"]))
+    if "attempt" in stored:
+        number, outcome, has_failed = stored["attempt"]
+        return importlib.import_module("tenacity").Future.construct(number, _decode(outcome), has_failed)
     if "snapshot" in stored:
         return _snapshots.restore(_encoding.decode_json(stored["snapshot"].encode()))
     return _decode_http(stored) if "package" in stored else stored["value"]
+
+
+def _holds_errors(value: Any) -> bool:
+    if type(value) in _CONTAINERS.values():
+        return any(map(_holds_errors, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, BaseException)
+
+
+def _encode_attempt(attempt: Any, depth: int) -> Stored:
+    """The `last_attempt` of tenacity's `RetryError`."""
+    outcome = attempt.exception(timeout=0) or attempt.result()
+    return {"attempt": [attempt.attempt_number, _encode(outcome, depth), attempt.failed]}
 
 
 def _encode_http(message: Any, package: str) -> Stored:

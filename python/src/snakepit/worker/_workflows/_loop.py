@@ -7,18 +7,24 @@ import contextlib
 import itertools
 import sys
 import threading
+import weakref
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextvars import Context
 from types import FrameType
 from typing import Any, Final, NoReturn
 
 from snakepit._running import warn_once
+from snakepit.worker._jobs import _collector
 from snakepit.worker._workflows._engine import Engine
 from snakepit.worker._workflows._model import NEVER, Closed, Operation
 
 # How often tasks that ignore their cancellation get another one, after the attempt is over.
 _CANCELLATIONS_MAX: Final = 100
+# The loop may never be idle: a task can poll with `sleep(0)`, and anyio keeps cancelling a `TaskGroup`.
+# So steps get a turn after this many iterations. Waits don't, because they would suspend a computation.
+_ITERATIONS_PER_TURN: Final = 1000
+_BUSY_TURNS_MAX: Final = 500
 
 
 def timer(seconds: float) -> Operation:
@@ -74,6 +80,9 @@ class ReplayLoop(asyncio.BaseEventLoop):
         self._tasks: dict[asyncio.Task[Any], None] = {}
         # By the id of the handle, because equal handles can be different timers.
         self._timers: dict[int, Operation] = {}
+        # Async generators by id, oldest first, and the tasks that close them.
+        self._generators: dict[int, Callable[[], AsyncGenerator[Any, Any] | None]] = {}
+        self._closers: set[asyncio.Task[Any]] = set()
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Like `asyncio.run`, which also cancels and awaits the tasks that are left behind."""
@@ -82,33 +91,73 @@ class ReplayLoop(asyncio.BaseEventLoop):
         try:
             awaited = [main]
             while awaited:
-                self._drain()
+                self._settle()
                 for task in awaited:
                     while not task.done():
                         self._engine.advance()
-                        self._drain()
-                awaited = self._cancel_all()
+                        self._settle()
+                awaited = self._cancel_all() or self._close_generators()
             return main.result()
         except Closed:
             for _ in range(_CANCELLATIONS_MAX):
-                if not self._cancel_all():
+                self._closers.clear()
+                if not (self._cancel_all() or self._close_generators()):
                     break
-                self._drain()
+                self._run_turn()
             raise
         finally:
             self.close()
 
-    def _drain(self) -> None:
-        with running_loop(self):
-            while self._callbacks:
-                handle = self._callbacks.popleft()
-                # The task keeps the exception, for whoever awaits it.
-                with contextlib.suppress(SystemExit):
-                    if not handle.cancelled():
-                        handle._run()
+    def _settle(self) -> None:
+        """Run tasks until the next entry is due."""
+        for _ in range(_BUSY_TURNS_MAX):
+            self._run_turn()
+            if not self._callbacks or self._engine.has_work():
+                return
+        self._engine.block("a task of the workflow is in a busy loop", "await what it is waiting for")
+
+    def _run_turn(self) -> None:
+        hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(self._add_generator, self._drop_generator)
+        try:
+            with running_loop(self):
+                for _ in range(_ITERATIONS_PER_TURN):
+                    if not self._callbacks:
+                        break
+                    self._run_iteration()
+        finally:
+            sys.set_asyncgen_hooks(*hooks)
+
+    def _run_iteration(self) -> None:
+        for _ in range(len(self._callbacks)):
+            handle = self._callbacks.popleft()
+            # The task keeps the exception, for whoever awaits it.
+            with contextlib.suppress(SystemExit):
+                if not handle.cancelled():
+                    handle._run()
 
     def _cancel_all(self) -> list[asyncio.Task[Any]]:
-        return [task for task in self._tasks if task.cancel()]
+        return [task for task in self._tasks if task in self._closers or task.cancel()]
+
+    def _add_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        self._generators.pop(id(generator), None)
+        self._generators[id(generator)] = weakref.ref(generator)
+
+    def _drop_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        if self.is_running() and not _collector.is_collecting():
+            self._close_generator(generator)
+        else:
+            # A replay wouldn't drop it at the same point, so it stays open until the end.
+            self._generators[id(generator)] = lambda: generator
+
+    def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> asyncio.Task[Any]:
+        task = self.create_task(generator.aclose())
+        self._closers.add(task)
+        return task
+
+    def _close_generators(self) -> list[asyncio.Task[Any]]:
+        generators = [self._generators.pop(key)() for key in list(self._generators)]
+        return [self._close_generator(it) for it in generators if it and getattr(it, "ag_frame", None)]
 
     def call_soon(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -174,9 +223,10 @@ class ReplayLoop(asyncio.BaseEventLoop):
             warn_once(f"a task of a workflow raised {type(error).__name__}, and nothing awaited it")
 
     def _refuse(self, *_: Any, **__: Any) -> NoReturn:
-        self._engine.block(
-            "the workflow's function uses a thread, a socket or a process", "move that into a step"
-        )
+        hint = "move that into a step"
+        if "pydantic_ai" in sys.modules:
+            hint += ", and create agents with capabilities=[SnakepitSteps()]"
+        self._engine.block("the workflow's function uses a thread, a socket or a process", hint)
 
     call_soon_threadsafe = call_soon  # type: ignore[assignment]
     run_in_executor = getaddrinfo = subprocess_exec = subprocess_shell = _refuse  # type: ignore[assignment]

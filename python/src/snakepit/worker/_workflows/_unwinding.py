@@ -27,6 +27,9 @@ class Unwinder:
         self._tries[task] += 1
         if self._tries[task] > _TRIES_MAX:
             _raise_in_next_handler()
+        if isinstance(sys.exception(), GeneratorExit):
+            # Python prints any other exception of a generator that it closes.
+            raise GeneratorExit
         raise Closed from None
 
 

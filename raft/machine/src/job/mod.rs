@@ -15,7 +15,7 @@ pub use self::rows::{
     JobSteps, JobWaiters, LineLinks, OPEN_EPOCH, PausesRow, Postponement, ReadyKey, SERIAL_GUESS,
     SerialGuess, SessionJobsRow, ToolJobsRow, submit_digest,
 };
-pub(crate) use self::workflow::{JOURNAL_PAGE_ENTRIES, journal_page_key};
+pub(crate) use self::workflow::JOURNAL_PAGE_ENTRIES;
 pub use self::workflow::{OpenWait, WorkflowRow};
 use crate::{JOB_NAME_BYTES_MAX, Rejection};
 

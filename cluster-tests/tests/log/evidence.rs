@@ -220,8 +220,8 @@ async fn exports_are_verified_by_independent_code() {
             "export",
             "--out",
             text(&dir.path().join("f")),
-            "--session",
-            "s",
+            "--principal",
+            "ada",
         ])
         .0;
     assert_eq!(filtered.status.code(), Some(2));

@@ -82,7 +82,7 @@ def test_each_denial_and_export_is_recorded_once(tmp_path: Path) -> None:
         ("GetJob", "team/1"),
         ("Commit", "team/1"),
         ("Commit", "team/1"),
-        ("ExportParts", "team/1"),
+        ("ExportSession", "team/1"),
         ("ReadEvents", ""),
         ("ListVariables", "open"),
         ("console", ""),
@@ -92,4 +92,4 @@ def test_each_denial_and_export_is_recorded_once(tmp_path: Path) -> None:
     assert sum(it.get("suppressed", 1) for it in records(folder, "loud", "denial")) == LIMIT + 20
     assert counted == LIMIT + 20 + len(denials)
     exports = [(it["operation"], it["session"]) for it in records(folder, "eve", "export")]
-    assert exports == [("ExportParts", "open"), ("ReadEvents", "")]
+    assert exports == [("ExportSession", "open"), ("ReadEvents", "")]

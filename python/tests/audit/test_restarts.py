@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 import shutil
 import signal
 import subprocess
@@ -122,9 +124,9 @@ def test_receipt_of_an_expired_session_whose_events_were_dropped(tmp_path: Path)
         filler = client.create_session("filler")
 
         def is_dropped() -> bool:
-            put_all(filler, {f"v{number}": "x" * 10_000 for number in range(20)})
-            segments = cli.json("log", "segments")["segments"]
-            return any(it["standing"] == "dropped" and it["last"] >= end.position for it in segments)
+            filler["noise"] = os.urandom(50_000)
+            dropped = re.findall(r"were dropped through=(\d+)", (cluster.dir / "node-1/log").read_text())
+            return any(int(through) >= end.position for through in dropped)
 
         wait_until(is_dropped)
         cli.run("log", "export", "-s", "brief", "--out", tmp_path / "receipt")

@@ -129,9 +129,9 @@ def test_note_of_another_signer_is_verified() -> None:
     )
     encoded = "x08go/ZJkuBS9UG/SffcvIAQxVBtiFupLLr8pAcElZInNIuGUgYN1FFYC2pZSNXgKvqfqdngotpRZb6KE6RyyBwJnAM="
     signature = _note._signature(f"— PeterNeumann {encoded}", "it")
-    key.check(_note.Checkpoint("", 0, b"", text.encode(), (signature,)), "it")
+    assert key.has_signed(_note.Note(text.encode(), (signature,)), "it")
     with pytest.raises(Fault, match="the signature of PeterNeumann on it is wrong"):
-        key.check(_note.Checkpoint("", 0, b"", text.lower().encode(), (signature,)), "it")
+        key.has_signed(_note.Note(text.lower().encode(), (signature,)), "it")
 
 
 @pytest.mark.parametrize(

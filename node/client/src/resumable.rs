@@ -4,8 +4,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use snakepit_proto::headers;
 use tokio::time::{Instant, sleep};
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use crate::attempt::FailedAttempt;
 use crate::error::Result;
@@ -95,6 +96,10 @@ impl<S: Resumable> Reader<S> {
                 }
             }
             let endpoint = self.client.connections.node(open.node).endpoint;
+            if result.as_ref().is_err_and(is_not_ready) {
+                // The node is running and may recover, so this failure is never the last.
+                self.failures = self.failures.min(FAILURES_MAX - 1);
+            }
             let failure = match result {
                 Ok(_) if self.source.is_finite() => return Ok(None),
                 Ok(_) => FailedAttempt::ended(&endpoint),
@@ -112,4 +117,9 @@ impl<S: Resumable> Reader<S> {
             sleep(REOPEN_DELAY * (self.failures - 1)).await;
         }
     }
+}
+
+fn is_not_ready(status: &Status) -> bool {
+    let reason = status.metadata().get(headers::REASON);
+    reason.is_some_and(|reason| reason.as_bytes() == b"not_ready")
 }

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
@@ -13,7 +14,8 @@ import grpc
 import pytest
 
 from snakepit import errors
-from snakepit._client._ops import tools
+from snakepit._client._job_reader import JobReader
+from snakepit._client._ops import log, tools
 from snakepit._client._tool_stream_state import ToolStreamState
 from snakepit._transport import _attempts, _channels, _status, _watchdog
 from snakepit._transport._http2.failure import Failure
@@ -27,6 +29,13 @@ NOT_READY = Failure(
     "node 1 is not ready",
     ((_status.ERROR_KIND, "unavailable"), (_status.REASON, "not_ready"), (_status.DONE, "no")),
 )
+BROKEN = Failure(grpc.StatusCode.UNKNOWN, "the connection has ended")
+
+
+def error_of(failure: Failure) -> errors.SnakepitError:
+    error = _status.from_rpc_error(failure)
+    error.__cause__ = failure
+    return error
 
 
 @pytest.fixture(scope="module")
@@ -95,9 +104,38 @@ def test_only_a_tool_gives_up_when_its_one_node_is_not_ready() -> None:
 def test_a_stream_waits_for_an_unready_node_until_its_timeout() -> None:
     now = [0.0]
     state = ToolStreamState(tools.stream("plain", {}, ""), 5, nodes=1, clock=lambda: now[0])
-    error = _status.from_rpc_error(NOT_READY)
-    error.__cause__ = NOT_READY
+    error = error_of(NOT_READY)
     assert all(state.delay_after(error) > 0 for _ in range(3))
     now[0] = 5
     with pytest.raises(errors.Unavailable, match="not ready"):
         state.delay_after(error)
+
+
+def test_a_job_waits_for_its_unready_node() -> None:
+    attempts = _attempts.Attempts(["a"], 0, WAIT_S, deduplicated=False, is_bound=True, more_time_s=lambda: 1)
+    assert attempts.delay_after(NOT_READY) > 0
+
+
+def test_a_lost_turn_may_be_done_even_if_its_retry_is_rejected() -> None:
+    reader = JobReader((), nodes=2)
+    reader.delay_after(error_of(BROKEN))
+    with pytest.raises(errors.Exhausted) as raised:
+        reader.delay_after(errors.Exhausted("too many watches", maybe_done=False))
+    assert raised.value.maybe_done
+
+
+def test_a_log_follower_gives_up_only_without_a_running_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [0.0]
+    monkeypatch.setattr(log, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    state = log.LogState(log.LogQuery("", (), {}, None, None, start=1, end=0, limit=0, follow=True))
+
+    def fail(failure: Failure, *, times: int, after_s: float) -> None:
+        for _ in range(times):
+            state.stream_opened(0)
+            now[0] += after_s
+            state.delay_after(error_of(failure))
+
+    fail(BROKEN, times=3, after_s=3600)
+    fail(NOT_READY, times=100, after_s=1)
+    with pytest.raises(errors.Unknown):
+        fail(BROKEN, times=100, after_s=1)

@@ -53,6 +53,8 @@ class JobReader:
         self._metadata = metadata
         self._nodes = nodes
         self._has_begun = False
+        # Whether a failed request may have submitted the job.
+        self._maybe_done = False
         self._failures = 0
         self._give_up_at = 0.0
 
@@ -101,9 +103,10 @@ class JobReader:
         if not self._failures:
             self._give_up_at = time.monotonic() + _attempts.TIMEOUT_S
         self._failures += 1
+        self._maybe_done |= error.maybe_done
         may_pass = _status.is_resumable(error) and not _status.is_definitive(error)
         if not may_pass or time.monotonic() >= self._give_up_at:
             error.job_id = error.job_id or self.job_id
-            error.maybe_done |= self._has_begun
+            error.maybe_done = self._maybe_done or self._has_begun
             raise error
         return _attempts.backoff_s(self._failures, self._nodes)

@@ -105,7 +105,7 @@ class Attempts:
     `absence` ends the attempts early if no cluster runs. `add_targets` may append to `targets` when
     none of them has answered. After each failure that may be an outage, `more_time_s` can extend the time
     limit: it returns the seconds from now. A request that `is_bound` to its node, as a tool's is, ends when
-    that node gives it up.
+    that node gives it up, unless it has `more_time_s` to outlast outages.
 
     A slow link looks like a frozen node. So the first attempt is short, and later ones get the time that
     `request` needs on such a link. An attempt `is_patient` if its transport should also wait long for pings
@@ -163,7 +163,7 @@ class Attempts:
             _status.RETRYABLE_CODES if self._at_most_once else _status.RETRYABLE_IF_DEDUPLICATED
         )
         self._is_deduplicated = deduplicated
-        self._is_bound = is_bound
+        self._is_bound = is_bound and more_time_s is None
         self._feature = feature
         self._request = request
         self._attempt = self._broken = 0

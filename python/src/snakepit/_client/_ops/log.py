@@ -133,6 +133,7 @@ class LogState:
         self._position = 0
         self._attempt = 0
         self._failing_since: float | None = None
+        self._opened_at: float | None = None
 
     @property
     def position(self) -> int:
@@ -170,8 +171,9 @@ class LogState:
         limit = min(self._query.limit or limit, limit)
         return LogState(replace(self._query, follow=False, limit=limit))
 
-    def stream_opened(self, index: int) -> None:
+    def stream_opened(self, index: int) -> None:  # noqa: ARG002
         """Called when a node accepts the request."""
+        self._opened_at = time.monotonic()
 
     def missing_items(self, message: cluster.StoredEvent) -> None:
         """Events are always complete; see `WatchState`."""
@@ -197,7 +199,11 @@ class LogState:
         if error is not None and not _status.is_resumable(error):
             raise error
         now = time.monotonic()
-        if self._failing_since is None:
+        opened_at, self._opened_at = self._opened_at, None
+        # A follower may get no event between two failures. It also waits for an unready node to recover.
+        was_stable = opened_at is not None and now - opened_at >= _attempts.ATTEMPT_TIMEOUT_S
+        is_released = error is not None and error.reason == _status.NOT_READY
+        if self._failing_since is None or (self._query.follow and (was_stable or is_released)):
             self._failing_since = now
         elif now - self._failing_since >= _attempts.TIMEOUT_S:
             raise error or Unavailable("the nodes keep closing the stream")

@@ -48,9 +48,10 @@ class Chat:
 
 
 @contextlib.asynccontextmanager
-async def new_chat(cluster: LocalCluster) -> AsyncIterator[Chat]:
+async def new_chat(cluster: LocalCluster, subject: str = "") -> AsyncIterator[Chat]:
     async with cluster.connect_async() as client:
-        session = await client.create_session(uuid.uuid4().hex)
+        name = uuid.uuid4().hex
+        session = await client.create_session(f"sealed:{name}" if subject else name, subject=subject)
 
         async def conversation(request: Any, _: str) -> AsyncSession:
             return session.with_options(principal=request.headers["user"])
@@ -116,12 +117,13 @@ def with_photo(photo: bytes) -> dict[str, Any]:
     return request
 
 
+@pytest.mark.parametrize("subject", ["", "someone"])
 @in_loop
-async def test_photos_survive_a_retry_and_an_edit(cluster: LocalCluster) -> None:
+async def test_photos_survive_a_retry_and_an_edit(cluster: LocalCluster, subject: str) -> None:
     photos = [random.Random(1).randbytes(5_000_000), random.Random(0).randbytes(4_500_000)]
     seen = f"I see {[hashlib.sha256(photo).hexdigest() for photo in photos]}"
     upload = with_photo(photos[0])
-    async with new_chat(cluster) as chat:
+    async with new_chat(cluster, subject) as chat:
         await chat.send(upload)
         assert seen in (await chat.send(question("draw", 'draw {"size": 4500000}')))[-2000:]
         await chat.send(question("more"))

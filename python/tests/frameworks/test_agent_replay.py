@@ -101,6 +101,21 @@ def test_a_job_does_not_store_what_it_shares_with_another() -> None:
     assert [tracker.changes() for tracker in trackers] == [[], []]
 
 
+def test_credentials_in_deps_are_not_stored(caplog: pytest.LogCaptureFixture) -> None:
+    notes: dict[str, Any] = {"_token": None}
+    tracker = Tracker(notes, "job")
+    notes.update(_token="hunter2", logins=[{"Authorization": "hunter2"}], cost_per_token=2)
+    changes = tracker.changes()
+    assert "hunter2" not in str(changes)
+
+    restored = {"_token": None}
+    replay = Tracker(restored, "job")
+    replay.replay("login", changes)
+    replay.settle()
+    assert restored == {"_token": None, "cost_per_token": 2}
+    assert "looks like a credential" in caplog.text
+
+
 def test_usage_includes_replayed_tools_and_sub_agents() -> None:
     async def plain() -> None:
         pass

@@ -80,7 +80,7 @@ class _Request(BaseHTTPRequestHandler):
         # The worker may have been killed.
         with contextlib.suppress(ConnectionError):
             if name == "completions":
-                self.complete(body["messages"])
+                self.complete(body["messages"], is_stream=body.get("stream", False))
                 return
             if name == "refund":
                 self.server.refunds.append(body)
@@ -88,7 +88,7 @@ class _Request(BaseHTTPRequestHandler):
             self.begin(200, "application/json")
             self.wfile.write(b'"ok"')
 
-    def complete(self, messages: list[dict[str, Any]]) -> None:
+    def complete(self, messages: list[dict[str, Any]], *, is_stream: bool) -> None:
         """Like a real model, this words each response differently, and gives each call a new id."""
         self.server.prompts.append(messages)
         number, last = next(self.server.numbers), messages[-1]
@@ -101,6 +101,18 @@ class _Request(BaseHTTPRequestHandler):
             self.begin(statuses.pop(), "application/json")
             self.wfile.write(b'{"error": {"message": "a secret of the provider"}}')
             return
+        arguments = {"order": "A17"} | ({"amount": 40} if tool == "refund" else {})
+        function = {"name": tool, "arguments": json.dumps(arguments)}
+        calls = (
+            [{"index": 0, "id": f"{tool}-{number}", "type": "function", "function": function}] if tool else []
+        )
+        if not is_stream:
+            message = {"role": "assistant", "content": f"Reply {number} in step {step}.", "tool_calls": calls}
+            choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if tool else "stop"}
+            reply = {"id": "1", "object": "chat.completion", "created": 1, "model": "m", "choices": [choice]}
+            self.begin(200, "application/json")
+            self.wfile.write(json.dumps(reply).encode())
+            return
         self.begin(200, "text/event-stream")
         self.delta({"role": "assistant", "content": f"Reply {number}"})
         self.server.reach(f"tokens {step}")
@@ -109,15 +121,7 @@ class _Request(BaseHTTPRequestHandler):
             return
         self.delta({"content": f" in step {step}."})
         if tool:
-            arguments = {"order": "A17"} | ({"amount": 40} if tool == "refund" else {})
-            function = {"name": tool, "arguments": json.dumps(arguments)}
-            self.delta(
-                {
-                    "tool_calls": [
-                        {"index": 0, "id": f"{tool}-{number}", "type": "function", "function": function}
-                    ]
-                }
-            )
+            self.delta({"tool_calls": calls})
         self.delta({}, "tool_calls" if tool else "stop")
 
     def begin(self, status: int, content_type: str) -> None:

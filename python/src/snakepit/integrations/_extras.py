@@ -32,8 +32,13 @@ def needs_extra(extra: str) -> Iterator[None]:
 def require_minimum(extra: str, installed: str) -> None:
     """Raise ImportError if the main package of an extra is older than its minimum."""
     package, _, minimum = REQUIREMENTS[extra][0].partition(",")[0].partition(">=")
-    if _numbers(installed) < _numbers(minimum):
+    if is_older(installed, minimum):
         raise ImportError(f"Snakepit needs {package} {minimum} or later, but {installed} is installed")
+
+
+def is_older(version: str, other: str) -> bool:
+    """Compare two versions by their numbers."""
+    return _numbers(version) < _numbers(other)
 
 
 def _numbers(version: str) -> list[int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from typing import Final
 
+from snakepit._running import workflow_body
 from snakepit._tools._durable import current_job
 
 INTERRUPTED: Final = "The tool call was interrupted. It may or may not have taken effect."
@@ -12,6 +13,8 @@ INTERRUPTED: Final = "The tool call was interrupted. It may or may not have take
 
 def turn_key() -> str:
     """A key that all attempts of the current job share. Outside a job, every turn is new."""
+    if (body := workflow_body.get()) is not None:
+        body.refuse("a workflow can't record a chat turn", "run the turn in a @durable tool, and submit that")
     job = current_job(default=None)
     return job.idempotency_key if job else uuid.uuid4().hex
 

@@ -72,10 +72,10 @@ class Attempt:
         last: int,
     ) -> Self:
         """Check a request, and bring the transaction's history to where the turn starts."""
+        turn = _turn(request, session.caller, may_approve=may_approve)
         direct = _enter_chat(session)
         message = await _large_values.resolve(direct, _new_message(request))
         adapter = _adapter(agent, session.id, message)
-        turn = _turn(request, session.caller, may_approve=may_approve)
         # If a job's transaction read the checkpoints, the next one would conflict with it.
         found: list[Checkpoint] = await (direct if current_job(None) else session).get(CHECKPOINTS, [])
         saved = (

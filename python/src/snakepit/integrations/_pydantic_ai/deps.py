@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import hashlib
+import re
 import sys
 import threading
 import weakref
@@ -21,7 +22,7 @@ from types import NoneType, SimpleNamespace
 from typing import Any, Final, NotRequired, TypedDict
 from uuid import UUID
 
-from pydantic import BaseModel
+from pydantic import BaseModel, Secret, SecretBytes, SecretStr
 from pydantic_ai.ui import StateDeps
 
 from snakepit._values import _snapshots
@@ -34,6 +35,11 @@ _SEQUENCES: Final = (list, tuple, deque, set, frozenset)
 _ITEMS_MAX: Final = 10_000
 _DEPTH_MAX: Final = 16
 _ABSENT: Final = ""
+# The event log is permanent, so it gets neither the value nor the digest of what looks like a credential.
+_WITHHELD: Final = "withheld"
+_SECRET_NAME: Final = re.compile(
+    r"(?i)(token|jwt|secrets?|password|(api|access|secret|private).?key|authorization|cookies?|credentials?)$"
+)
 _HINT: Final = "keep state in the session, or as plain data in deps that start out equal in every attempt"
 
 
@@ -58,6 +64,7 @@ class _Node:
     digest: str
     members: dict[Any, _Node] | None = None
     is_opaque: bool = False
+    has_secret: bool = False
 
 
 _NOTHING: Final = _Node(None, _ABSENT)
@@ -92,7 +99,16 @@ class Tracker:
         """What has changed since the last call, or since `reset`."""
         before = self._last
         self.reset()
-        return list(self._compare(before, self._last, []))
+        return [_change(*difference) for difference in self._compare(before, self._last, [])]
+
+    def changed_paths(self) -> list[list[Any]]:
+        """The paths of what has changed since `reset`. For a new member, that is the path of its owner."""
+        differences = self._compare(self._last, _Scan().visit(self._last.value), [])
+        return [path[:-1] if old is _NOTHING else path for old, _, path in differences]
+
+    def follows(self, path: list[Any]) -> bool:
+        """Whether `deps` had something at this path in the last scan."""
+        return self.has_state and self._find(path) is not _NOTHING
 
     def replay(self, step: str, changes: list[Change]) -> None:
         """Repeat changes. Parallel steps replay in any order, so each waits for the value it started from."""
@@ -109,7 +125,12 @@ class Tracker:
     def settle(self) -> None:
         """Report the changes that never came to fit. Call this when no step is running."""
         for step, change in self._waiting:
-            if self._find(change["path"]).digest != change["after"]:
+            if change["after"] == _WITHHELD:
+                problem = f"the step {step} changed what looks like a credential in deps, which isn't stored"
+                cannot_replay(
+                    problem, hint="fetch it again when it is missing, or rename it if it is no secret"
+                )
+            elif self._find(change["path"]).digest != change["after"]:
                 cannot_replay(
                     f"the step {step} changed a part of deps that has another value now", hint=_HINT
                 )
@@ -124,8 +145,8 @@ class Tracker:
                     other._shared |= common
             _trackers.add(self)
 
-    def _compare(self, old: _Node, new: _Node, path: list[Any]) -> Iterator[Change]:
-        in_place = old.value is new.value and _ABSENT not in (old.digest, new.digest)
+    def _compare(self, old: _Node, new: _Node, path: list[Any]) -> Iterator[tuple[_Node, _Node, list[Any]]]:
+        in_place = _is_same_object(old, new)
         if in_place and id(new.value) in self._shared:
             return
         if in_place and old.members is not None and new.members is not None:
@@ -133,13 +154,7 @@ class Tracker:
                 before = old.members.get(key, _NOTHING)
                 yield from self._compare(before, new.members.get(key, _NOTHING), [*path, key])
         elif old.digest != new.digest or (new.is_opaque and not in_place):
-            change = Change(path=path, before=old.digest, after=new.digest, in_place=in_place)
-            copy = exact_copy(new.value)
-            if copy is UNSTORABLE:
-                change["is_data"] = issubclass(type(new.value), Collection)
-            else:
-                change["value"] = copy
-            yield change
+            yield old, new, path
 
     def _find(self, path: list[Any]) -> _Node:
         node = self._last
@@ -202,7 +217,31 @@ class _Scan:
             return _Node(value, _digest(sorted(node.digest for node in members.values())))
         digest = _digest([(key, node.digest) for key, node in members.items()])
         has_paths = isinstance(contents, dict | tuple) and all(type(key) in (str, int) for key in members)
-        return _Node(value, digest, members if has_paths else None)
+        has_secret = any(_is_secret(node, [key]) for key, node in members.items())
+        return _Node(value, digest, members if has_paths else None, has_secret=has_secret)
+
+
+def _is_same_object(old: _Node, new: _Node) -> bool:
+    return old.value is new.value and _ABSENT not in (old.digest, new.digest)
+
+
+def _is_secret(node: _Node, path: list[Any]) -> bool:
+    if node.has_secret or issubclass(type(node.value), Secret | SecretStr | SecretBytes):
+        return True
+    is_harmless = issubclass(type(node.value), NoneType | int | float)
+    return not is_harmless and any(type(key) is str and _SECRET_NAME.search(key) for key in path)
+
+
+def _change(old: _Node, new: _Node, path: list[Any]) -> Change:
+    if _is_secret(old, path) or _is_secret(new, path):
+        return Change(path=[], before=_WITHHELD, after=_WITHHELD, in_place=False)
+    change = Change(path=path, before=old.digest, after=new.digest, in_place=_is_same_object(old, new))
+    copy = exact_copy(new.value)
+    if copy is UNSTORABLE:
+        change["is_data"] = issubclass(type(new.value), Collection)
+    else:
+        change["value"] = copy
+    return change
 
 
 def _digest(value: object) -> str:

@@ -1,18 +1,20 @@
 """What a step does to its run besides returning a value. It is stored with the result, and replayed with it.
 
 pydantic-ai has no public way to observe some of this. The private attributes that we read are all in this
-module, and each is optional. The conformance suite fails if a new version drops the event buffer.
+module, and only workflows require them. The conformance suite fails if a new version drops the event buffer.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
+import dataclasses
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, Final, TypedDict
 
 import pydantic_ai as ai
+from pydantic_ai import _utils
 from pydantic_ai.messages import CapabilityEvent, CustomEvent, EnqueuedMessagesEvent
 
 from snakepit._tools._durable import current_job
@@ -164,6 +166,40 @@ def delivered_messages(events: list[Any]) -> list[ai.ModelMessage]:
 def has_output_validators(ctx: ai.RunContext[Any]) -> bool:
     """Whether the agent checks its output with user code."""
     return bool(getattr(ctx.agent, "_output_validators", True))
+
+
+@contextlib.contextmanager
+def threads(*, are_allowed: bool) -> Iterator[None]:
+    """Choose whether pydantic-ai runs sync functions on threads."""
+    token = _utils._disable_threads.set(not are_allowed)
+    try:
+        yield
+    finally:
+        _utils._disable_threads.reset(token)
+
+
+def isolated(ctx: ai.RunContext[Any]) -> ai.RunContext[Any]:
+    """A copy of a context for a workflow's step. Methods that would change the run raise `UserError`."""
+    # Older versions, which work outside workflows, may lack it.
+    from pydantic_ai.durable_exec._toolset import guard_run_context
+
+    return dataclasses.replace(
+        guard_run_context(ctx, unit_noun="step", container_noun="workflow"),
+        usage=copy.deepcopy(ctx.usage),
+        messages=list(ctx.messages),
+        _event_stream_buffer=[],
+        _output_submitter=None,
+    )
+
+
+def run_state(ctx: ai.RunContext[Any]) -> object:
+    """A value that changes if code adds a message, or sets the state of a capability."""
+    return len(ctx.messages), len(ctx.pending_messages or ()), _capability_state(ctx)
+
+
+def sent_arguments(ctx: ai.RunContext[Any]) -> dict[str, Any]:
+    """The arguments of the current tool call, as the model or the approver has sent them."""
+    return ctx._tool_call.args_as_dict() if ctx._tool_call else {}
 
 
 def _event_buffer(ctx: ai.RunContext[Any]) -> list[Any]:

@@ -10,29 +10,26 @@ import contextlib
 import copy
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, NoReturn, Self, TypedDict
+from typing import Any, Final, NoReturn, TypedDict
 
 import pydantic_ai as ai
-from pydantic_ai.capabilities import AbstractCapability, WrapModelRequestHandler, WrapToolExecuteHandler
-from pydantic_ai.exceptions import ModelQuotaExceededError, ToolFailed, ToolFailedError, ToolRetryError
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    CombinedCapability,
+    WrapModelRequestHandler,
+    WrapToolExecuteHandler,
+)
 from pydantic_ai.models import ModelRequestContext
 
-from snakepit._tools._durable import RetryLater, current_job
-from snakepit.integrations._pydantic_ai import messages, results
+from snakepit._running import workflow_body, workflow_step
+from snakepit._tools._durable import current_job
+from snakepit.integrations._pydantic_ai import messages, outcomes, results
 from snakepit.integrations._pydantic_ai.effects import Effects, Ledger, has_output_validators
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
+from snakepit.integrations._pydantic_ai.workflow import WorkflowSteps, is_recorded
 from snakepit.worker._calls._step_runs import mark_tool
 from snakepit.worker._jobs._steps import step
 
-# With these exceptions, user code answers the agent. So they are results, which a replay must repeat.
-_SIGNALS: Final = (
-    ai.ModelRetry,
-    ToolFailed,
-    ToolRetryError,
-    ToolFailedError,
-    ai.ApprovalRequired,
-    ai.CallDeferred,
-)
 _POLL_S: Final = 0.001
 
 
@@ -60,11 +57,16 @@ class SnakepitSteps(AbstractCapability[Any]):
 
     A provider's 429 becomes `RetryLater`. Other 4xx errors, except 408 and 409, and an exhausted quota fail
     the job without retries. Outside a job, this capability does nothing.
+
+    In a workflow, use `await agent.run(…)`. Its tools must not change `deps`, and a sub-agent is part of its
+    tool's step.
     """
 
-    async def for_run(self, ctx: ai.RunContext[Any]) -> Self:
+    async def for_run(self, ctx: ai.RunContext[Any]) -> AbstractCapability[Any]:
         """Give each run its own state."""
-        if current_job(None) is None:
+        if workflow_body.get() is not None:
+            return CombinedCapability([self, WorkflowSteps()])
+        if not _is_durable_job():
             return self
         own = copy.copy(self)
         vars(own)["_state"] = _Run(ctx)
@@ -82,25 +84,21 @@ class SnakepitSteps(AbstractCapability[Any]):
         handler: WrapModelRequestHandler,
     ) -> ai.ModelResponse:
         """Run a model request as a step."""
-        if current_job(None) is None:
+        if workflow_body.get() is not None and not is_recorded.get():
+            cannot_replay("a subclass of SnakepitSteps overrides for_run", hint="return super().for_run(ctx)")
+        if not _is_durable_job():
             return await handler(request_context)
         return await self._run(ctx).request(ctx, lambda: handler(request_context))
 
     async def on_run_error(self, ctx: ai.RunContext[Any], *, error: BaseException) -> NoReturn:  # noqa: ARG002
         """Tell the job whether and when to try again. The errors of streams bypass `wrap_model_request`."""
-        causes = _leaves(error)
-        refusals = [cause for cause in causes if isinstance(cause, ai.ModelHTTPError)]
-        if refusals and current_job(None) is not None:
-            for refusal in refusals:
-                if refusal.status_code == 429 and not isinstance(refusal, ModelQuotaExceededError):
-                    raise RetryLater((refusal.headers or {}).get("retry-after")) from error
-            is_transient = any(it.status_code in (408, 409) or it.status_code >= 500 for it in refusals)
-            vars(error)["retry"] = is_transient or len(refusals) < len(causes)
+        if current_job(None) is not None and workflow_body.get() is None:
+            outcomes.plan_retry(error)
         raise error
 
     async def before_node_run(self, ctx: ai.RunContext[Any], *, node: Any) -> Any:
         """Record the decisions that a run is resumed with."""
-        if isinstance(node, ai.CallToolsNode) and node.tool_call_results and current_job(None) is not None:
+        if isinstance(node, ai.CallToolsNode) and node.tool_call_results and _is_durable_job():
             approvers = getattr(node, "tool_call_answered_by", None) or {}
             for call in node.model_response.tool_calls:
                 answer = node.tool_call_results.get(call.tool_call_id)
@@ -119,7 +117,7 @@ class SnakepitSteps(AbstractCapability[Any]):
         handler: WrapToolExecuteHandler,
     ) -> Any:
         """Run a tool call as a step."""
-        if current_job(None) is None:
+        if not _is_durable_job():
             return await handler(args)
         run = self._run(ctx)
         if ctx.tool_call_approved and call.tool_call_id not in run.decided:
@@ -132,7 +130,7 @@ class SnakepitSteps(AbstractCapability[Any]):
     ) -> Any:
         """Run an output function and the output validators as a step."""
         has_code = output_context.has_function or has_output_validators(ctx)
-        if current_job(None) is None or ctx.partial_output or not has_code or self._run(ctx).is_from_0_5:
+        if not _is_durable_job() or ctx.partial_output or not has_code or self._run(ctx).is_from_0_5:
             return await handler(output)
         return await self._run(ctx).process_output(ctx, lambda: handler(output))
 
@@ -297,9 +295,9 @@ class _Call:
         self.has_run = True
         try:
             self.value = await self._function()
-        except _SIGNALS as signal:
+        except outcomes.SIGNALS as signal:
             self._signal = signal
-            return _outcome_of(signal)
+            return outcomes.of_signal(signal)
         except (ai.ModelHTTPError, ai.FallbackExceptionGroup) as error:
             # `on_run_error` has marked the errors of agents with steps.
             if "retry" not in vars(error):
@@ -314,29 +312,11 @@ class _Call:
         if self._signal is not None:
             # pydantic-ai has counted the original as a retry already.
             raise self._signal
-        match outcome:
-            case "retry":
-                raise ai.ModelRetry(value)
-            case "failed":
-                raise ToolFailed(value)
-            case "needs approval":
-                raise ai.ApprovalRequired(value)
-            case "deferred":
-                raise ai.CallDeferred(**value)
-        return value
+        return outcomes.deliver(outcome, value)
 
 
 class _UnstorableError(Exception):
     """Leaves a step without storing it."""
-
-
-def _outcome_of(signal: Exception) -> tuple[str, Any]:
-    if isinstance(signal, ai.ApprovalRequired):
-        return "needs approval", signal.metadata
-    if isinstance(signal, ai.CallDeferred):
-        return "deferred", {key: value for key, value in vars(signal).items() if key in ("metadata", "kind")}
-    text = str(signal if hasattr(signal, "message") else signal.__cause__)
-    return "retry" if isinstance(signal, ai.ModelRetry | ToolRetryError) else "failed", text
 
 
 def _entry(outcome: str, value: Any, effects: Effects) -> list[Any]:
@@ -349,8 +329,6 @@ def _last_response(ctx: ai.RunContext[Any]) -> ai.ModelResponse | None:
     return next((it for it in reversed(ctx.messages) if isinstance(it, ai.ModelResponse)), None)
 
 
-def _leaves(error: BaseException) -> list[BaseException]:
-    """The errors of all the models that a fallback has tried, or else the error itself."""
-    if isinstance(error, ai.FallbackExceptionGroup):
-        return [leaf for member in error.exceptions for leaf in _leaves(member)]
-    return [error]
+def _is_durable_job() -> bool:
+    """A workflow has `WorkflowSteps` instead, and nothing is recorded inside its steps."""
+    return current_job(None) is not None and workflow_body.get() is None and workflow_step.get() is None

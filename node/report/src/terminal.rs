@@ -58,16 +58,17 @@ impl Stream {
     }
 }
 
-/// If standard output is a file, sync it to disk.
+/// If standard output is a file, sync it to disk, and return its size in bytes.
 ///
 /// # Errors
 ///
 /// The disk has failed or is full.
-pub fn sync_output() -> io::Result<()> {
+pub fn sync_output() -> io::Result<Option<u64>> {
     let output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    match output.metadata()?.is_file() {
-        true => output.sync_data(),
-        false => Ok(()),
+    let metadata = output.metadata()?;
+    match metadata.is_file() {
+        true => output.sync_data().map(|()| Some(metadata.len())),
+        false => Ok(None),
     }
 }
 

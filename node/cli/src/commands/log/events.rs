@@ -149,18 +149,14 @@ pub(super) async fn tail(context: &Context, args: Tail) -> Result {
         filter: args.filters.filter()?,
         ..Default::default()
     };
-    let saved = args.cursor.as_deref().map(cursor::load).transpose()?;
-    query.from = match (saved.flatten(), args.from) {
-        (Some((position, hash)), _) => {
-            query.previous_hash = hash;
-            // A relative time such as `1h` would skip what has happened during a longer pause.
-            query.filter.since_ms = 0;
-            position.saturating_add(1)
-        }
-        (None, Some(from)) => from,
-        (None, None) if args.cursor.is_some() || query.filter.since_ms > 0 => 1,
-        (None, None) => (client.status().await?.position + 1).saturating_sub(PAST_EVENTS),
+    query.from = match args.from {
+        Some(from) => from,
+        None if args.cursor.is_some() || query.filter.since_ms > 0 => 1,
+        None => (client.status().await?.position + 1).saturating_sub(PAST_EVENTS),
     };
+    if let Some(path) = &args.cursor {
+        cursor::resume(path, &mut query)?;
+    }
     let mut next = None;
     let events = online(client.read_events(query.clone()))
         .take_until(Box::pin(stopped()))

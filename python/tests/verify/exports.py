@@ -180,6 +180,6 @@ def check(
         io.BytesIO(data),
         _manifest.read(text),
         keys,
-        checkpoint=checkpoint,
-        old_checkpoint=old_checkpoint,
+        checkpoints={} if checkpoint is None else {"the checkpoint": checkpoint},
+        old_checkpoints={} if old_checkpoint is None else {"the old checkpoint": old_checkpoint},
     )

@@ -76,8 +76,22 @@ def _flags(arguments: Sequence[str]) -> argparse.Namespace:
         type=Path,
         help="a receipt, or a file of events with EXPORT.manifest.json in its folder",
     )
-    add("--checkpoint", metavar="FILE", type=Path, help="signed checkpoint to compare the export with")
-    add("--old-checkpoint", metavar="FILE", type=Path, help="earlier checkpoint that must also match")
+    add(
+        "--checkpoint",
+        metavar="FILE",
+        type=Path,
+        action="append",
+        default=[],
+        help="signed checkpoint to compare the export with; may be repeated",
+    )
+    add(
+        "--old-checkpoint",
+        metavar="FILE",
+        type=Path,
+        action="append",
+        default=[],
+        help="earlier checkpoint that must also match; may be repeated",
+    )
     add(
         "--key",
         metavar="KEY",
@@ -92,17 +106,15 @@ def _flags(arguments: Sequence[str]) -> argparse.Namespace:
 
 def _verify(flags: argparse.Namespace) -> _Result:
     keys = [_key.read(_key_text(key)) for key in flags.key]
-    checkpoint = _note(flags.checkpoint, "the checkpoint")
-    old_checkpoint = _note(flags.old_checkpoint, "the old checkpoint")
+    checkpoints = _notes(flags.checkpoint, "the checkpoint")
+    old_checkpoints = _notes(flags.old_checkpoint, "the old checkpoint")
     export: Path = flags.export
     try:
         with export.open("rb") as file:
             if _receipt.is_receipt(file.peek()):
-                notes = {"the checkpoint": checkpoint, "the old checkpoint": old_checkpoint}
-                given = {label: note for label, note in notes.items() if note is not None}
                 timeline: list[str] = []
                 on_event = (lambda event: timeline.append(describe(event))) if flags.timeline else None
-                receipt = _receipt.verify(file, keys, given, on_event)
+                receipt = _receipt.verify(file, keys, checkpoints | old_checkpoints, on_event)
                 return _Result(_receipt_report(receipt), _receipt_lines(receipt), timeline)
             if flags.timeline:
                 raise Unusable("only a receipt has a timeline", "export one session with --session and --out")
@@ -111,7 +123,7 @@ def _verify(flags: argparse.Namespace) -> _Result:
             )
             jobs = jobs_for(manifest.last - manifest.first + 1)
             verified = verify(
-                file, manifest, keys, checkpoint=checkpoint, old_checkpoint=old_checkpoint, jobs=jobs
+                file, manifest, keys, checkpoints=checkpoints, old_checkpoints=old_checkpoints, jobs=jobs
             )
             return _Result(_report(verified), _lines(verified), [])
     except OSError as error:
@@ -134,8 +146,10 @@ def _key_text(key_or_path: str) -> str:
     return key_or_path
 
 
-def _note(path: Path | None, label: str) -> str | None:
-    return None if path is None else _text(path, label)
+def _notes(paths: Sequence[Path], label: str) -> dict[str, str]:
+    """The texts of checkpoints by label, which includes the path if there are several."""
+    labelled = {label if len(paths) == 1 else f"{label} {path}": path for path in paths}
+    return {name: _text(path, name) for name, path in labelled.items()}
 
 
 def _text(path: Path, label: str) -> str:

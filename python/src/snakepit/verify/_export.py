@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
@@ -48,19 +48,17 @@ def verify(
     manifest: Manifest,
     keys: Sequence[Key] = (),
     *,
-    checkpoint: str | None = None,
-    old_checkpoint: str | None = None,
+    checkpoints: Mapping[str, str] = {},
+    old_checkpoints: Mapping[str, str] = {},
     jobs: int = 1,
 ) -> Verified:
-    """Verify an export with its manifest, and both with checkpoints. Raises Fault or Unusable.
+    """Verify an export with its manifest, and both with checkpoints by label. Raises Fault or Unusable.
 
     Newer is raised last, so that an unknown field or format cannot hide a wrong hash or signature.
     """
     if manifest.form == PARQUET:
         _parquet.require_lines(file)
-    expected = []
-    if checkpoint is not None:
-        expected.append(ExpectedCheckpoint(_note.read(checkpoint, "the checkpoint"), "the checkpoint"))
+    expected = [ExpectedCheckpoint(_note.read(note, label), label) for label, note in checkpoints.items()]
     if manifest.checkpoint is not None:
         label = "the manifest's checkpoint"
         expected.append(ExpectedCheckpoint(_note.read(manifest.checkpoint, label), label))
@@ -68,10 +66,9 @@ def verify(
             raise Fault(f"the manifest's checkpoint has size {size}, but the export ends at {manifest.last}")
     if keys and not expected:
         raise Fault("the manifest has no checkpoint", "get one, and pass it with --checkpoint")
-    if old_checkpoint is not None:
-        expected.append(
-            ExpectedCheckpoint(_note.read(old_checkpoint, "the old checkpoint"), "the old checkpoint")
-        )
+    expected += [
+        ExpectedCheckpoint(_note.read(note, label), label) for label, note in old_checkpoints.items()
+    ]
     signers = {signer(keys, item.checkpoint, item.label) for item in expected if keys}
     for item in expected:
         _check_checkpoint(item, manifest)

@@ -93,6 +93,8 @@ def parse_line(line: bytes) -> dict[str, Json]:
         raise Fault("the file ends before it")
     if not line.endswith(b"\n"):
         raise Fault("its line has no newline")
+    if line.endswith(b"\r\n"):
+        raise Fault("its line has a Windows line ending (CRLF); convert the file back to LF")
     try:
         text = line.decode()
     except UnicodeDecodeError:

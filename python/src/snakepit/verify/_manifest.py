@@ -57,6 +57,8 @@ def read(data: bytes) -> Manifest:
         raise Fault("the manifest is not UTF-8") from None
     except NotJson as error:
         raise Fault(f"the manifest cannot be read: {error}") from None
+    if text[end:] == "\r\n":
+        raise Fault("the manifest has Windows line endings (CRLF)", "convert the file back to LF")
     if not isinstance(fields, dict) or text[end:] not in {"", "\n"} or has_surrogate(fields):
         raise Fault("the manifest is not one JSON object")
     for name in FIELDS:

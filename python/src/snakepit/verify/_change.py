@@ -191,6 +191,7 @@ _RENDERERS: Final[dict[str, Render]] = {
     "repeated bytes": _chunks,
     "repeated string": _plain,
     "map bytes": sorted,
+    "map uint64": lambda items: {key: number(value) for key, value in items.items()},
     "Value": _value,
 }
 # The name of each event and the fields of `change`, by the field of the payload.

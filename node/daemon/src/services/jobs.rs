@@ -179,7 +179,9 @@ pub(crate) async fn get_job(mut scope: Scope, mut request: GetJobRequest) -> Rep
     let jobs = &node.jobs;
     request.session_id = jobs.resolve_session(context, &request.session_id).await?;
     let (index, mut job) = jobs.get_job(context, &request).await?;
-    if job.refusal_kind == snakepit_machine::RejectionKind::Denied.name() {
+    let are_values_hidden = job.refusal_kind == snakepit_machine::RejectionKind::Denied.name();
+    // Approvers are meant to read their questions without the job's values.
+    if are_values_hidden && job.questions.is_empty() {
         context.record_access(Kind::Denial, &job.session_id, &job.refusal);
     }
     node.catalog.explain_jobs(slice::from_mut(&mut job)).await?;

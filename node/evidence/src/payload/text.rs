@@ -156,6 +156,13 @@ pub(crate) fn change(payload: &Payload) -> String {
         Payload::JobSubmitted(body) => return of_job(&body.name, &submit_text(body)),
         Payload::JobDue(body) => body.name.clone(),
         Payload::JobStopRequested(body) => body.name.clone(),
+        // This row has the name of the job's submitter, so it must not read like a decision.
+        Payload::JobEntryRecorded(body)
+            if body.event > 0 && body.outcome == "ok" && body.kind != "jobs" =>
+        {
+            let text = format!("{} received event {}", body.operation, body.event);
+            return of_job(&body.name, &text);
+        }
         Payload::JobEntryRecorded(body) => {
             let words = [&*body.phase, &body.kind, &body.operation, &body.outcome];
             let mut words: Vec<_> = words.into_iter().filter(|word| !word.is_empty()).collect();

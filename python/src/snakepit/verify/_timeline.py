@@ -87,6 +87,13 @@ def _reason(change: Change) -> str:
     return f" {to_text(change['reason'])}" if change["reason"] else ""
 
 
+def _submitted(change: Change) -> str:
+    # Whoever retries a job hasn't chosen its arguments.
+    verb = "retried" if int(change["retried"]) else "submitted"
+    schedule = f" on the schedule {to_text(change['cron'])}" if change["cron"] else ""
+    return f"{_job(change)} {verb} {_call(change, '')}{schedule}"
+
+
 def _postponed(change: Change) -> str:
     if "variable" in change:
         return f"{_job(change)} waits for {_name(change['variable'])} from {_name(change.get('by', '*'))}"
@@ -99,7 +106,11 @@ def _entry(change: Change) -> str:
         restart = f" with {_held(change, 'result')}" if change["result"] else ""
         return f"{_job(change)} {_name(change['phase'])}{restart}"
     prefix = f"{_job(change)} #{int(change['start']) or int(change['number'])}"
-    if change["kind"] == "ask" and change["wait"]:
+    if change["kind"] in ("ask", "signal") and change["outcome"] == "ok" and int(change["event"]):
+        # This line has the name of the job's submitter, so it must not read like a decision.
+        received = "the answer" if change["kind"] == "ask" else _name(change["operation"])
+        return f"{prefix} received {received} from event {int(change['event'])}: {_held(change, 'result')}"
+    if change["kind"] == "ask" and change["wait"] and not change["outcome"]:
         approvers = " or ".join(map(_name, change["wait"]["by"]))
         return f"{prefix} asked {approvers}: {_held(change, 'arguments')}"
     operation = " ".join(map(_name, dict.fromkeys([change["kind"], change["operation"]])))
@@ -108,7 +119,8 @@ def _entry(change: Change) -> str:
         operation += f"({_pairs(arguments) if isinstance(arguments, dict) else _held(change, 'arguments')})"
     outcome = {"": "started", "ok": "succeeded"}.get(change["outcome"]) or _name(change["outcome"])
     result = f": {_held(change, 'result')}" if change["result"] else ""
-    return f"{prefix} {operation} {outcome}{result}"
+    retry = " (to be retried)" if change["phase"] == "retry" and change["outcome"] else ""
+    return f"{prefix} {operation} {outcome}{retry}{result}"
 
 
 # Any other kind of event is printed with its name and its fields.
@@ -117,7 +129,7 @@ DESCRIPTIONS: Final[dict[str, Callable[[Change], str]]] = {
     "VariableSet": _write,
     "CallStarted": lambda it: f"called {_call(it, '<not recorded>')}",
     "CallEnded": _call_ended,
-    "JobSubmitted": lambda it: f"{_job(it)} submitted {_call(it, '')}",
+    "JobSubmitted": _submitted,
     "JobStarted": lambda it: f"{_job(it)} attempt {int(it['attempt'])} started",
     "JobStepStored": lambda it: f"{_job(it)} step {_name(it['step'])} = {_held(it, 'result')}",
     "JobEntryRecorded": _entry,

@@ -1,0 +1,49 @@
+"""A timeline doesn't attribute a decision to somebody who hasn't made it, or show an attempt as final."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from snakepit._proto import events_v1_pb2 as pb
+from snakepit._proto.session_v1_pb2 import StepResult
+from snakepit.verify._line import readable_event
+from snakepit.verify._timeline import describe
+
+FALSE = StepResult(value={"value": b"false"}).SerializeToString()
+ASK = {"kind": "ask", "operation": "ask"}
+RECEIVED = {"phase": "end", "start": 1, "outcome": "ok", "result": FALSE, "event": 7}
+
+
+def description(**payload: Any) -> str:
+    event = pb.Event(position=9, session_id="case", revision=9, principal={"name": "ann"}, **payload)
+    return describe(readable_event(event.SerializeToString(), with_values=True)).partition("job pay: ")[2]
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        (
+            ASK | {"phase": "start", "number": 1, "arguments": FALSE, "wait": {"by": ["staff-*"]}},
+            "#1 asked staff-*: false",
+        ),
+        (ASK | RECEIVED, "#1 received the answer from event 7: false"),
+        (ASK | {"phase": "end", "start": 1, "outcome": "timeout"}, "#1 ask timeout"),
+        (RECEIVED | {"kind": "signal", "operation": "approved"}, "#1 received approved from event 7: false"),
+        (
+            {"phase": "retry", "start": 1, "kind": "step", "operation": "send", "outcome": "raised"},
+            "#1 step send raised (to be retried)",
+        ),
+    ],
+)
+def test_journal_entries(entry: dict[str, Any], expected: str) -> None:
+    assert description(job_entry_recorded={"name": "pay", **entry}) == expected
+
+
+def test_a_retry_and_a_schedule_differ_from_a_plain_submit() -> None:
+    job = {"name": "pay", "tool": "payout"}
+    assert description(job_submitted=job | {"retried": 5}) == "retried payout()"
+    assert (
+        description(job_submitted=job | {"cron": "@daily"}) == 'submitted payout() on the schedule "@daily"'
+    )

@@ -144,6 +144,10 @@ class Python:
         self._client.ping()
         return self._client.call(function, **arguments).value
 
+    def watch(self, name: str, stack: contextlib.ExitStack) -> Iterator[Any]:
+        updates = stack.enter_context(self._client.session("s").watch(name, initial=True))
+        return (update.value for update in updates)
+
 
 class Command:
     """The same for the command."""
@@ -159,6 +163,13 @@ class Command:
 
     def call(self, function: str, **arguments: str) -> Any:
         return self._run("call", function, "--json", "-", data=arguments)
+
+    def watch(self, name: str, stack: contextlib.ExitStack) -> Iterator[Any]:
+        command = [os.environ["SNAKEPIT_BIN"], "var", "watch", "-s", "s", name, "--initial", *self._options]
+        process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+        stack.callback(process.kill)
+        assert process.stdout is not None
+        return (json.loads(line)["variable"]["value"] for line in process.stdout)
 
     def _run(self, *arguments: str, data: object = None) -> Any:
         command = [os.environ["SNAKEPIT_BIN"], *arguments, *self._options]
@@ -306,3 +317,34 @@ def test_a_node_dies(
     assert_success(reads | writes)
     assert {name: error for name, error in failures.items() if not getattr(error, "maybe_done", False)} == {}
     assert [name for name, done in reads.items() if done.result() != LARGE] == []
+
+
+@examples_of(PAGE, "HAProxy")
+def test_watches_leave_a_frozen_node(
+    site: Site,
+    caller: Any,
+    stack: contextlib.ExitStack,
+    reserve_port: Callable[[], int],
+    examples: list[Block],
+) -> None:
+    *others, last = site.cluster.endpoints
+    threads = stack.enter_context(ThreadPoolExecutor(2 * len(CLIENTS)))
+    relay = stack.enter_context(contextlib.closing(Relay(last)))
+    session = stack.enter_context(site.cluster.connect(timeout_s=WAIT_S)).session("s")
+    session.put("watched", "before")
+    watches = {}
+    for example in both(examples):
+        address = stack.enter_context(site.proxy(example, reserve_port(), [relay.address, *others]))
+        for kind in ("http2-sync", "grpcio-sync", "command"):
+            watcher = caller(kind, site.string("proxy", address))
+            watches[f"{example.language}-{kind}"] = watcher.watch("watched", stack)
+
+    def next_values() -> dict[str, Any]:
+        pending = {name: threads.submit(next, values, None) for name, values in watches.items()}
+        wait(pending.values(), WAIT_S)
+        return {name: value.result() for name, value in pending.items() if value.done()}
+
+    assert next_values() == dict.fromkeys(watches, "before")
+    relay.is_mute = True
+    session.put("watched", "after")
+    assert next_values() == dict.fromkeys(watches, "after")

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import threading
 
 import pydantic_ai as ai
@@ -28,7 +29,7 @@ effects_file = test_patterns.effects_file
 def tools_hooks_and_output(stage):
     assert stage.result(stage.submit("research")) == [[1, 3, 5], 6, 4]
     assert effects() == ["look B", "look A", "late"]
-    assert stage.session["count"] == 1
+    assert stage.session["count"] == [1]
 
 
 def failing_tool(stage):
@@ -81,8 +82,10 @@ def test_on_a_node(run, node, effects_file):
     effects_file.write_text("")
     job = run(Stage(node.client, is_sealed=run is not approval))
     if run is approval:
-        timeline = str(node.command("job", "show", job.id))
-        assert '"arguments":{"amount":30}' in timeline
+        steps = json.loads(node.command("job", "show", job.id, "-o", "json"))["steps"]
+        payments = [json.loads(it["arguments"])["arguments"] for it in steps if it["name"] == "tool pay"]
+        assert payments == [{"amount": 40}, {"amount": 30}]
+        assert [it["by"] for it in steps if it["by"]] == ["staff-eve"]
 
 
 @needs_nodes

@@ -37,7 +37,7 @@ def look(order: str) -> str:
 
 
 async def count(ctx: ai.RunContext[AsyncSession]) -> None:
-    await ctx.deps.add("count", 1)
+    await ctx.deps.append("count", 1)
 
 
 async def delegate(ctx: ai.RunContext[Any]) -> Any:

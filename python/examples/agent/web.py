@@ -1,11 +1,13 @@
 """The backend. It keeps no state, so you can restart it or run several copies."""
 
+from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Annotated
 
-from fastapi import FastAPI, Request
+from fastapi import Body, Depends, FastAPI, HTTPException, Query, Request
 from fastapi.staticfiles import StaticFiles
 
-from snakepit import AsyncSession, connect_async
+from snakepit import AsyncClient, AsyncSession, JobStatus, connect_async, errors
 from snakepit.integrations.ai_sdk import chat_app
 from snakepit.integrations.pydantic_ai import ui_messages
 
@@ -20,4 +22,54 @@ async def conversation(request: Request, chat: str) -> AsyncSession:
 
 
 app.mount("/api/chat", chat_app("chat", conversation, ui_messages))
+
+
+async def staff(request: Request) -> AsyncIterator[AsyncClient]:
+    user = request.cookies.get("staff", "staff-eve")  # check the staff login here
+    async with connect_async(principal=user) as client:
+        yield client
+
+
+Staff = Annotated[AsyncClient, Depends(staff)]
+
+
+@app.get("/api/inbox")
+async def inbox(client: Staff) -> list[dict]:
+    return [
+        {"job": job.id, "id": question.id, **question.value}
+        async for job in client.jobs(tool="review_refund", asking=True)
+        for question in job.questions
+    ]
+
+
+@app.put("/api/inbox")
+async def answer(client: Staff, job: str, question: int, approved: Annotated[bool, Body()]) -> None:
+    try:
+        await client.job(job).answer(question, approved)
+    except errors.Denied:
+        raise HTTPException(403, "You may not decide this request.") from None
+    except (errors.Refused, errors.NotFound):
+        raise HTTPException(409, "This request was already decided, or has expired.") from None
+
+
+@app.get("/api/refunds", dependencies=[Depends(staff)])
+async def decided_refunds(job: Annotated[list[str], Query()]) -> list[dict]:
+    return [await describe(await cluster.job(job_id).status(arguments=True)) for job_id in job]
+
+
+@app.get("/api/refunds/{chat}")
+async def own_refunds(session: Annotated[AsyncSession, Depends(conversation)]) -> list[dict]:
+    try:
+        jobs = {job.position: job async for job in session.jobs(tool="review_refund", arguments=True)}
+    except errors.SessionNotFoundError:
+        return []
+    return [await describe(jobs[position]) for position in sorted(jobs)]
+
+
+async def describe(job: JobStatus) -> dict:
+    is_broken = job.state in ("failed", "cancelled")
+    status = job.state if is_broken else await cluster.session(job.session_id).get(job.name)
+    return {"job": job.id, "status": status, **job.arguments}
+
+
 app.mount("/", StaticFiles(directory=Path(__file__).with_name("page"), html=True))

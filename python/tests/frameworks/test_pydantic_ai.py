@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import itertools
 import json
 import threading
@@ -36,7 +35,6 @@ from snakepit import AsyncTransaction, RetryLater, current_job, durable, errors,
 from snakepit.integrations._ui_stream import Answer
 from snakepit.integrations.ai_sdk import chat_app
 from snakepit.integrations.pydantic_ai import SnakepitSteps, chat_turn, ui_messages
-from tests.manual.examples import ROOT, Block, examples_of
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S
 
@@ -460,26 +458,6 @@ def test_a_failed_turn_keeps_its_tool_calls(needs_approval: bool, fault: Any, ou
             assert shown[:2] == failed
 
     asyncio.run(main())
-
-
-@examples_of("python/examples/agent/README.md", "Run it", count=3)
-def test_the_example_answers_without_a_key(monkeypatch: pytest.MonkeyPatch, examples: list[Block]) -> None:
-    # test_agent_example.py builds the page and runs the backend, and test_chat_example.py runs `dev`.
-    assert [block.text.split()[0] for block in examples] == ["pip", "snakepit", "uvicorn"]
-    monkeypatch.syspath_prepend(ROOT / "python/examples/agent")
-    monkeypatch.delenv("MODEL", raising=False)
-
-    async def main() -> list[str]:
-        async with testing.connect_async(importlib.import_module("support"), principal="staff-eve") as client:
-            session = await client.create_session("s")
-            await client.call("chat", session, request=question("q", "Please refund order A17"))
-            answer = (await ui_messages(session))[-1]
-            answer["parts"][-1]["state"] = "approval-responded"
-            answer["parts"][-1]["approval"]["approved"] = True
-            await client.call("chat", session, request={"messages": [answer]})
-            return texts(await ui_messages(session))
-
-    assert asyncio.run(main())[-1] == "The money is on its way."
 
 
 @needs_nodes

@@ -27,10 +27,27 @@ async def find_order(order):
     return (await http.post("find_order", json={})).json()
 
 async def pay_back(order, amount, key):
-    return (await http.post("refund", json={"amount": amount, "key": key, "release": RELEASE})).json()
+    response = await http.post("refund", json={"amount": amount, "key": key, "release": RELEASE})
+    return response.raise_for_status().json()
 """
-# This is added to the agent. It runs after the last step of an answer, and before its commit.
-BEFORE_COMMIT = """
+# An agent that pays during its turn. Its validator runs after the last step of an answer, before the commit.
+PAYING_AGENT = """
+import os, shop
+from pydantic_ai import Agent, DeferredToolRequests, RunContext
+from snakepit import AsyncTransaction, durable
+from snakepit.integrations.pydantic_ai import chat_turn
+
+agent = Agent(os.environ["MODEL"], tools=[shop.find_order], output_type=[str, DeferredToolRequests])
+
+@agent.tool(requires_approval=True)
+async def refund(ctx: RunContext, order: str, amount: int):
+    return await shop.pay_back(order, amount, key=ctx.tool_call_id)
+
+@durable(serial=True, retries=3, timeout_s=3600, idle_timeout_s=120)
+async def chat(session: AsyncTransaction, request: dict):
+    async for chunk in chat_turn(agent, session, request, may_approve=session.caller.startswith("staff-")):
+        yield chunk
+
 @agent.output_validator
 async def before_commit(ctx: RunContext, text):
     if not ctx.partial_output:
@@ -85,7 +102,8 @@ class _Request(BaseHTTPRequestHandler):
             if name == "refund":
                 self.server.refunds.append(body)
             self.server.reach(name)
-            self.begin(200, "application/json")
+            statuses = self.server.failures.get(name)
+            self.begin(statuses.pop() if statuses else 200, "application/json")
             self.wfile.write(b'"ok"')
 
     def complete(self, messages: list[dict[str, Any]], *, is_stream: bool) -> None:

@@ -1,5 +1,6 @@
-"""Runs `examples/agent` on three nodes, with the real `useChat` in Chromium and a scripted model server.
+"""Runs the chat of `examples/agent` on three nodes, with `useChat` in Chromium and a scripted model server.
 
+The agent here pays during its turn. test_agent_template.py has the example's own agent and its staff inbox.
 A run kills workers and nodes at a sample of the step boundaries. SNAKEPIT_ROUNDS=2 takes all of them.
 """
 
@@ -29,8 +30,8 @@ from playwright.sync_api import Browser, Page, expect
 from snakepit import Client, LocalCluster, Session, errors
 from tests.console.conftest import browser  # noqa: F401
 from tests.jobs.nodes import FORGIVING, NODE_TIMEOUT, ROUNDS
-from tests.manual.agent_world import BEFORE_COMMIT, POINTS, SHOP, World
-from tests.manual.examples import ROOT, Block, examples_of, read
+from tests.manual.agent_world import PAYING_AGENT, POINTS, SHOP, World
+from tests.manual.examples import ROOT, Block, examples_of
 from tests.manual.test_chat_example import running, shell
 from tests.manual.test_models import downloading
 from tests.mcp.clients.packages import npm
@@ -68,13 +69,13 @@ def build_page(project: Path, versions: dict[str, str]) -> None:
     subprocess.run(["npm", "run", "build"], cwd=project, env=os.environ | variables, check=True)
 
 
-def copy_project(project: Path) -> None:
-    """The example as `init` writes it, with its page built. For speed, its workers use our packages."""
+def copy_project(project: Path, source: str) -> None:
+    """The example as `init` writes it, with this agent and a built page. Its workers use our packages."""
     snakepit("init", str(project), "--template", "agent")
     build_page(project, {})
     agent, manifest = project / "support.py", project / "pyproject.toml"
     find_packages = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})\n"
-    agent.write_text(find_packages + agent.read_text() + BEFORE_COMMIT)
+    agent.write_text(find_packages + source)
     lines = [line for line in manifest.read_text().splitlines() if not line.startswith("dependencies")]
     settings = [f"{name} = {value}" for name, value in FORGIVING.items()]
     manifest.write_text("\n".join([*lines, *settings, 'env_file = "~/agent.env"\n']))
@@ -94,10 +95,9 @@ def world(server: World) -> Iterator[World]:
     server.reset()
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory, server: World) -> Iterator[Site]:
-    home = tmp_path_factory.mktemp("home")
-    copy_project(project := home / "support")
+@contextlib.contextmanager
+def serve(home: Path, server: World, source: str) -> Iterator[Site]:
+    copy_project(project := home / "support", source)
     provider = f"OPENAI_BASE_URL=http://127.0.0.1:{server.server_port}/v1/"
     (home / "agent.env").touch(0o600)
     (home / "agent.env").write_text(f"MODEL=openai-chat:m\nOPENAI_API_KEY=none\n{provider}\n")
@@ -109,10 +109,16 @@ def site(tmp_path_factory: pytest.TempPathFactory, server: World) -> Iterator[Si
     ):
         environment = shell(home, cluster.endpoints)
         site = Site(cluster, client, project, environment, f"http://127.0.0.1:{listener.getsockname()[1]}")
-        command = f"{read(README, 'Run it')[-1].text.strip()} --fd {listener.fileno()}"
+        command = f"python -m uvicorn web:app --fd {listener.fileno()}"
         with running(command, project, environment, pass_fds=[listener.fileno()]):
             site.deploy(1)
             yield site
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory, server: World) -> Iterator[Site]:
+    with serve(tmp_path_factory.mktemp("home"), server, PAYING_AGENT) as site:
+        yield site
 
 
 class Tab:
@@ -126,6 +132,9 @@ class Tab:
     @property
     def session(self) -> Session:
         return self.site.client.session(f"chat-{self.id}")
+
+    def log_in(self, user: str) -> None:
+        self.page.context.add_cookies([{"name": "user", "value": user, "url": self.site.address}])
 
     def send(self, text: str) -> None:
         expect(self.page.get_by_role("button", name="Send")).to_be_enabled()
@@ -142,7 +151,7 @@ class Tab:
 
     def settled(self) -> list[str]:
         """What the page shows once its turns have ended, which must be the saved history."""
-        wait_until(lambda: not list(self.session.jobs(state="open")))
+        wait_until(lambda: not list(self.session.jobs(state="open", tool="chat")))
         lines = [line_of(part) for message in self.saved() for part in message["parts"]]
         lines = [line for line in lines if line is not None]
         expect(self.page.locator("main")).to_have_attribute("aria-busy", "false")
@@ -165,7 +174,7 @@ class Tab:
 def line_of(part: dict[str, Any]) -> str | None:
     if "toolCallId" not in part:
         return part.get("text")
-    states = {"approval-requested": "needs approval", "output-denied": "denied"}
+    states = {"approval-requested": "please confirm", "output-denied": "cancelled"}
     result = states.get(part["state"]) or part.get("errorText") or json.dumps(part["output"])
     return (
         f"{part['type'].removeprefix('tool-')} {json.dumps(part['input'], separators=(',', ':'))} → {result}"
@@ -173,15 +182,16 @@ def line_of(part: dict[str, Any]) -> str | None:
 
 
 @contextlib.contextmanager
-def new_tab(browser: Browser, site: Site) -> Iterator[Tab]:  # noqa: F811
+def new_tab(browser: Browser, site: Site, user: str = STAFF) -> Iterator[Tab]:  # noqa: F811
     with browser.new_context(viewport={"width": 520, "height": 560}) as context:
         context.set_default_timeout(1000 * WAIT_S)
         problems = []
         context.on("weberror", lambda error: problems.append(error.error))
         page = context.new_page()
         page.goto(site.address)
-        page.get_by_label("User").select_option(STAFF)
-        yield Tab(page, site)
+        tab = Tab(page, site)
+        tab.log_in(user)
+        yield tab
         assert not problems
 
 
@@ -193,12 +203,14 @@ def tab(browser: Browser, site: Site) -> Iterator[Tab]:  # noqa: F811
 
 def ask_for_refund(tab: Tab) -> None:
     tab.send("Please refund A17")
-    assert tab.settled()[-1].endswith("needs approval")
+    assert tab.settled()[-1].endswith("please confirm")
 
 
 @examples_of(GUIDE, "The agent", count=1)
-def test_the_guide_shows_the_agent(examples: list[Block]) -> None:
-    assert examples[0].text in (FOLDER / "support.py").read_text()
+@examples_of(GUIDE, "Approval by staff", "py", name="approval")
+def test_the_guide_shows_the_agent(examples: list[Block], approval: list[Block]) -> None:
+    for block in (*examples, *approval):
+        assert block.text in (FOLDER / "support.py").read_text()
 
 
 @examples_of(GUIDE, "Connect useChat", count=2)
@@ -215,12 +227,12 @@ def test_an_approval_outlives_a_deploy_and_names_its_approver(
     audit = Axe().run(tab.page)
     assert audit.violations_count == 0, audit.generate_report()
     tab.page.screenshot(path=tmp_path / "approval.png")
-    tab.page.get_by_label("User").select_option("customer")
-    tab.click("Approve")
+    tab.log_in("customer")
+    tab.click("Confirm")
     expect(tab.page.get_by_role("alert")).to_have_text("The turn failed (PermissionError).")
     tab.page.screenshot(path=tmp_path / "refused.png")
     site.deploy(2)
-    tab.page.get_by_label("User").select_option(STAFF)
+    tab.log_in(STAFF)
     requested: list[str] = []
     tab.page.on("request", lambda request: requested.append(request.url))
     with tab.page.expect_event("load"):
@@ -231,7 +243,7 @@ def test_an_approval_outlives_a_deploy_and_names_its_approver(
     assert f"{tab.api}{tab.id}/stream" not in requested
 
     world.hold("tokens 3")
-    tab.click("Approve")
+    tab.click("Confirm")
     world.wait()
     tab.page.reload()
     expect(tab.page.locator("main p").last).to_contain_text("Reply")
@@ -254,12 +266,12 @@ def test_only_the_stored_call_is_approved_and_only_once(tab: Tab, world: World) 
 
 def test_a_denial_or_a_later_message_refunds_nothing(tab: Tab, world: World) -> None:
     ask_for_refund(tab)
-    tab.click("Deny")
-    assert tab.settled()[-2].endswith("denied")
+    tab.click("Cancel")
+    assert tab.settled()[-2].endswith("cancelled")
     ask_for_refund(tab)
     approval = tab.approval()
     tab.send("Never mind")
-    assert tab.settled()[-3].endswith("denied")
+    assert tab.settled()[-3].endswith("cancelled")
     assert "failed" in tab.post(approval)
     assert not world.refunds
 
@@ -299,7 +311,7 @@ def test_a_turn_that_ends_while_the_page_loads(tab: Tab, world: World) -> None:
     with tab.page.expect_response("**/stream"):
         tab.page.reload()
     assert len(tab.settled()) == 5
-    tab.click("Approve")
+    tab.click("Confirm")
     assert len(tab.settled()) == 6
 
 
@@ -326,7 +338,7 @@ def test_errors_of_the_provider_repeat_no_tool(tab: Tab, world: World) -> None:
     assert "secret" not in tab.page.content()
     tab.click("Try again")
     tab.settled()
-    tab.click("Approve")
+    tab.click("Confirm")
     assert len(tab.settled()) == 6
     assert world.passed == dict.fromkeys(POINTS, 1) | {
         "model 1": 5,
@@ -358,7 +370,7 @@ def test_the_oldest_ai_sdk_follows_a_retry_and_a_reload(tab: Tab, world: World, 
     world.failures = {"tokens 2": [500]}
     ask_for_refund(tab)
     world.hold("tokens 3")
-    tab.click("Approve")
+    tab.click("Confirm")
     world.wait()
     with tab.page.expect_response("**/stream"):
         tab.page.reload()
@@ -369,11 +381,11 @@ def test_the_oldest_ai_sdk_follows_a_retry_and_a_reload(tab: Tab, world: World, 
 def test_a_refund_stays_in_the_history_if_its_turn_is_cancelled(tab: Tab, world: World) -> None:
     ask_for_refund(tab)
     world.hold("model 3")
-    tab.click("Approve")
+    tab.click("Confirm")
     world.wait()
     [job] = tab.session.jobs(state="open")
     tab.session.job(job.name).cancel()
-    tab.page.get_by_label("User").select_option("customer")
+    tab.log_in("customer")
     tab.send("Hello")
     assert tab.settled()[-3].endswith('"ok"')
     authors = [version.cause.principal for version in tab.session.history("chat_checkpoints")]
@@ -406,7 +418,7 @@ def test_kills_at_step_boundaries(tab: Tab, world: World, site: Site, victim: st
     if is_approved:
         ask_for_refund(tab)
     world.hold(point)
-    tab.click("Approve") if is_approved else tab.send("Please refund A17")
+    tab.click("Confirm") if is_approved else tab.send("Please refund A17")
     world.wait()
     if point.startswith("tokens"):
         expect(tab.page.locator("main p").last).to_contain_text("Reply")
@@ -419,7 +431,7 @@ def test_kills_at_step_boundaries(tab: Tab, world: World, site: Site, victim: st
     if not is_approved:
         tab.settled()
         assert not world.refunds
-        tab.click("Approve")
+        tab.click("Confirm")
     assert len(tab.settled()) == 6
     # Only the step that was interrupted has run again.
     repeated = {point, point.replace("tokens", "model")}

@@ -1,13 +1,12 @@
 import { useChat } from "@ai-sdk/react";
 import { DefaultChatTransport, generateId, getToolName, isToolUIPart } from "ai";
 import { lastAssistantMessageIsCompleteWithApprovalResponses } from "ai";
-import { createRoot } from "react-dom/client";
+import { Refunds } from "./refunds.jsx";
 
-const id = new URLSearchParams(location.search).get("chat") ?? generateId();
-history.replaceState(null, "", `?chat=${encodeURIComponent(id)}`);
+export const id = new URLSearchParams(location.search).get("chat") ?? generateId();
 const url = `/api/chat/${encodeURIComponent(id)}`;
 
-async function load() {
+export async function load() {
   const response = await fetch(url);
   // A chat gets its session with the first message.
   if (response.status === 404) return [];
@@ -15,7 +14,7 @@ async function load() {
   return response.json();
 }
 
-function Chat({ saved }) {
+export function Chat({ saved }) {
   const chat = useChat({
     id,
     messages: saved,
@@ -51,10 +50,10 @@ function Chat({ saved }) {
     <>
       <header>
         <h1>Support</h1>
-        <Login />
+        <a href="/?staff" target="_blank">Staff inbox</a>
         <a href="/">New chat</a>
       </header>
-      <main tabIndex={0} aria-busy={isBusy}>
+      <main className="chat" tabIndex={0} aria-busy={isBusy}>
         <div role="log" aria-label="Conversation">
           {chat.messages.map((message) => (
             <article key={message.id} className={message.role}>
@@ -69,6 +68,7 @@ function Chat({ saved }) {
         </div>
       </main>
       <footer>
+        <Refunds url={`/api/refunds/${encodeURIComponent(id)}`} />
         <form onSubmit={send}>
           <input name="text" aria-label="Message" placeholder="Please refund order A17" required autoFocus />
           {isBusy && <button type="button" onClick={stop}>Stop</button>}
@@ -79,12 +79,12 @@ function Chat({ saved }) {
   );
 }
 
-const STATES = { "approval-requested": "needs approval", "output-denied": "denied" };
+const STATES = { "approval-requested": "please confirm", "output-denied": "cancelled" };
 
 function Part({ part, isLast, answer }) {
   if (part.type === "text") return <p>{part.text}</p>;
   if (!isToolUIPart(part)) return null;
-  // A later message denies a pending call.
+  // A later message cancels an unconfirmed call.
   const state = part.state === "approval-requested" && !isLast ? "output-denied" : part.state;
   const result = STATES[state] ?? part.errorText ?? JSON.stringify(part.output) ?? "…";
   return (
@@ -92,26 +92,10 @@ function Part({ part, isLast, answer }) {
       <p className="tool">{`${getToolName(part)} ${JSON.stringify(part.input ?? {})} → ${result}`}</p>
       {state === "approval-requested" && (
         <div className="actions">
-          <button onClick={() => answer({ id: part.approval.id, approved: true })}>Approve</button>
-          <button onClick={() => answer({ id: part.approval.id, approved: false })}>Deny</button>
+          <button onClick={() => answer({ id: part.approval.id, approved: true })}>Confirm</button>
+          <button onClick={() => answer({ id: part.approval.id, approved: false })}>Cancel</button>
         </div>
       )}
     </>
   );
 }
-
-// Stands in for a real login.
-function Login() {
-  const user = document.cookie.match(/\buser=([^;]+)/)?.[1];
-  return (
-    <select aria-label="User" defaultValue={user} onChange={({ target }) => (document.cookie = `user=${target.value}`)}>
-      <option>customer</option>
-      <option>staff-eve</option>
-    </select>
-  );
-}
-
-const root = createRoot(document.querySelector("#app"));
-load()
-  .then((saved) => root.render(<Chat saved={saved} />))
-  .catch(() => root.render(<p role="alert">The chat could not be loaded.</p>));

@@ -1,0 +1,207 @@
+"""The project of `init --template agent`, used by a customer and a member of staff in two browsers."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, expect
+
+from snakepit._local import _ports
+from tests.console.conftest import browser  # noqa: F401
+from tests.console.finding import column, console
+from tests.manual.agent_world import World
+from tests.manual.examples import Block, examples_of
+from tests.manual.test_agent_example import (  # noqa: F401
+    FOLDER,
+    GUIDE,
+    README,
+    Site,
+    ask_for_refund,
+    new_tab,
+    serve,
+    server,
+)
+from tests.manual.test_chat_example import running, shell
+from tests.support.real_nodes import needs_nodes
+from tests.support.waiting import WAIT_S, wait_until
+
+pytestmark = needs_nodes
+
+PAID = "paid, approved by staff-eve"
+
+
+def shows(page: Page, status: str) -> None:
+    expect(page.get_by_label("Refunds")).to_have_text(f"Refund of 40 for A17 {status}")
+
+
+def inspect(page: Page, screenshot: Path) -> None:
+    page.screenshot(path=screenshot)
+    audit = Axe().run(page)
+    assert audit.violations_count == 0, audit.generate_report()
+
+
+def run(script: str, folder: Path, environment: dict[str, str]) -> str:
+    done = subprocess.run(
+        ["bash", "-ec", script], cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@contextlib.contextmanager
+def disrupted(site: Site, world: World, point: str, release: int) -> Iterator[None]:
+    """The job that the block starts meets a deploy, a killed node and a provider error at this point."""
+    world.hold(point)
+    yield
+    world.wait()
+    site.deploy(release)
+    [job] = site.client.jobs(state="running")
+    world.failures[point] = [500]
+    site.cluster.kill(job.node_id)
+    wait_until(lambda: not world.failures[point])
+    world.released.set()
+    site.cluster.start(job.node_id)
+
+
+def check_timelines(page: Page, site: Site, session: str, folder: Path) -> None:
+    asking, confirming, refund, *_ = sorted(site.client.jobs(session=session), key=lambda job: job.position)
+    call = 'refund(amount=40, order="A17")'
+    page.set_viewport_size({"width": 1200, "height": 700})
+    for name, job, results in (
+        ("asking", asking, ['in step 1. → find_order(order="A17")', "ok", call]),
+        ("confirming", confirming, [f"{call} approved by ann", "waiting for staff", "in step 3."]),
+        ("workflow", refund, ["approved", "ok"]),
+    ):
+        page.goto(f"{console(site.cluster)}/job?session={session}&name={job.name}")
+        page.screenshot(path=folder / f"{name}.png")
+        expect(page.get_by_role("heading", level=2).first).to_have_text("Timeline")
+        expect(column(page, "Result")).to_contain_text(results)
+
+
+@examples_of(GUIDE, "Prove what happened", "sh")
+def test_a_refund_is_paid_once_and_ends_in_a_receipt(
+    browser: Browser,  # noqa: F811
+    server: World,  # noqa: F811
+    tmp_path: Path,
+    examples: list[Block],
+) -> None:
+    export, verify = examples[0].text.splitlines()
+    with (
+        serve(tmp_path, server, (FOLDER / "support.py").read_text()) as site,
+        new_tab(browser, site, "ann") as customer,
+        new_tab(browser, site) as staff,
+    ):
+        staff.page.goto(f"{site.address}/?staff")
+        with disrupted(site, server, "model 2", release=2):
+            customer.send("Please refund A17")
+        customer.settled()
+        expect(staff.page.get_by_text("Nothing to decide.")).to_be_visible()
+        with disrupted(site, server, "model 3", release=3):
+            customer.click("Confirm")
+        expect(staff.page.get_by_label("Requests")).to_contain_text("ann asks for a refund of 40 for A17")
+        with disrupted(site, server, "model 1", release=4):
+            customer.send("Thanks!")
+        assert len(customer.settled()) == 8
+        shows(customer.page, "waiting for staff")
+
+        inbox = f"{site.address}/api/inbox"
+        [question] = httpx.get(inbox, timeout=WAIT_S).json()
+        answer = httpx.URL(inbox, params={"job": question["job"], "question": question["id"]})
+        assert (
+            httpx.put(answer, json=True, headers={"Cookie": "staff=ann"}, timeout=WAIT_S).status_code == 403
+        )
+        assert (server.refunds, server.passed["find_order"]) == ([], 1)
+        with disrupted(site, server, "refund", release=5):
+            staff.page.get_by_role("button", name="Approve").click()
+        shows(customer.page, PAID)
+        assert httpx.put(answer, json=False, timeout=WAIT_S).status_code == 409
+
+        ask_for_refund(customer)
+        customer.click("Confirm")
+        assert PAID in customer.settled()[-2]
+        shows(customer.page, PAID)
+        shows(staff.page, PAID)
+        # The provider got the interrupted request, the one that it rejected, and the one that it accepted.
+        assert [refund["release"] for refund in server.refunds] == [4, 5, 5]
+        assert len({(refund["key"], refund["amount"]) for refund in server.refunds}) == 1
+
+        check_timelines(staff.page, site, customer.session.id, tmp_path)
+        release = json.loads(run("snakepit release ls -o json", site.project, site.environment))[0]["release"]
+        (tmp_path / "cluster.pub").write_bytes((site.cluster.dir / "cluster.pub").read_bytes())
+        run(export.replace("chat-ID", customer.session.id), tmp_path, site.environment)
+
+    lines = run(verify, tmp_path, site.environment).splitlines()
+    for facts in (
+        ("ann", "refund-A17", " ask", '"A17"', "40", "staff-*"),
+        ("staff-eve", "refund-A17", "answered", "true"),
+        ("refund-A17", "pay(", "amount=40"),
+        ("refund-A17", "pay", '"ok"', release),
+    ):
+        assert sum(all(fact in line for fact in facts) for line in lines) == 1, facts
+
+
+@examples_of(README, "Run it")
+@pytest.mark.parametrize("installer", ["pip", "uv"])
+def test_the_readme_works_to_the_letter(
+    browser: Browser,  # noqa: F811
+    tmp_path: Path,
+    examples: list[Block],
+    installer: str,
+) -> None:
+    other_variant = r"(?m)^.*# with uv: " if installer == "uv" else r"# with uv: .*"
+    prepare, dev, backend = (re.sub(other_variant, "", block.text).strip() for block in examples)
+    project, venv = tmp_path / "support", tmp_path / "venv"
+    with contextlib.ExitStack() as stack:
+        base = _ports.reserve_base(1, stack)
+        environment = shell(Path.home(), [f"127.0.0.1:{base}"])
+        environment |= {
+            "PATH": f"{venv}/bin:{environment['PATH']}",
+            "SNAKEPIT_PYTHON": f"{venv}/bin/python",
+            "XDG_STATE_HOME": str(tmp_path),
+            "PIP_NO_COMPILE": "0",  # pip inverts this; compiling every module would double the time
+        }
+        packages = f"{FOLDER.parents[1]} {'pip' if installer == 'pip' else ''}"
+        run(
+            f"uv venv -p {sys.executable} venv; uv pip install -p venv/bin/python {packages}",
+            tmp_path,
+            environment,
+        )
+        run("snakepit init support --template agent", tmp_path, environment)
+        assert "../" not in (project / "README.md").read_text()
+        assert "3 passed" in run(prepare, project, environment)
+
+        log = stack.enter_context(running(f"{dev} --base-port {base}", project, environment))
+        wait_until(lambda: "serving support" in log.read_text())
+        log.rename(tmp_path / "dev.log")
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        stack.enter_context(
+            running(f"{backend} --fd {listener.fileno()}", project, environment, pass_fds=[listener.fileno()])
+        )
+        context = stack.enter_context(browser.new_context(viewport={"width": 520, "height": 640}))
+        context.set_default_timeout(1000 * WAIT_S)
+        customer = context.new_page()
+        customer.goto(f"http://127.0.0.1:{listener.getsockname()[1]}")
+        customer.get_by_label("Message").fill("Please refund order A17")
+        customer.get_by_role("button", name="Send").click()
+        customer.get_by_role("button", name="Confirm").click()
+        shows(customer, "waiting for staff")
+        with context.expect_page() as opened:
+            customer.get_by_role("link", name="Staff inbox").click()
+        staff = opened.value
+        expect(staff.get_by_role("button", name="Approve")).to_be_visible()
+        inspect(customer, tmp_path / "customer-waiting.png")
+        inspect(staff, tmp_path / "staff-waiting.png")
+        staff.get_by_role("button", name="Approve").click()
+        for name, page in (("customer", customer), ("staff", staff)):
+            shows(page, PAID)
+            inspect(page, tmp_path / f"{name}-paid.png")

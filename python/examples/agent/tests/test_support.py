@@ -48,8 +48,7 @@ async def chat(client: AsyncClient) -> AsyncSession:
 
 async def send(chat: AsyncSession, message: dict) -> dict:
     turn = await chat.submit("chat", request={"messages": [message]})
-    if error := (await turn.status()).error:
-        raise error
+    await turn.result()
     return (await ui_messages(chat))[-1]
 
 

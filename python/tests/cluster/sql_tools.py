@@ -1,4 +1,4 @@
-"""An agent whose refunds need an approval."""
+"""An agent and a workflow whose refunds need an approval."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from pydantic_ai import Agent, DeferredToolRequests, ModelMessage
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 
-from snakepit import AsyncTransaction, durable
+from snakepit import AsyncTransaction, Session, durable, step, workflow
 from snakepit.integrations.pydantic_ai import chat_turn
 
 
@@ -26,3 +26,14 @@ def refund(amount: int) -> str:
 async def chat(session: AsyncTransaction, request: dict[str, Any]) -> None:
     async for _ in chat_turn(agent, session, request):
         pass
+
+
+@step(name="pay")
+def pay(amount: int) -> int:
+    return amount
+
+
+@workflow
+def review(session: Session, amount: int) -> None:
+    if session.ask({"amount": amount}, by="staff", timeout_s=3600):
+        pay(amount)

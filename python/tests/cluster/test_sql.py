@@ -17,6 +17,7 @@ from tests.cluster import sql_tools
 from tests.cluster.test_exports import snakepit_log
 from tests.manual.examples import Block, examples_of
 from tests.support.real_nodes import local_cluster
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -87,6 +88,15 @@ def test_agent_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exampl
         asyncio.run(ask_for_refund(cluster, "ada", is_approved=True))
         asyncio.run(ask_for_refund(cluster, "bob", is_approved=False))
         with cluster.connect() as client:
+            session = client.session("ada").with_options(principal="ada")
+            answered = session.submit("review", amount=5)
+            wait_until(lambda: answered.status().questions)
+            session.with_options(principal="staff").job(answered.name).answer(
+                answered.status().questions[0].id, True
+            )
+            answered.result()
+            unanswered = session.submit("review", amount=500)
+            wait_until(lambda: unanswered.status().questions)
             usage = [message["usage"] for message in client.session("ada")["chat"] if "usage" in message]
             [code] = {event.cause.code for event in client.log(events=["JobStepStored"])}
         monkeypatch.chdir(tmp_path)
@@ -94,11 +104,16 @@ def test_agent_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exampl
     database = duckdb.connect(config={"autoinstall_known_extensions": False})
     view, *queries = examples
     database.execute(view.text)
-    decisions, tools, tokens = (rows(database, query) for query in queries)
+    decisions, answers, tools, tokens = (rows(database, query) for query in queries)
     assert decisions == [
         ("ada", "staff", "true", "refund", '{"amount":40}'),
         ("bob", "staff", "false", "refund", '{"amount":40}'),
     ]
+    assert answers == [
+        ("ada", "ada", '{"amount":5}', "staff", "true"),
+        ("ada", "ada", '{"amount":500}', None, None),
+    ]
+    assert database.sql("SELECT result, release FROM steps WHERE step = 'pay'").fetchall() == [("5", code)]
     assert tools == [("ada", "refund", "returned", "paid 40", code)]
     assert [row[:2] for row in tokens] == [("ada", 2), ("bob", 2)]
     assert list(tokens[0][2:]) == [

@@ -142,7 +142,7 @@ def test_a_refund_is_paid_once_and_ends_in_a_receipt(
 
     lines = run(verify, tmp_path, site.environment).splitlines()
     for facts in (
-        ("ann", "refund-A17", " ask", '"A17"', "40", "staff-*"),
+        ("ann", "refund-A17", "asked", '"A17"', "40", "staff-*"),
         ("staff-eve", "refund-A17", "answered", "true"),
         ("refund-A17", "pay(", "amount=40"),
         ("refund-A17", "pay", '"ok"', release),

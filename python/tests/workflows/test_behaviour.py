@@ -8,7 +8,7 @@ from datetime import date
 
 import pytest
 
-from snakepit import AsyncSession, RetryLater, Session, sleep, step
+from snakepit import AsyncSession, RetryLater, Session, Transaction, durable, sleep, step, testing, workflow
 from snakepit.errors import Refused, ToolError
 from tests.workflows import test_guards
 from tests.workflows.programs import Declined
@@ -278,3 +278,18 @@ def test_a_retry_error_keeps_its_last_attempt():
         tenacity.Retrying(stop=tenacity.stop_after_attempt(2))(int, "x")
     attempt = replayed(caught.value).last_attempt
     assert (attempt.attempt_number, type(attempt.exception())) == (2, ValueError)
+
+
+def test_an_atomic_job_submits_a_workflow() -> None:
+    @workflow
+    def child() -> str:
+        return "done"
+
+    @durable
+    def parent(session: Transaction) -> None:
+        session.submit("child", job_name="child")
+
+    with testing.connect([parent, child]) as client:
+        session = client.create_session("s")
+        session.submit("parent").result()
+        assert session.job("child").result() == "done"

@@ -43,6 +43,7 @@ async def chat(client: AsyncClient) -> AsyncSession:
     """A chat in which the customer has confirmed a refund."""
     session = await client.create_session("chat")
     await request_refund(session)
+    await client.run_jobs()
     return session
 
 

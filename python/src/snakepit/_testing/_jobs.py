@@ -82,7 +82,9 @@ class Jobs:
         if isinstance(request, sessions.GetJobRequest) and request.wait_ms:
             self.wait(request.session_id, request.name)
         response = self._answer(request, cause)
-        if isinstance(request, sessions.CommitRequest) and current.get() is None:
+        # An atomic tool commits outside its context, but its job still holds the slot.
+        is_from_test = current.get() is None and not cause.call_id
+        if isinstance(request, sessions.CommitRequest) and is_from_test:
             # Otherwise a test's signal would always come first, and the workflow would never be suspended.
             for submit in request.submits:
                 if MARK in (self._find_tool(submit.tool) or pb.ToolSpec()).metadata:

@@ -23,7 +23,7 @@ _REPEATED: Final = {
     "string": _wire.REPEATED_TEXTS,
 }
 # For these messages, a missing field differs from an empty one.
-_MAY_BE_ABSENT: Final = frozenset({"Value", "Answer", "JobOptions", "JobRules"})
+_MAY_BE_ABSENT: Final = frozenset({"Value", "WaitCondition", "Answer", "JobOptions", "JobRules"})
 
 
 def _shape(name: str, message: dict[int, tuple[str, ...]]) -> Shape:

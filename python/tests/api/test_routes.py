@@ -12,6 +12,7 @@ from tests.support.real_nodes import local_cluster, needs_nodes
 
 RIGHTS = Path(__file__).parents[3] / "cluster-tests/tests/access/http_rights.txt"
 BODIES = {
+    "answer_job": {"question": 1, "value": True},
     "change_session": {"ttl_s": 600},
     "set_variable": {"value": 1},
     "register_variable": {"type": "any", "value": 1},

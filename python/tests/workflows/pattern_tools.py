@@ -234,7 +234,7 @@ def edit(session: Session) -> list:
 
 
 @tool
-def shout(text: str) -> str:
+async def shout(text: str) -> str:
     return text.upper()
 
 

@@ -56,6 +56,14 @@ def mutate(dice, program, is_async):
     return dice.choice(choices)
 
 
+def without_sums(program):
+    """A similar program for a sealed session, which has no `add`."""
+    kind, number, *branches = program
+    if kind in ("step", "blocking"):
+        number -= number % 2
+    return ["transact" if kind == "add" else kind, number, *map(without_sums, branches)]
+
+
 def retries_of(call):
     return call[1] % 3
 

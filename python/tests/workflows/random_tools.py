@@ -61,7 +61,7 @@ def call_service(call):
 
 def service(call):
     if programs.writes_in_step(call):
-        snakepit.current_session().add("x")
+        current.get().session.add("x")
     time.sleep(random.choice((0, 0.1)))
     return call_service(call)
 

@@ -42,6 +42,8 @@ class Trial:
         self.other = client.create_session(f"other-{self.session.id}")
 
     def deploy(self, program):
+        if self.session.id.startswith("sealed:"):
+            program = programs.without_sums(program)
         (self.folder / "next").write_text(json.dumps(program))
         (self.folder / "next").replace(self.folder / "program")
 

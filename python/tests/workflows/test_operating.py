@@ -12,6 +12,7 @@ from tests.api.client import Api
 from tests.deploy.projects import Deployer
 from tests.deploy.test_deploy import running
 from tests.jobs import nodes
+from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import metric, needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 from tests.workflows import pattern_tools
@@ -60,6 +61,8 @@ class Shop:
 def shop(tmp_path):
     """Every test charges exactly once."""
     deployer = Deployer(tmp_path)
+    snakepit("cluster", "keygen", str(tmp_path / "node.key"))
+    deployer.node_environment["SNAKEPIT_NODE__KEY"] = str(tmp_path / "node.key")
     with running(deployer, 1) as cluster, cluster.connect(timeout_s=WAIT_S) as client:
         shop = Shop(deployer, cluster, client)
         yield shop

@@ -280,7 +280,9 @@ def test_in_memory_with_a_crash_at_every_boundary(run, effects_file, monkeypatch
 @pytest.fixture(scope="module", params=["process", "thread", "asyncio"])
 def node(request, effects_file):
     pool = {"concurrency": request.param, "slots": 1 if request.param == "process" else 4}
-    with running(1, pattern_tools, 1, env={"EFFECTS": str(effects_file)}, **pool) as nodes:
+    # A workflow holds its slot while it calls a tool.
+    size = 2 if request.param == "process" else 1
+    with running(1, pattern_tools, size, env={"EFFECTS": str(effects_file)}, **pool) as nodes:
         yield nodes.client, request.param
 
 

@@ -96,12 +96,16 @@ def world(server: World) -> Iterator[World]:
 
 
 @contextlib.contextmanager
-def serve(home: Path, server: World, source: str) -> Iterator[Site]:
+def serve(home: Path, server: World, source: str, service: str = "") -> Iterator[Site]:
+    """Three nodes and the backend. With `service`, the backend connects with that user's token."""
     copy_project(project := home / "support", source)
     provider = f"OPENAI_BASE_URL=http://127.0.0.1:{server.server_port}/v1/"
     (home / "agent.env").touch(0o600)
     (home / "agent.env").write_text(f"MODEL=openai-chat:m\nOPENAI_API_KEY=none\n{provider}\n")
     settings = downloading() | {"HOME": str(home), NODE_TIMEOUT: "5000"}
+    if service:
+        settings["SNAKEPIT_NODE__KEY"] = str(home / "node.key")
+        snakepit("cluster", "keygen", str(home / "node.key"))
     with (
         local_cluster(3, environment=settings, shutdown_timeout_s=1) as cluster,
         cluster.connect(timeout_s=WAIT_S) as client,
@@ -109,6 +113,11 @@ def serve(home: Path, server: World, source: str) -> Iterator[Site]:
     ):
         environment = shell(home, cluster.endpoints)
         site = Site(cluster, client, project, environment, f"http://127.0.0.1:{listener.getsockname()[1]}")
+        if service:
+            endpoints = subprocess.check_output(
+                ["snakepit", "user", "add", service], env=environment, text=True
+            )
+            environment = environment | {"SNAKEPIT_ENDPOINTS": endpoints.strip()}
         command = f"python -m uvicorn web:app --fd {listener.fileno()}"
         with running(command, project, environment, pass_fds=[listener.fileno()]):
             site.deploy(1)

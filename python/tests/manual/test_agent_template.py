@@ -37,7 +37,7 @@ from tests.support.waiting import WAIT_S, wait_until
 
 pytestmark = needs_nodes
 
-PAID = "paid, approved by staff-eve"
+PAID = "paid, approved by web/staff-eve"
 
 
 def shows(page: Page, status: str) -> None:
@@ -79,7 +79,7 @@ def check_timelines(page: Page, site: Site, session: str, folder: Path) -> None:
     page.set_viewport_size({"width": 1200, "height": 700})
     for name, job, results in (
         ("asking", asking, ['in step 1. → find_order(order="A17")', "ok", call]),
-        ("confirming", confirming, [f"{call} approved by ann", "waiting for staff", "in step 3."]),
+        ("confirming", confirming, [f"{call} approved by web/ann", "waiting for staff", "in step 3."]),
         ("workflow", refund, ["approved", "ok"]),
     ):
         page.goto(f"{console(site.cluster)}/job?session={session}&name={job.name}")
@@ -88,6 +88,7 @@ def check_timelines(page: Page, site: Site, session: str, folder: Path) -> None:
         expect(column(page, "Result")).to_contain_text(results)
 
 
+@pytest.mark.timeout(600)
 @examples_of(GUIDE, "Prove what happened", "sh")
 def test_a_refund_is_paid_once_and_ends_in_a_receipt(
     browser: Browser,  # noqa: F811
@@ -96,8 +97,9 @@ def test_a_refund_is_paid_once_and_ends_in_a_receipt(
     examples: list[Block],
 ) -> None:
     export, verify = examples[0].text.splitlines()
+    source = (FOLDER / "support.py").read_text().replace('by="staff-*"', 'by="web/staff-*"')
     with (
-        serve(tmp_path, server, (FOLDER / "support.py").read_text()) as site,
+        serve(tmp_path, server, source, service="web") as site,
         new_tab(browser, site, "ann") as customer,
         new_tab(browser, site) as staff,
     ):
@@ -143,13 +145,14 @@ def test_a_refund_is_paid_once_and_ends_in_a_receipt(
     lines = run(verify, tmp_path, site.environment).splitlines()
     for facts in (
         ("ann", "refund-A17", "asked", '"A17"', "40", "staff-*"),
-        ("staff-eve", "refund-A17", "answered", "true"),
+        ("web/staff-eve  job refund-A17: answered", "true"),
         ("refund-A17", "pay(", "amount=40"),
         ("refund-A17", "pay", '"ok"', release),
     ):
         assert sum(all(fact in line for fact in facts) for line in lines) == 1, facts
 
 
+@pytest.mark.timeout(600)
 @examples_of(README, "Run it")
 @pytest.mark.parametrize("installer", ["pip", "uv"])
 def test_the_readme_works_to_the_letter(
@@ -203,5 +206,5 @@ def test_the_readme_works_to_the_letter(
         inspect(staff, tmp_path / "staff-waiting.png")
         staff.get_by_role("button", name="Approve").click()
         for name, page in (("customer", customer), ("staff", staff)):
-            shows(page, PAID)
+            shows(page, "paid, approved by staff-eve")
             inspect(page, tmp_path / f"{name}-paid.png")

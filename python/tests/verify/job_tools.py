@@ -2,7 +2,7 @@
 
 import time
 
-from snakepit import Transaction, current_job, durable, step
+from snakepit import Session, Transaction, current_job, durable, step, workflow
 
 
 @step
@@ -22,3 +22,9 @@ def fail_once(session: Transaction, data: bytes) -> int:
 def until_asked() -> None:
     while not current_job().stopped:
         time.sleep(0.01)
+
+
+@workflow
+def ask_and_delegate(session: Session) -> int:
+    answer = session.ask({"data": "é"}, by="*", timeout_s=3600)
+    return session.submit("fail_once", retries=1, retry_delay_s=0.05, data=answer.value).result()

@@ -28,6 +28,11 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
         wait_until(lambda: stopped.status().state == "running")
         stopped.stop()
         wait_until(lambda: stopped.status().has_ended)
+        snakepit_log(cluster, "export", "--out", str(tmp_path / "early"))
+        asking = session.submit("ask_and_delegate")
+        wait_until(lambda: asking.status().questions)
+        asking.answer(asking.status().questions[0].id, b"\x00\xff")
+        assert asking.result(WAIT_S) == 2
         client.pause_jobs()
 
         key = snakepit_log(cluster, "checkpoint")["key"]
@@ -42,6 +47,7 @@ def test_exports_with_each_event_of_jobs_verify(tmp_path: Path) -> None:
     assert kinds - {line["event"] for line in lines} == {"JobOptions", "JobRules", "JobsStoppedAnswer"}
     options = [line["change"]["options"] for line in lines if line["event"] == "JobSubmitted"]
     given = {"idempotent": None, "retries": 1, "retry_delay_ms": 50, "timeout_ms": None}
-    assert options == [None, given, None]
-    manifest = json.loads((tmp_path / "jsonl.manifest.json").read_text(encoding="utf-8"))
-    assert manifest["format"] == "snakepit-export/3"
+    assert options == [None, given, None, None, given]
+    for name, version in (("early", 3), ("jsonl", 5)):
+        manifest = json.loads((tmp_path / f"{name}.manifest.json").read_text(encoding="utf-8"))
+        assert manifest["format"] == f"snakepit-export/{version}"

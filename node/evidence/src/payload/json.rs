@@ -139,7 +139,7 @@ impl Serialize for FieldJson<'_> {
 }
 
 impl FieldJson<'_> {
-    /// A map of texts as an object. Of a map of bytes, only the keys, as an array.
+    /// A map of texts or numbers as an object. Of a map of bytes, only the keys, as an array.
     fn serialize_map<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let entries = self.contents.iter().filter_map(|content| match content {
             Content::Bytes(bytes) => Some(entry(bytes)),
@@ -148,26 +148,28 @@ impl FieldJson<'_> {
         let entry_shape = shapes().get(&self.field.message);
         let value_kind = entry_shape.and_then(|shape| Some(shape.fields.get(&2)?.kind));
         match value_kind {
-            Some(Type::Bytes) => serializer.collect_seq(entries.map(|(key, _)| key)),
-            _ => serializer.collect_map(entries),
+            Some(Type::Bytes) => serializer.collect_seq(entries.map(|(key, ..)| key)),
+            Some(Type::Uint64) => {
+                serializer.collect_map(entries.map(|(key, _, number)| (key, number)))
+            }
+            _ => serializer.collect_map(entries.map(|(key, text, _)| (key, text))),
         }
     }
 }
 
-/// The key and the value of a map entry.
-fn entry(bytes: &[u8]) -> (&str, &str) {
-    let (mut key, mut value) = ("", "");
+/// The key of a map entry, and its value, which is either a text or a number.
+fn entry(bytes: &[u8]) -> (&str, &str, u64) {
+    let (mut key, mut text, mut number) = ("", "", 0);
     let mut rest = Wire(bytes);
-    while let Some((number, content)) = rest.field() {
-        if let Content::Bytes(bytes) = content {
-            let text = std::str::from_utf8(bytes).unwrap_or_default();
-            match number {
-                1 => key = text,
-                _ => value = text,
-            }
+    while let Some(field) = rest.field() {
+        match field {
+            (1, Content::Bytes(bytes)) => key = str::from_utf8(bytes).unwrap_or_default(),
+            (_, Content::Bytes(bytes)) => text = str::from_utf8(bytes).unwrap_or_default(),
+            (_, Content::Number(value)) => number = value,
+            (_, Content::Fixed) => {}
         }
     }
-    (key, value)
+    (key, text, number)
 }
 
 /// One content of a field.

@@ -218,7 +218,7 @@ class _StoredPaths:
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> Any:  # noqa: ARG004
-        if not name.startswith("snakepit._"):
+        if not name.startswith(("snakepit._", "snakepit.worker._")):
             return None
         from snakepit._stored_paths import find_spec
 

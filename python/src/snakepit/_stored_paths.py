@@ -29,7 +29,7 @@ _STORED: Final = {module: path for path, module in _MODULES.items()}
 # The objects of these modules cannot be stored, but a pickled function can refer to their exported names.
 _EXPORTING: Final = re.compile(
     r"snakepit\._(adapter|aio_client|aio_session|document|optimization|programs|serve|session|tool_stream"
-    r"|tools\._adapter|transaction|watch)"
+    r"|tools\._adapter|transaction|watch)|snakepit\.worker\._steps"
 )
 
 

@@ -468,7 +468,8 @@ def test_a_gap_is_filled_from_the_saved_answer() -> None:
             async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as http:
                 return (await http.post("/", json=question("a"))).text.split("\n\n")
 
-    with local_cluster(adapter="tests.frameworks.ui_tools", workers=1) as cluster:
+    limit = {"SNAKEPIT_JOBS__STREAM_BYTES_MAX": str(1 << 20)}
+    with local_cluster(adapter="tests.frameworks.ui_tools", workers=1, environment=limit) as cluster:
         lines = asyncio.run(main(cluster))
     chunks = [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: {")]
     assert [chunk["type"] for chunk in chunks][-4:] == ["text-start", "text-delta", "text-end", "finish"]

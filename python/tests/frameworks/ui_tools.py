@@ -10,7 +10,7 @@ from snakepit import Transaction, durable
 def chat(session: Transaction, request: dict[str, Any]) -> Iterator[dict[str, Any]]:
     yield {"type": "start-step"}
     yield {"type": "text-start", "id": "t"}
-    # No node buffers an item of this size.
+    # The test's node buffers no item of this size.
     yield {"type": "data-large", "data": "x" * (2 << 20), "transient": True}
     yield {"type": "text-delta", "id": "t", "delta": "Whole"}
     [question] = request["messages"]

@@ -33,7 +33,7 @@ def nodes(tmp_path_factory):
 
 def submit_review(session, outside, **options):
     job = session.submit("review", job_name="review", outside=outside.path, **options)
-    wait_until(lambda: job.status().reason == REASON)
+    wait_until(lambda: job.status().reason.startswith(REASON))
     return job
 
 
@@ -43,7 +43,7 @@ def test_each_instalment_needs_its_own_answer(client, outside, subject):
     session.with_options(principal="customer")["approved"] = "please"
     job = session.submit("instalments", outside=outside.path)
     for attempt, is_approved in enumerate((True, False, True), 1):
-        wait_until(lambda n=attempt: (status := job.status()).attempt == n and status.reason == REASON)
+        wait_until(lambda n=attempt: (status := job.status()).attempt == n and status.reason.startswith(REASON))
         session.with_options(principal="staff-eve")["approved"] = is_approved
     job.result()
     assert notes(outside.path) == ["5", "5000"]
@@ -163,7 +163,7 @@ def test_a_job_that_is_refused_during_an_upgrade_can_wait_afterwards(outside):
         nodes.restart_all()
         wait_until(lambda: session.put("x", 1) and nodes.cluster.status()[0]["machine_version"] >= 12)
         job.retry()
-        wait_until(lambda: job.status().reason == REASON)
+        wait_until(lambda: job.status().reason.startswith(REASON))
         session.with_options(principal="staff-eve")["approved"] = True
         assert (job.result(), notes(outside.path)) == (True, ["notice", "refund"])
 

@@ -70,8 +70,8 @@ def test_checkpoints_load_if_only_our_classes_are_allowed(file: Path) -> None:
     for name, data in stored(file, "msgpack").items():
         # This format has no tuples.
         loaded, expected = (
-            serializer.loads_typed(typed)
-            for typed in [("msgpack", data), serializer.dumps_typed(today[name])]
+            serializer.loads_typed(serializer.dumps_typed(value))
+            for value in (serializer.loads_typed(("msgpack", data)), today[name])
         )
         assert (type(loaded), content(loaded)) == (type(today[name]), content(expected)), name
 

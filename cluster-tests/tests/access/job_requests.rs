@@ -231,8 +231,11 @@ async fn a_deletion_cancels_the_jobs_of_its_session(cluster: &Cluster, caller: &
     let place = |name: &str| ended.iter().position(|ended| ended == name).unwrap();
     assert_eq!(ended.len(), jobs.len());
     assert!(place("last") < place("0"), "{ended:?}");
+    // This request asks for the job's history, so the node finds it in the log.
+    let logged = caller.wait("deleted", "0", 0).await.unwrap();
+    assert_eq!(logged.state, "cancelled");
     let missing = assert_refused(
-        caller.wait("deleted", "0", 0).await,
+        caller.submit("deleted", [idle("0")]).await,
         Code::NotFound,
         "deleted",
     );

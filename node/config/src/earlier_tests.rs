@@ -155,7 +155,7 @@ fn paths_may_begin_with_the_home_directory() {
             assert!(rendered.contains(&line), "{line} is not in\n{rendered}");
         }
     }
-    assert_eq!(paths, 10);
+    assert_eq!(paths, 11);
 }
 
 #[test]

@@ -43,7 +43,9 @@ def test_each_instalment_needs_its_own_answer(client, outside, subject):
     session.with_options(principal="customer")["approved"] = "please"
     job = session.submit("instalments", outside=outside.path)
     for attempt, is_approved in enumerate((True, False, True), 1):
-        wait_until(lambda n=attempt: (status := job.status()).attempt == n and status.reason.startswith(REASON))
+        wait_until(
+            lambda n=attempt: (status := job.status()).attempt == n and status.reason.startswith(REASON)
+        )
         session.with_options(principal="staff-eve")["approved"] = is_approved
     job.result()
     assert notes(outside.path) == ["5", "5000"]

@@ -89,7 +89,7 @@ def check_timelines(page: Page, site: Site, session: str, folder: Path) -> None:
 
 
 @pytest.mark.timeout(600)
-@examples_of(GUIDE, "Prove what happened", "sh")
+@examples_of(GUIDE, "Prove what happened", "text")
 def test_a_refund_is_paid_once_and_ends_in_a_receipt(
     browser: Browser,  # noqa: F811
     server: World,  # noqa: F811

@@ -14,6 +14,7 @@ from snakepit import AsyncSession, RetryLater, Session, current_job, durable, st
 from snakepit._running import current, workflow_step
 from snakepit.worker._workflows import _journal
 from snakepit.worker._workflows._engine import Engine
+from snakepit.worker._workflows._outcomes import exception_of
 from tests.workflows import programs
 
 CALL = contextvars.ContextVar("call")
@@ -40,7 +41,11 @@ def initialize():
         if operation is not None and not entry.start:
             call, folder = calls.pop(operation) if entry.phase == "start" else calls[operation]
             FOLDER.set(folder)
-            note("call", number=entry.number, entry_key=entry.key, call=call)
+            if call == ["transact"] and entry.outcome.status == "raised":
+                read = exception_of(entry.outcome.value).code
+            else:
+                read = None
+            note("call", number=entry.number, entry_key=entry.key, call=call, read=read)
         return encode(entry, operation)
 
     Engine.issue = noting_issue

@@ -85,6 +85,7 @@ class Reference(asyncio.BaseEventLoop):
         self.fault = None
         self.variables = {}
         self.writes = defaultdict(list)
+        self.since_own_write = defaultdict(list)
         self.children = []
         self.signals = defaultdict(deque)
         self.replies = {}
@@ -198,6 +199,7 @@ class Reference(asyncio.BaseEventLoop):
 
     def on_write(self, event):
         self.variables[event["name"]] = event["value"]
+        self.since_own_write[event["name"]].append(event["value"])
         self.signals[event["name"]].append(event)
 
     def on_reply(self, event):
@@ -247,6 +249,10 @@ class Reference(asyncio.BaseEventLoop):
         pending = self.find(event)
         if pending.kind in STEPS:
             pending.result = self.end_step(pending)
+        elif (read := event.get("read")) is not None:
+            # A failed transaction commits nothing, so others can write between its read and its entry.
+            self.require(read in self.since_own_write["x"], "a transaction has read a stale value")
+            pending.result = Declined(code=read)
         elif pending.kind not in WAITS:
             pending.result = self.end_request(*pending.call)
         elif not pending.is_cancelled:
@@ -258,6 +264,7 @@ class Reference(asyncio.BaseEventLoop):
 
     def write(self, name, value):
         self.variables[name] = value
+        self.since_own_write[name] = [value]
         self.writes[name].append(value)
 
     def end_step(self, step):

@@ -163,6 +163,7 @@ class LogReader:
             number=fields["number"],
             start=fields["start"],
             call=note.get("call"),
+            read=note.get("read"),
             deadline=deadline,
         )
 

@@ -122,9 +122,11 @@ impl Schema {
                 (Type::String, name) if !name.ends_with("_json") => {
                     string::encode(number, &"x".into(), &mut bytes);
                 }
-                (Type::Message, "export") => {
-                    let export = self.request(field.type_name(), session);
-                    prost::encoding::bytes::encode(number, &export, &mut bytes);
+                (Type::Message, name)
+                    if name == "export" || field.type_name().ends_with(".StepResult") =>
+                {
+                    let inner = self.request(field.type_name(), session);
+                    prost::encoding::bytes::encode(number, &inner, &mut bytes);
                 }
                 (Type::Message, _) if field.type_name() == ".google.protobuf.Any" => {
                     message::encode(number, &integer(1), &mut bytes);

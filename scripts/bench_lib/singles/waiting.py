@@ -16,7 +16,8 @@ from bench_lib.host.processes import used_s
 from bench_lib.singles import add_binary
 from bench_lib.tables.ratios import in_turn
 
-JOBS_PER_SESSION = 500
+JOBS_PER_SESSION = 50
+BACKLOG_MAX = 1000
 IDLE_S = 10
 SETS = 300
 WAKES = 100
@@ -43,7 +44,7 @@ def fill(client: Client, tool: str, count: int) -> None:
         with client.create_session(f"s{first}").transaction() as transaction:
             for number in range(first, min(count, first + JOBS_PER_SESSION)):
                 last = transaction.submit(tool, name=f"v{number}")
-        while last.status().state in ("ready", "running"):
+        while first % BACKLOG_MAX == 0 and last.status().state in ("ready", "running"):
             time.sleep(0.05)
     while next(client.jobs(state=("ready", "running")), None):
         time.sleep(0.2)
@@ -86,7 +87,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     with ExitStack() as stack:
         clusters, sessions = {}, {}
         for name, count in (("waiting", options.jobs), ("empty", 0)):
-            cluster = LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=1)
+            cluster = LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=8)
             clusters[name] = stack.enter_context(cluster)
             client = stack.enter_context(cluster.connect(timeout_s=120))
             fill(client, "suspend" if options.workflows else "wait", count)

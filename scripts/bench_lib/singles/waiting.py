@@ -84,10 +84,11 @@ def main(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=20, help="the rounds of sets (20)")
     parser.add_argument("--workflows", action="store_true", help="make the waiting jobs workflows")
     options = parser.parse_args()
+    workers = 8 if options.workflows else 1
     with ExitStack() as stack:
         clusters, sessions = {}, {}
         for name, count in (("waiting", options.jobs), ("empty", 0)):
-            cluster = LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=8)
+            cluster = LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=workers)
             clusters[name] = stack.enter_context(cluster)
             client = stack.enter_context(cluster.connect(timeout_s=120))
             fill(client, "suspend" if options.workflows else "wait", count)

@@ -6,7 +6,9 @@ import gc
 import sys
 from datetime import date
 
+import anyio
 import pytest
+import tenacity
 
 from snakepit import AsyncSession, RetryLater, Session, Transaction, durable, sleep, step, testing, workflow
 from snakepit.errors import Refused, ToolError
@@ -178,8 +180,6 @@ def test_a_limited_group_starts_nothing_after_a_failure(finish):
 
 
 def test_anyio_cancels_a_running_step(finish):
-    anyio = pytest.importorskip("anyio")
-
     async def run():
         try:
             async with anyio.create_task_group() as group:
@@ -273,7 +273,6 @@ def test_an_exception_keeps_the_exceptions_in_its_containers():
 
 
 def test_a_retry_error_keeps_its_last_attempt():
-    tenacity = pytest.importorskip("tenacity")
     with pytest.raises(tenacity.RetryError) as caught:
         tenacity.Retrying(stop=tenacity.stop_after_attempt(2))(int, "x")
     attempt = replayed(caught.value).last_attempt

@@ -6,6 +6,8 @@ import subprocess
 import threading
 import urllib.error
 
+import httpx
+import pydantic
 import pytest
 
 from snakepit.errors import Denied, ToolError, VariableNotFoundError
@@ -72,14 +74,12 @@ def test_a_local_class_becomes_its_base(caplog):
 
 
 def test_a_validation_error_keeps_its_details():
-    pydantic = pytest.importorskip("pydantic")
     with pytest.raises(pydantic.ValidationError) as caught:
         pydantic.TypeAdapter(list[pydantic.PositiveInt]).validate_python([0, "x"])
     assert replayed(caught.value).errors(include_url=False) == caught.value.errors(include_url=False)
 
 
 def test_http_errors_keep_their_response_but_no_credentials():
-    httpx = pytest.importorskip("httpx")
     request = httpx.Request("POST", "http://shop.test/pay", headers={"authorization": "secret"})
     response = httpx.Response(
         402, json={"code": "declined"}, headers={"set-cookie": "secret"}, request=request

@@ -8,10 +8,9 @@ use crate::html::Text;
 /// `None` if there is nothing to show.
 pub(super) fn arguments(step: &JobStep) -> Option<Text> {
     format_json(&step.arguments, |value| {
-        // The steps of an agent take only a key that identifies them.
-        let keys = ["_position", "_call_id", "_subject"];
-        let is_key = step.kind == "step" && keys.iter().any(|key| value.get(*key).is_some());
-        is_key.then(Text::none)
+        // An agent's tool step wraps the tool's arguments.
+        let is_tool = step.name.starts_with("tool ") && value.get("tool_call_id").is_some();
+        value.get("arguments").filter(|_| is_tool).map(readable)
     })
 }
 
@@ -19,7 +18,7 @@ pub(super) fn arguments(step: &JobStep) -> Option<Text> {
 pub(super) fn result(step: &JobStep) -> Option<Text> {
     format_json(&step.result, |value| {
         match (step.kind.as_str(), step.name.as_str()) {
-            ("ask", _) if step.outcome == "ok" => value.as_bool().map(verdict),
+            ("ask", _) if step.outcome == "ok" => Some(answer(value)),
             (_, "model") => model_response(value),
             (_, "approval") => decision(value),
             (_, name) if name == "output" || name.starts_with("tool ") => tool_outcome(value),
@@ -60,9 +59,25 @@ fn assignments(value: &Value) -> String {
     };
     let pairs: Vec<String> = fields
         .iter()
-        .map(|(name, field)| format!("{name}={field}"))
+        .map(|(name, field)| match is_word(name) {
+            true => format!("{name}={field}"),
+            false => format!("{name:?}={field}"),
+        })
         .collect();
     pairs.join(", ")
+}
+
+/// Any other name needs quotes, or it could pass for several fields.
+fn is_word(name: &str) -> bool {
+    name.chars().all(|c| c.is_alphanumeric() || c == '_')
+}
+
+/// Only `true` approves, so the string "approved" keeps its quotes.
+fn answer(value: &Value) -> Text {
+    match value.as_bool() {
+        Some(is_approved) => verdict(is_approved),
+        None => Text::plain(assignments(value)).code(),
+    }
 }
 
 fn verdict(is_approved: bool) -> Text {

@@ -45,7 +45,7 @@ fn shorten(value: &Value, chars_max: usize, items_max: usize) -> Value {
         Value::Object(fields) => {
             let mut kept = Map::new();
             for (name, field) in fields {
-                if !field.is_null() && !is_model_metadata(value, name) {
+                if !is_model_metadata(value, name) {
                     kept.insert(name.clone(), shorten_item(field));
                 }
             }
@@ -78,6 +78,12 @@ mod tests {
         let text = json!({"part_kind": "text", "content": format!("{}…", "茶".repeat(149))});
         let expected = json!([{"parts": [text, call]}]).to_string();
         assert_eq!(preview_json(response.to_string().as_bytes()), expected);
+    }
+
+    #[test]
+    fn a_long_question_keeps_its_null_fields() {
+        let question = json!({"limit": null, "note": "x".repeat(400)}).to_string();
+        assert_eq!(preview_json(question.as_bytes()), question);
     }
 
     #[test]

@@ -170,7 +170,10 @@ const QUESTIONS: &[Column<Asked>] = &[
     ("deadline", "deadline_ms", |(_, q, _)| {
         Cell::time_ms(q.deadline_ms)
     }),
-    ("value", "value", |(.., value)| Cell::value(value)),
+    // Never truncated: the missing part could be the amount that somebody approves.
+    ("value", "value", |(.., value)| {
+        Cell::text(value.to_string()).with_json(value.clone())
+    }),
 ];
 
 fn questions(job: &Job) -> Result<Vec<Asked>> {
@@ -278,7 +281,23 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
     }
     line("")?;
     if job.has_journal() {
-        return context.table_of(&OPERATIONS_LISTED, OPERATIONS, &job.steps);
+        return journal(context, &job.steps);
     }
     context.table(STEPS, &job.steps)
+}
+
+/// The table truncates values, so the answered questions follow it.
+fn journal(context: &Context, steps: &[JobStep]) -> Result {
+    context.table_of(&OPERATIONS_LISTED, OPERATIONS, steps)?;
+    for step in steps {
+        if step.kind == "ask" && step.outcome == "ok" {
+            line("")?;
+            context.fields([
+                ("asked", Cell::text(&step.arguments)),
+                ("answer", Cell::text(&step.result)),
+                ("by", Cell::text(&step.by)),
+            ])?;
+        }
+    }
+    Ok(())
 }

@@ -18,7 +18,7 @@
 //! | [`codec`] | All byte formats |
 //! | [`lineage`], [`identity`] | Which history a cluster has; which node owns a data directory, and its layout |
 //! | [`tree`], `records` | The Merkle tree; the records that the stores exchange with Raft |
-//! | [`file_store`], `rocks`, `sync`, [`error`] | Local or remote files, RocksDB options, locks and errors |
+//! | [`file_store`], `rocks`, [`priority`], `sync`, [`error`] | Local or remote files, RocksDB options, CPU priorities, locks and errors |
 
 pub mod backup;
 pub mod base;
@@ -32,6 +32,7 @@ mod job_changes;
 pub mod lineage;
 pub mod log_store;
 pub mod memory;
+pub mod priority;
 mod records;
 pub mod replay;
 pub mod restore;

@@ -2,10 +2,12 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Once;
 
-use rocksdb::{BlockBasedOptions, ColumnFamily, DB, FlushOptions, LogLevel, Options};
+use rocksdb::{BlockBasedOptions, ColumnFamily, DB, Env, FlushOptions, LogLevel, Options};
 
 use crate::error::rocksdb_error;
+use crate::priority::Priority;
 
 const BACKGROUND_JOBS: i32 = 2;
 const INFO_LOGS_KEPT: usize = 2;
@@ -19,6 +21,7 @@ const TABLE_FORMAT: i32 = 7;
 
 /// Options of an instance. `wal_bytes_max` is the size of its WAL at which it flushes columns.
 pub(crate) fn instance_options(wal_bytes_max: u64) -> Options {
+    start_compaction_thread();
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -32,6 +35,19 @@ pub(crate) fn instance_options(wal_bytes_max: u64) -> Options {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options
+}
+
+/// All instances of a process share one thread for compactions, which inherits the priority of the thread that starts
+/// it. The thread for flushes keeps the normal priority, because writes wait for it.
+fn start_compaction_thread() {
+    static STARTED: Once = Once::new();
+    STARTED.call_once(|| {
+        Priority::Compaction.run(|| {
+            if let Ok(mut env) = Env::new() {
+                env.set_low_priority_background_threads(1);
+            }
+        });
+    });
 }
 
 /// Options of tables. Every column must use them.
@@ -64,4 +80,30 @@ pub(crate) fn flush_write_buffers(db: &DB, columns: &[&ColumnFamily]) -> io::Res
     db.flush_cfs_opt(columns, &options)
         .map_err(rocksdb_error("flush the write buffers"))?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use rustix::process::{Pid, getpriority_process};
+
+    use super::*;
+
+    #[test]
+    fn compactions_are_lowered_but_flushes_are_not() {
+        let nice = getpriority_process(None).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let _db = DB::open(&instance_options(1 << 20), dir.path()).unwrap();
+        let nice_of = |name: &str| {
+            let mut tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
+            let task = tasks.find(|task| {
+                fs::read_to_string(task.path().join("comm")).is_ok_and(|it| it.trim() == name)
+            });
+            let id: i32 = task.unwrap().file_name().to_str().unwrap().parse().unwrap();
+            getpriority_process(Pid::from_raw(id)).unwrap()
+        };
+        assert_eq!(nice_of("rocksdb:low"), (nice + 3).min(19));
+        assert_eq!(nice_of("rocksdb:high"), nice);
+    }
 }

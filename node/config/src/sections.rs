@@ -104,11 +104,11 @@ settings_struct! {
         /// Maximum wait before an election once the leader's lease has expired, and also the lease duration. Must exceed the
         /// minimum.
         election_timeout_max_ms: u64 = 600, 20..=10 * MINUTE_MS;
-        /// Number of applied entries between snapshots. A lower value speeds up restarts but writes more to disk.
+        /// Maximum number of entries between snapshots. A lower value speeds up restarts but writes more to disk.
         snapshot_entries: u64 = 100_000, 100..=1_000_000_000;
         /// Number of log entries to keep after a snapshot, so that a follower that lags slightly can catch up without one.
         log_entries_kept: u64 = 10_000, 0..=1_000_000_000;
-        /// Approximate size limit of the Raft log. The node takes a snapshot whenever the log has grown by half this size.
+        /// Approximate size limit of the Raft log. The node takes a snapshot by the time the log has grown by half this size.
         log_bytes_max: u64 = 4 * GIB, 64 * MIB..=1 << 50;
         /// Maximum number of commands batched into one proposal.
         proposal_commands_max: usize = 512, 1..=65_536;
@@ -231,6 +231,8 @@ settings_struct! {
         web_connections_max: usize = 1_024, 16..=1_000_000;
         /// The node counts as full when the disk of `node.data_dir` has less free space than this; 0 disables the check.
         disk_reserve_bytes: u64 = GIB, 0..=1 << 50;
+        /// Memory for caching blocks of the state, uncompressed. Raise it if the sessions in active use are much larger.
+        block_cache_bytes: usize = 32 << 20, 32 * MIB..=1_024 * GIB;
     }
 }
 

@@ -19,7 +19,7 @@ pub struct RaftOptions {
     /// Maximum time between the end of a leader's lease and an election, in milliseconds. The lease has the same length
     /// and starts with the last heartbeat, so a failed leader is replaced after twice this time at most.
     pub election_timeout_max_ms: u64,
-    /// Entries between two snapshots.
+    /// Maximum number of entries between two snapshots.
     pub snapshot_entries: u64,
     /// Number of entries that stay in the log although a snapshot covers them.
     pub log_entries_kept: u64,

@@ -109,6 +109,9 @@ fn unused_bytes(db: &DB, through: u64) -> u64 {
 fn free_space(db: &DB, through: u64) -> io::Result<()> {
     let log = columns::handle(db, columns::LOG)?;
     let meta = columns::handle(db, columns::META)?;
+    if let Err(error) = delete_purged_files(db, log, through) {
+        tracing::warn!(%error, "files with purged log entries are compacted instead of deleted");
+    }
     // The WAL can be deleted once all columns are flushed.
     db.flush_cfs_opt(&[log, meta], &FlushOptions::default())
         .map_err(rocksdb_error("flush the raft log"))?;
@@ -116,6 +119,27 @@ fn free_space(db: &DB, through: u64) -> io::Result<()> {
     options.set_exclusive_manual_compaction(false);
     db.compact_range_cf_opt(log, None::<&[u8]>, Some(keys::number(through)), &options);
     Ok(())
+}
+
+/// Delete the files that contain only purged entries. A compaction would read all of them.
+///
+/// Such a file may have tombstones for entries in a file that stays. So a new tombstone covers all purged entries first.
+/// While compactions are paused, it cannot leave level 0, whose files this never deletes.
+fn delete_purged_files(
+    db: &DB,
+    log: &rocksdb::ColumnFamily,
+    through: u64,
+) -> Result<(), rocksdb::Error> {
+    let pause = |value: &str| db.set_options_cf(log, &[("disable_auto_compactions", value)]);
+    let deleted = pause("true").and_then(|()| {
+        let mut batch = WriteBatch::default();
+        delete(&mut batch, log, 0, through);
+        let mut options = WriteOptions::default();
+        options.set_sync(true);
+        db.write_opt(batch, &options)?;
+        db.delete_file_in_range_cf(log, keys::number(0), keys::number(through))
+    });
+    pause("false").and(deleted)
 }
 
 /// `value` is a reusable buffer.
@@ -179,4 +203,29 @@ fn delete(batch: &mut WriteBatch, log: &rocksdb::ColumnFamily, first: u64, last:
     // The end of a RocksDB range is exclusive, so the last entry is deleted separately.
     batch.delete_range_cf(log, keys::number(first), keys::number(last));
     batch.delete_cf(log, keys::number(last));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn purged_files_are_deleted_without_a_compaction() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = columns::open(dir.path()).unwrap();
+        let log = columns::handle(&db, columns::LOG).unwrap();
+        for first in [0, 10, 20] {
+            for index in first..first + 10 {
+                db.put_cf(log, keys::number(index), b"entry").unwrap();
+            }
+            db.compact_range_cf(log, Some(keys::number(first)), None::<&[u8]>);
+        }
+        assert_eq!(db.live_files().unwrap().len(), 3);
+        delete_purged_files(&db, log, 24).unwrap();
+        assert_eq!(db.live_files().unwrap().len(), 1);
+        drop(db);
+        let db = columns::open(dir.path()).unwrap();
+        let log = columns::handle(&db, columns::LOG).unwrap();
+        assert_eq!(db.iterator_cf(log, rocksdb::IteratorMode::Start).count(), 5);
+    }
 }

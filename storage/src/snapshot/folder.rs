@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use rocksdb::DB;
@@ -13,7 +14,9 @@ use super::manifest::{MANIFEST_NAME, SnapshotFile, SnapshotManifest, check_id};
 use crate::error::rocksdb_error;
 use crate::head::StateSummary;
 use crate::identity::make_dir;
+use crate::priority::Priority;
 use crate::records::{EntryId, SnapshotRef};
+use crate::sync::lock;
 
 const BUILDING_SUFFIX: &str = ".tmp";
 const STAGING_SUFFIX: &str = ".staging";
@@ -59,7 +62,7 @@ impl InstallStep {
 /// The snapshots of a node.
 pub(crate) struct SnapshotFolder {
     dir: PathBuf,
-    current: Option<SnapshotManifest>,
+    current: Arc<Mutex<Option<SnapshotRef>>>,
     /// Hashes of immutable files by name and size, so that each file is hashed only once.
     hashes: BTreeMap<(String, u64), String>,
 }
@@ -84,7 +87,7 @@ impl SnapshotFolder {
         }
         let mut this = Self {
             dir: dir.to_owned(),
-            current: None,
+            current: Arc::default(),
             hashes: BTreeMap::new(),
         };
         if let Some(manifest) = this.complete_snapshots()?.pop() {
@@ -94,9 +97,12 @@ impl SnapshotFolder {
     }
 
     pub(crate) fn current(&self) -> Option<SnapshotRef> {
-        self.current
-            .as_ref()
-            .map(|manifest| manifest.reference(&self.path(&manifest.id)))
+        lock(&self.current).clone()
+    }
+
+    /// The current snapshot, for readers that must not wait while the next one is being hashed.
+    pub(crate) fn share_current(&self) -> Arc<Mutex<Option<SnapshotRef>>> {
+        Arc::clone(&self.current)
     }
 
     /// Move identical files of other received snapshots to the staging folder of this one. So a node that cannot keep
@@ -201,7 +207,7 @@ impl SnapshotFolder {
             Some(hash) => hash.clone(),
             None => {
                 sync(path)?;
-                hash_file(path)?
+                Priority::Hashing.run(|| hash_file(path))?
             }
         };
         Ok(SnapshotFile {
@@ -219,7 +225,7 @@ impl SnapshotFolder {
             .filter(|file| is_immutable(&file.name))
             .map(|file| ((file.name.clone(), file.bytes), file.blake3.clone()))
             .collect();
-        self.current = Some(manifest);
+        *lock(&self.current) = Some(manifest.reference(&self.path(&manifest.id)));
     }
 
     fn path(&self, id: &str) -> PathBuf {
@@ -252,9 +258,9 @@ impl SnapshotFolder {
     }
 
     fn delete_others(&self, which: OtherSnapshots) -> io::Result<()> {
-        let current = self.current.as_ref().map(|manifest| &manifest.id);
+        let current = self.current().map(|snapshot| snapshot.id);
         let mut others = self.complete_snapshots()?;
-        others.retain(|manifest| Some(&manifest.id) != current);
+        others.retain(|manifest| Some(&manifest.id) != current.as_ref());
         if which == OtherSnapshots::KeepLast {
             others.pop();
         }
@@ -264,7 +270,7 @@ impl SnapshotFolder {
     }
 
     pub(crate) fn remove_all(&mut self) -> io::Result<()> {
-        self.current = None;
+        *lock(&self.current) = None;
         self.hashes.clear();
         for manifest in self.complete_snapshots()? {
             self.remove(&manifest.id)?;

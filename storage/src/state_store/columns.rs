@@ -30,7 +30,8 @@ pub(super) const HISTORY: [&str; 4] = [EVENTS, EVENT_BY_SESSION, EVENT_BY_CALL, 
 /// Position of the last dropped event. Compactions leave out the index keys up to there.
 pub(super) type Dropped = Arc<AtomicU64>;
 
-const BLOCK_CACHE_BYTES: usize = 32 << 20;
+/// The default size of the block cache.
+pub(super) const BLOCK_CACHE_BYTES: usize = 32 << 20;
 /// A block that is larger than one shard of the cache is read again for each key. Tables of earlier releases have their
 /// whole filter in one block, so the shards must be large.
 const BLOCK_CACHE_SHARD_BITS: i32 = 4;
@@ -57,19 +58,19 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     rows.chain(others)
 }
 
-pub(super) fn open(path: &Path, dropped: &Dropped) -> io::Result<DB> {
+pub(super) fn open(path: &Path, dropped: &Dropped, cache_bytes: usize) -> io::Result<DB> {
     let known: Vec<_> = names().collect();
     let unknown = rocks::unknown_columns(path, &known);
     let all = known.into_iter().chain(unknown.iter().map(String::as_str));
-    DB::open_cf_descriptors(&instance(), path, columns(all, dropped)?).map_err(rocksdb_error(
-        &format!("open the state in {}", path.display()),
-    ))
+    DB::open_cf_descriptors(&instance(), path, columns(all, dropped, cache_bytes)?).map_err(
+        rocksdb_error(&format!("open the state in {}", path.display())),
+    )
 }
 
 pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
     // The state of another release may lack columns. It is opened without them, so that its format version can be
     // reported.
-    let mut columns = columns(names(), &Dropped::default())?;
+    let mut columns = columns(names(), &Dropped::default(), BLOCK_CACHE_BYTES)?;
     if let Ok(existing) = DB::list_cf(&Options::default(), path) {
         columns.retain(|column| existing.iter().any(|name| name == column.name()));
     }
@@ -81,9 +82,10 @@ pub(super) fn open_read_only(path: &Path) -> io::Result<DB> {
 fn columns<'a>(
     names: impl Iterator<Item = &'a str>,
     dropped: &Dropped,
+    cache_bytes: usize,
 ) -> io::Result<Vec<ColumnFamilyDescriptor>> {
     let mut options = LruCacheOptions::default();
-    options.set_capacity(BLOCK_CACHE_BYTES);
+    options.set_capacity(cache_bytes);
     options.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
     let cache = Cache::new_lru_cache_opts(&options);
     names
@@ -170,7 +172,7 @@ mod tests {
     #[test]
     fn a_search_in_a_large_table_reads_only_small_blocks() {
         let dir = tempfile::tempdir().unwrap();
-        let db = open(dir.path(), &Dropped::default()).unwrap();
+        let db = open(dir.path(), &Dropped::default(), BLOCK_CACHE_BYTES).unwrap();
         let column = db.cf_handle(RowColumn::Requests.family()).unwrap();
         // The filter of these keys is larger than a shard of the cache.
         let count = (BLOCK_CACHE_BYTES >> BLOCK_CACHE_SHARD_BITS) as u32;
@@ -202,13 +204,13 @@ mod tests {
     #[test]
     fn a_column_of_a_newer_release_is_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let mut db = open(dir.path(), &Dropped::default()).unwrap();
+        let mut db = open(dir.path(), &Dropped::default(), BLOCK_CACHE_BYTES).unwrap();
         db.create_cf("newer", &Options::default()).unwrap();
         db.put_cf(db.cf_handle("newer").unwrap(), "key", "value")
             .unwrap();
         drop(db);
         for _ in 0..2 {
-            let db = open(dir.path(), &Dropped::default()).unwrap();
+            let db = open(dir.path(), &Dropped::default(), BLOCK_CACHE_BYTES).unwrap();
             let value = db.get_cf(db.cf_handle("newer").unwrap(), "key").unwrap();
             assert_eq!(value.unwrap(), b"value");
         }

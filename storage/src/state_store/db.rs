@@ -51,8 +51,17 @@ impl Drop for Folder {
 impl StateDb {
     /// Open the instance in a folder, or create it. Archived events are read from `segments`.
     pub(crate) fn open(path: &Path, segments: Arc<SegmentFolder>) -> io::Result<Self> {
+        Self::open_with_cache(path, segments, columns::BLOCK_CACHE_BYTES)
+    }
+
+    pub(super) fn open_with_cache(
+        path: &Path,
+        segments: Arc<SegmentFolder>,
+        cache_bytes: usize,
+    ) -> io::Result<Self> {
         let dropped = Dropped::default();
-        let this = Self::new(columns::open(path, &dropped)?, path, segments, dropped);
+        let db = columns::open(path, &dropped, cache_bytes)?;
+        let this = Self::new(db, path, segments, dropped);
         match this.meta(meta::FORMAT_KEY)? {
             Some(version) => meta::check_format("the state", &version)?,
             None => {

@@ -90,6 +90,8 @@ pub(crate) struct Shared {
     /// Locked while a snapshot is built or installed, and before `apply` if both are needed; `None` if the store is
     /// read-only.
     snapshots: Mutex<Option<Snapshots>>,
+    /// Raft reads this between applies, so it must not need the lock of `snapshots`.
+    current_snapshot: Option<Arc<Mutex<Option<SnapshotRef>>>>,
     /// Lock of the data directory, if the store is read-only. Otherwise the node has this lock.
     read_only_lock: Option<DataLock>,
 }
@@ -97,6 +99,8 @@ pub(crate) struct Shared {
 pub(crate) struct Snapshots {
     pub folder: SnapshotFolder,
     pub generation: Generation,
+    /// Size of the block cache of each generation.
+    pub cache_bytes: usize,
 }
 
 impl StateStore {
@@ -106,18 +110,28 @@ impl StateStore {
     ///
     /// `InvalidData` if the state is damaged, `Unsupported` if this build does not support its format.
     pub fn open(data: &Path) -> io::Result<Self> {
+        Self::open_with_cache(data, columns::BLOCK_CACHE_BYTES)
+    }
+
+    /// Like [`Self::open`], with a block cache of this size.
+    pub fn open_with_cache(data: &Path, cache_bytes: usize) -> io::Result<Self> {
         let data = DataDir::new(data);
         // A crash may have left it. It only takes space.
         let _ = std::fs::remove_dir_all(data.scratch());
         let generation = Generation::open(&data.state())?;
         let folder = SnapshotFolder::open(&data.snapshots(), generation.snapshot.as_deref())?;
         let segments = Arc::new(SegmentFolder::open(&data.archive())?);
-        let db = StateDb::open(&generation.path(&data.state()), segments)?;
+        let db = StateDb::open_with_cache(&generation.path(&data.state()), segments, cache_bytes)?;
         if let Err(error) = archive::delete_leftovers(&db) {
             // A damaged row must not prevent the start, because only a running node can heal.
             tracing::warn!(%error, "unfinished segments cannot be deleted");
         }
-        Self::from_parts(data, db, Some(Snapshots { folder, generation }), None)
+        let snapshots = Snapshots {
+            folder,
+            generation,
+            cache_bytes,
+        };
+        Self::from_parts(data, db, Some(snapshots), None)
     }
 
     /// Open the state of a stopped node for reading. No data changes, and no node can start with it meanwhile.
@@ -160,6 +174,7 @@ impl StateStore {
                 job_ends: JobEnds::default(),
                 kept_free: AtomicU64::new(0),
                 apply: Mutex::default(),
+                current_snapshot: snapshots.as_ref().map(|it| it.folder.share_current()),
                 snapshots: Mutex::new(snapshots),
                 read_only_lock: data_lock,
             }),
@@ -282,7 +297,8 @@ impl StateStorage for StateStore {
     }
 
     fn current_snapshot(&self) -> io::Result<Option<SnapshotRef>> {
-        self.with_snapshots(|folder| Ok(folder.current()))
+        let current = self.shared.current_snapshot.as_deref();
+        Ok(lock(current.ok_or_else(read_only)?).clone())
     }
 
     fn reuse_received(&self, manifest: &SnapshotManifest) -> io::Result<()> {

@@ -11,7 +11,7 @@ use snakepit_proto::files::{file_error, sync};
 
 use super::db::StateDb;
 use super::generation::Generation;
-use super::{StateStore, read_only};
+use super::{Snapshots, StateStore, read_only};
 use crate::error::{damaged, invalid_input};
 use crate::head::StateSummary;
 use crate::identity::make_dir;
@@ -78,7 +78,7 @@ impl StateStore {
         let snapshots = snapshots.as_mut().ok_or_else(read_only)?;
         let state = self.shared.data.state();
         let segments = self.db().segments().clone();
-        let prepared = prepare(staged, &state, &snapshots.generation, segments, on_step)?;
+        let prepared = prepare(staged, &state, snapshots, segments, on_step)?;
         let mut context = lock(&self.shared.apply);
         context.clear();
         let current = self.summary();
@@ -127,7 +127,7 @@ struct PreparedState {
 fn prepare(
     staged: &Path,
     state: &Path,
-    generation: &Generation,
+    snapshots: &Snapshots,
     segments: Arc<SegmentFolder>,
     on_step: &mut dyn FnMut(InstallStep) -> io::Result<()>,
 ) -> io::Result<PreparedState> {
@@ -141,7 +141,7 @@ fn prepare(
     sync(staged)?;
     on_step(InstallStep::Synced)?;
 
-    let generation = generation.next(&manifest.id);
+    let generation = snapshots.generation.next(&manifest.id);
     let path = generation.path(state);
     if path.exists() {
         fs::remove_dir_all(&path).map_err(file_error("remove", &path))?;
@@ -154,7 +154,7 @@ fn prepare(
     sync(state)?;
     on_step(InstallStep::Linked)?;
 
-    let db = StateDb::open(&path, segments)?;
+    let db = StateDb::open_with_cache(&path, segments, snapshots.cache_bytes)?;
     let summary = db
         .summary()
         .and_then(|summary| check_summary(&manifest, summary));
@@ -177,4 +177,36 @@ fn check_summary(manifest: &SnapshotManifest, summary: StateSummary) -> io::Resu
         "snapshot {} is damaged: its manifest has {:?} at event {}, but its rows have {:?} at event {}",
         manifest.id, manifest.last, manifest.position, actual.last, actual.position
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::traits::StateStorage as _;
+
+    #[test]
+    fn the_current_snapshot_is_available_while_the_next_is_built() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateStore::open(dir.path()).unwrap();
+        let snapshot = state.build_snapshot().unwrap();
+        let _building = lock(&state.shared.snapshots);
+        assert_eq!(state.current_snapshot().unwrap(), Some(snapshot));
+    }
+
+    #[test]
+    fn an_installed_state_keeps_the_size_of_the_block_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateStore::open_with_cache(dir.path(), 48 << 20).unwrap();
+        let capacity = || {
+            let db = state.db();
+            let column = db.columns().unwrap()[0];
+            db.raw()
+                .property_int_value_cf(column, "rocksdb.block-cache-capacity")
+                .unwrap()
+        };
+        assert_eq!(capacity(), Some(48 << 20));
+        let snapshot = state.build_snapshot().unwrap();
+        state.install_snapshot(&snapshot.path).unwrap();
+        assert_eq!(capacity(), Some(48 << 20));
+    }
 }

@@ -329,9 +329,10 @@ fn open_data_dir(settings: &Settings) -> anyhow::Result<(DataLock, Identity, Sto
     let identity =
         Identity::open_or_create(dir, settings.node.id, Some(&settings.node.cluster_id))?;
     link_archive(dir, &settings.audit.archive_dir)?;
+    let cache_bytes = settings.limits.block_cache_bytes;
     let stores = Stores {
         log: Arc::new(LogStore::open(dir)?),
-        state: Arc::new(StateStore::open(dir)?),
+        state: Arc::new(StateStore::open_with_cache(dir, cache_bytes)?),
     };
     stores
         .state

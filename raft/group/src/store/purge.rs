@@ -1,5 +1,5 @@
 //! Purges log entries once a snapshot covers them and no node that is catching up needs them. Takes a snapshot when many
-//! bytes were written since the last one; openraft itself only counts entries.
+//! bytes were written since the last one, or when it is this node's turn; openraft itself only counts entries.
 //!
 //! openraft would purge entries with each new snapshot. If sending a snapshot took longer than taking the next one, the
 //! entries after the sent snapshot would be missing, and the receiver would have to start again.
@@ -29,14 +29,27 @@ pub(crate) async fn purge(
     stop: CancellationToken,
 ) {
     let metrics = raft.metrics();
+    let mut checked = 0;
     while runtime::next_interval(CHECK_INTERVAL, &stop).await {
         let snapshot = metrics
             .borrow_watched()
             .snapshot
             .as_ref()
             .map(|id| id.index());
+        let covered = snapshot.unwrap_or(0);
+        let bytes = size.after(covered);
+        let has_turn = {
+            let metrics = metrics.borrow_watched();
+            let members = metrics.membership_config.membership().nodes();
+            let members: Vec<u64> = members.map(|(id, _)| *id).collect();
+            let entries = metrics.last_log_index.unwrap_or(0).saturating_sub(covered);
+            let previous = covered.max(checked);
+            checked = metrics.last_applied.as_ref().map_or(0, |id| id.index());
+            Turns::new(&options, &members, metrics.id, entries, bytes)
+                .is_some_and(|turns| turns.up_to(checked) > turns.up_to(previous))
+        };
         // While a snapshot is being taken, openraft ignores this.
-        if size.after(snapshot.unwrap_or(0)) >= options.log_bytes_max / 2
+        if (has_turn || bytes >= options.log_bytes_max / 2)
             && raft.trigger().snapshot().await.is_err()
         {
             return;
@@ -65,6 +78,49 @@ pub(crate) async fn purge(
     }
 }
 
+/// The log indexes at which a node takes snapshots, so that a quorum is not busy with them at once. All nodes share the
+/// indexes, so they move apart again after a restart, or after a received or requested snapshot.
+///
+/// Each member has an offset in a cycle of `snapshot_entries`. Large entries need 2, 4, 8 or more turns per cycle. The
+/// offsets divide the cycle by an odd number, so the members' turns differ even if their numbers of turns do.
+struct Turns {
+    cycle: u128,
+    offset: u128,
+    per_cycle: u128,
+}
+
+impl Turns {
+    /// `entries` and `bytes` are the growth of the log since the last snapshot. `None` if the node has no peers.
+    fn new(
+        options: &RaftOptions,
+        members: &[u64],
+        node: u64,
+        entries: u64,
+        bytes: u64,
+    ) -> Option<Self> {
+        let rank = members.iter().position(|id| *id == node)?;
+        let cycle = u128::from(options.snapshot_entries.max(1));
+        let bytes_max = (options.log_bytes_max / 2).max(1);
+        // A small sample says little about the size of entries.
+        let cycle_bytes = match bytes >= bytes_max / 8 {
+            true => cycle * u128::from(bytes) / u128::from(entries.max(1)),
+            false => 0,
+        };
+        (members.len() > 1).then_some(Self {
+            cycle,
+            offset: cycle * rank as u128 / (members.len() | 1) as u128,
+            per_cycle: cycle_bytes
+                .div_ceil(u128::from(bytes_max))
+                .next_power_of_two(),
+        })
+    }
+
+    /// Counts the turns up to an index. Like openraft, this includes entry 0.
+    fn up_to(&self, index: u64) -> u128 {
+        (u128::from(index) + 1 + self.offset) * self.per_cycle / self.cycle
+    }
+}
+
 /// The last entry that may be purged. `snapshot` is the last entry of the latest snapshot. `reached` is the last entry
 /// that the slowest reachable follower has, or will have after the snapshot that is being sent to it.
 fn last_to_purge(
@@ -88,6 +144,37 @@ fn last_to_purge(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_move_apart_and_stay_within_both_limits() {
+        let options = RaftOptions {
+            snapshot_entries: 1_200,
+            log_bytes_max: 24_000,
+            ..RaftOptions::default()
+        };
+        for members in [&[3, 6, 9][..], &[1, 2, 50, 51], &[1, 2, 3, 4, 1 << 60]] {
+            for (entry_bytes, period) in [(1, 1_200), (15, 600), (70, 150)] {
+                let mut all = Vec::new();
+                for &node in members {
+                    // All nodes begin with the same snapshot.
+                    let mut snapshot: u64 = 777;
+                    for index in 778..20_000 {
+                        let entries = index - snapshot;
+                        let bytes = entries * entry_bytes;
+                        let turns = Turns::new(&options, members, node, entries, bytes).unwrap();
+                        assert!(entries <= 1_200 && bytes < 12_000 + entry_bytes);
+                        if turns.up_to(index) > turns.up_to(index - 1) {
+                            snapshot = index;
+                            all.push(index);
+                        }
+                    }
+                }
+                all.sort_unstable();
+                assert!(all.windows(2).all(|pair| pair[1] - pair[0] >= period / 5));
+            }
+        }
+        assert!(Turns::new(&options, &[1], 1, 0, 0).is_none());
+    }
 
     #[test]
     fn entries_are_kept_for_nodes_that_catch_up_up_to_a_limit() {

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use snakepit_raft::{CopyClient, Role, Trust};
 use snakepit_storage::StateStore;
 use snakepit_storage::identity::write_json;
+use snakepit_storage::priority::Priority;
 use snakepit_storage::state_store::EventCheck;
 
 use super::{HealRecord, IntegrityStatus, take_out_of_service};
@@ -62,7 +63,7 @@ impl Scrubber {
             (self.check, self.completed) = (EventCheck::default(), None);
         }
         self.unsaved_rounds += 1;
-        if state.check_events(&mut self.check, round_bytes)? {
+        if Priority::Hashing.run(|| state.check_events(&mut self.check, round_bytes))? {
             (self.completed, self.unsaved_rounds) = (Some(now), 0);
             // Only long scrubs save their progress, so the file may not exist.
             let _ = std::fs::remove_file(&self.file);

@@ -1,5 +1,5 @@
-//! Reports how applied entries changed jobs, so that the node doesn't have to scan rows or decode events: changed queues,
-//! timers, attempts and pauses go to a listener, and ended jobs are counted for the metrics.
+//! Reports how applied entries changed jobs, so that the node doesn't have to scan rows or decode events: changed open jobs,
+//! queues, timers, attempts and pauses go to a listener, and ended jobs are counted for the metrics.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,11 +37,16 @@ impl fmt::Debug for ListenerSlot {
 
 /// The changes that a listener gets. No prefix covers these rows, so they are only deleted one by one.
 pub(crate) fn watched_rows(changes: &Changes) -> Vec<(RowKey, Option<Row>)> {
-    let rows = changes.rows.iter().filter(|(key, row)| {
+    let rows = changes.rows.iter().filter(|(key, _)| {
         matches!(
             key,
-            RowKey::Ready(_) | RowKey::JobTimer(..) | RowKey::Attempt(_) | RowKey::Pauses
-        ) || matches!((key, row), (RowKey::Job(..), Some(Row::Job(job))) if job.is_stopped())
+            RowKey::Job(..)
+                | RowKey::Ready(_)
+                | RowKey::JobTimer(..)
+                | RowKey::Attempt(_)
+                | RowKey::ToolJobs(_)
+                | RowKey::Pauses
+        )
     });
     rows.map(|(key, row)| (key.clone(), row.clone())).collect()
 }

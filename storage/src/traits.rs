@@ -18,8 +18,8 @@ use crate::snapshot::SnapshotManifest;
 /// Called once when a write is on disk or has failed.
 pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Gets the rows of queues, timers, attempts and pauses that one write has changed; `None` for deleted ones. It must not
-/// call the store.
+/// Gets the rows of open jobs, queues, timers, attempts, counts and pauses that one write has changed; `None` for deleted
+/// ones. It must not call the store.
 pub type JobListener = Box<dyn Fn(&[(RowKey, Option<Row>)]) + Send + Sync>;
 
 /// The Raft log with its vote and its marks. Writes are queued in order and flushed in groups. Appended entries can
@@ -122,11 +122,14 @@ pub trait StateStorage: Send + Sync + 'static {
             _ => None,
         })
     }
-    /// Whether any job is ready. This reads one row for each tool with open jobs, and no queue.
-    fn has_ready_jobs(&self) -> io::Result<bool> {
-        let tools = self.job_index(RowKey::ToolJobs(String::new())..RowKey::Pauses, usize::MAX)?;
-        let has_ready = |row: &Row| matches!(row, Row::ToolJobs(jobs) if jobs.ready > 0);
-        Ok(tools.iter().any(|(_, row)| has_ready(row)))
+    /// The tools that have ready jobs. This reads one row for each tool with open jobs, and no queue.
+    fn tools_with_ready_jobs(&self) -> io::Result<Vec<String>> {
+        let rows = self.job_index(RowKey::ToolJobs(String::new())..RowKey::Pauses, usize::MAX)?;
+        let tools = rows.into_iter().filter_map(|row| match row {
+            (RowKey::ToolJobs(tool), Row::ToolJobs(jobs)) if jobs.ready > 0 => Some(tool),
+            _ => None,
+        });
+        Ok(tools.collect())
     }
     /// The first timers from `from` on that end at or before `until_ms`: time, session and name.
     fn job_timers(

@@ -107,6 +107,12 @@ impl Pools {
         }
     }
 
+    /// Whether a pool could start a job right now.
+    pub fn has_free_job_slot(&self, pool: &str) -> bool {
+        self.find(pool)
+            .is_some_and(|pool| pool.state().has_free_job_slot(Instant::now()))
+    }
+
     /// Reserve capacity for the job with this id. None if the pool does not exist.
     pub fn reserve_for_job(
         &self,

@@ -70,8 +70,11 @@ impl Reads {
             runtime::spawn(run_barriers(parts.clone(), receiver, lease, local));
             sender
         };
+        let (quorum, stop) = (run(false, false), parts.stop.clone());
+        let commits = request_commits(parts.applied.clone(), quorum.clone());
+        runtime::spawn(stop.run_until_cancelled_owned(commits));
         Self {
-            quorum: run(false, false),
+            quorum,
             lease: run(true, false),
             local: (run(false, true), run(true, true)),
             parts,
@@ -118,6 +121,14 @@ impl Reads {
             return Ok(barrier);
         }
         request_barrier(if lease { &self.local.1 } else { &self.local.0 }).await
+    }
+}
+
+/// Ask the leader for the commit indexes that it delays, once a caller needs them. It sends one with each read index.
+async fn request_commits(applied: AppliedIndex, queue: mpsc::Sender<BarrierSender>) {
+    loop {
+        applied.until_commit_needed().await;
+        let _ = request_barrier(&queue).await;
     }
 }
 

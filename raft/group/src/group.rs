@@ -1,8 +1,8 @@
 //! The handle of the group.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -11,7 +11,7 @@ use snakepit_machine::{Body, Command, Limits, NodeRow};
 use snakepit_proto::peer::forward_server::ForwardServer;
 use snakepit_proto::peer::raft_server::RaftServer;
 use snakepit_storage::{LogStorage, LogStore, NodeAddress, StateStorage, StateStore};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Routes, RoutesBuilder};
@@ -30,10 +30,11 @@ use crate::peers::introduction::Guard;
 use crate::peers::leadership::Leadership;
 use crate::peers::local_node::{LocalNode, SharedTrust, Trust};
 use crate::peers::reports::Reports;
+use crate::propose::eager_claim::Claimant;
 use crate::propose::expiry::Sweeper;
 use crate::propose::forward::Forwarder;
 use crate::propose::proposer::Proposer;
-use crate::propose::queue::Intake;
+use crate::propose::queue::{BatchResult, Intake, Stage};
 use crate::read::Barrier;
 use crate::read::applied::AppliedIndex;
 use crate::read::lease::Leases;
@@ -42,6 +43,7 @@ use crate::server::RaftService;
 use crate::server::forward::ForwardService;
 use crate::status::{GroupStatus, spare_voters};
 use crate::store::job_index::JobIndex;
+use crate::store::job_watch::JobWatch;
 use crate::store::log::RaftLog;
 use crate::store::log_size::LogSize;
 use crate::store::recovery::cut_wrong_log;
@@ -81,6 +83,8 @@ pub(crate) struct Inner {
     reads: Reads,
     pub(crate) job_index: Arc<JobIndex>,
     pub(crate) job_leader: JobLeader,
+    /// Set when the job runner starts.
+    pub(crate) claimant: OnceLock<Claimant>,
     pub(crate) channels: Arc<Channels>,
     state: State<StateBackend>,
     pub(crate) trust: SharedTrust,
@@ -189,6 +193,7 @@ impl Group {
             forwarder: forwarder.clone(),
             reports,
             store: store.clone(),
+            job_index: state.job_index(),
             queue,
             stop: stop.clone(),
         };
@@ -264,6 +269,7 @@ impl Group {
                 reads,
                 job_index,
                 job_leader,
+                claimant: OnceLock::new(),
                 channels,
                 state,
                 trust,
@@ -414,36 +420,59 @@ impl Group {
             commit.seen.clear();
         });
         planted!(NoFence => command.origin.call_id = command.origin.call_id.replacen("job:", "Job:", 1));
-        let unknown = |reason: &str| Err(ProposeError::Unknown(reason.into()));
         let bytes = command.body.size_bytes();
-        let (result, stage) =
-            self.inner
-                .intake
-                .enqueue_until(vec![command], bytes, false, Some(deadline))?;
+        let claimant = self.inner.claimant.get();
+        let (claim, claim_reply) = claimant.and_then(|claim| claim(&command)).unzip();
+        let commands = std::iter::once(command).chain(claim).collect();
+        let queued = self
+            .inner
+            .intake
+            .enqueue_until(commands, bytes, false, Some(deadline));
+        let (mut result, stage) = match queued {
+            Ok((result, stage)) => (
+                self.await_batch(result, &stage, deadline, give_up).await,
+                Some(stage),
+            ),
+            Err(error) => (Err(error), None),
+        };
+        if let Some(reply) = claim_reply {
+            reply.send(&mut result, stage.as_ref());
+        }
+        let (index, mut outcomes) = result?;
+        match outcomes.pop() {
+            // The leader has refused this command of a forwarded batch, and accepted others.
+            Some(Err(refused)) if refused.is_without_space() => {
+                Err(ProposeError::Exhausted(refused))
+            }
+            Some(Ok(snakepit_machine::Answer::Repeated(answer))) => Ok(Proposed {
+                index,
+                outcome: Ok(*answer),
+                is_stored: true,
+            }),
+            Some(outcome) => Ok(Proposed {
+                index,
+                outcome,
+                is_stored: false,
+            }),
+            None => Err(ProposeError::Unknown("the entry has no outcome".into())),
+        }
+    }
+
+    async fn await_batch(
+        &self,
+        result: oneshot::Receiver<BatchResult>,
+        stage: &Stage,
+        deadline: Instant,
+        give_up: impl Future<Output = ()>,
+    ) -> BatchResult {
+        let unknown = |reason: &str| Err(ProposeError::Unknown(reason.into()));
         let result = tokio::select! {
             biased;
             result = runtime::timeout_at(deadline, result) => result.map_err(drop),
             () = give_up => Err(()),
         };
         match result {
-            Ok(Ok(Ok((index, mut outcomes)))) => match outcomes.pop() {
-                // The leader has refused this command of a forwarded batch, and accepted others.
-                Some(Err(refused)) if refused.is_without_space() => {
-                    Err(ProposeError::Exhausted(refused))
-                }
-                Some(Ok(snakepit_machine::Answer::Repeated(answer))) => Ok(Proposed {
-                    index,
-                    outcome: Ok(*answer),
-                    is_stored: true,
-                }),
-                Some(outcome) => Ok(Proposed {
-                    index,
-                    outcome,
-                    is_stored: false,
-                }),
-                None => unknown("the entry has no outcome"),
-            },
-            Ok(Ok(Err(error))) => Err(error),
+            Ok(Ok(result)) => result,
             Ok(Err(_)) if stage.cancel() => Err(ProposeError::Stopping),
             Ok(Err(_)) => unknown("this node stopped before the write was answered"),
             Err(_) if stage.cancel() => Err(ProposeError::NoLeader {
@@ -505,6 +534,15 @@ impl Group {
     /// The last applied log index, as it grows.
     pub fn applied_index(&self) -> AppliedIndex {
         self.inner.state.applied_index()
+    }
+
+    /// Subscribe to a job's changes. Read its row afterwards, so that you miss none.
+    pub fn watch_job(&self, session_id: &str, name: &str) -> JobWatch {
+        let demand = self.applied_index().follow();
+        self.inner
+            .job_index
+            .watchers
+            .watch(session_id, name, demand)
     }
 
     /// Take a snapshot that covers all entries which are applied now, and wait for it. Returns the last log index of the

@@ -63,6 +63,7 @@ pub use read::Barrier;
 pub use read::applied::{AppliedIndex, ApplyDemandGuard, Stopped};
 pub use runtime::Instant;
 pub use status::{GroupStatus, MemberStatus, Role};
+pub use store::job_watch::JobWatch;
 pub use store::log::RaftLog;
 pub use store::state::State;
 pub use types::{Applied, EncodedProposal, TypeConfig};

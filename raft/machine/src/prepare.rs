@@ -115,6 +115,7 @@ pub fn prepare(
         | Body::StartJob(_)
         | Body::StopJobs(_)
         | Body::StartPacedJob(_)
+        | Body::StartNewJob(_)
         | Body::PutStep(_)
         | Body::WaitJob(_)
         | Body::SuspendWorkflow(_)

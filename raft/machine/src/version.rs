@@ -16,7 +16,7 @@
 //! | 10 | Lost jobs back off, and `retries` raises their limit; equal submits have the same user; a retried job keeps its submitter and its dependencies; a job that was only guessed to be serial can be released |
 //! | 11 | Releases; the worker of a command carries its code identity; stopped jobs, rate limits, steps, and attempts that are postponed without a retry |
 //! | 12 | Jobs can wait for a variable |
-//! | 13 | Workflows: journals, waits on sets, questions, and stops that wake |
+//! | 13 | Workflows: journals, waits on sets, questions, and stops that wake; jobs can start in the entry of their submit |
 
 use std::ops::RangeInclusive;
 
@@ -48,6 +48,9 @@ pub(crate) const WAITS_SINCE: u32 = 12;
 
 /// The first version with workflows.
 pub const WORKFLOWS_SINCE: u32 = 13;
+
+/// The first version in which a job can start in the log entry that submits it.
+pub const EAGER_STARTS_SINCE: u32 = 13;
 
 /// The first version whose nodes all know digests that ignore how JSON is spelled. No decision depends on this.
 pub const VALUE_DIGESTS_SINCE: u32 = 10;

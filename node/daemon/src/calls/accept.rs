@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use snakepit_json::READS_JSON;
 use snakepit_machine::{ID_BYTES_MAX, POOL_NAME_BYTES_MAX, attempt_of};
-use snakepit_pool::ToolCall;
+use snakepit_pool::{Provider, ToolCall};
 use snakepit_proto::bridge::ExecuteToolRequest;
 use snakepit_raft::Consistency;
 
@@ -47,8 +47,8 @@ impl Router {
         }
         let mut read_index = 0;
         let (replica, session_id) = (&self.replica, &request.session_id);
-        let skips_barrier = session_id.is_empty()
-            || (mode == CallMode::StreamOrJob && self.can_skip_barrier(context, &request).await);
+        let skips_barrier =
+            session_id.is_empty() || self.can_skip_barrier(context, &request, mode).await;
         if !skips_barrier {
             let read = replica.read_rows(context, session_id, |_, _, _| Ok(()));
             let (index, ()) = Box::pin(read).await?;
@@ -92,19 +92,28 @@ impl Router {
         Ok(call)
     }
 
-    /// Whether a stream that will become a job can be accepted on a stale read of its session, which saves a round trip
+    /// Whether a call that will become a job can be accepted on a stale read of its session, which saves a round trip
     /// to the leader. This is safe because the submit fails if the session has disappeared since.
     async fn can_skip_barrier(
         &self,
         context: &mut RequestContext,
         request: &ExecuteToolRequest,
+        mode: CallMode,
     ) -> bool {
         let pool = request.metadata.get(POOL_KEY).map_or("", String::as_str);
+        let tool = &request.tool_name;
+        let is_job = match mode {
+            CallMode::Unary => {
+                let is_durable = |provider: Provider<'_>| provider.durable().is_some();
+                self.catalog
+                    .read_providers(tool, pool, is_durable)
+                    .any(|it| it)
+            }
+            CallMode::StreamOrJob => self.catalog.is_marked_serial(tool, pool) == Some(true),
+            CallMode::Stream => false,
+        };
         // A sealed session may have been recreated with a different subject.
-        if !request.resume_call_id.is_empty()
-            || is_sealed(&request.session_id)
-            || self.catalog.is_marked_serial(&request.tool_name, pool) != Some(true)
-        {
+        if !is_job || !request.resume_call_id.is_empty() || is_sealed(&request.session_id) {
             return false;
         }
         let consistency = std::mem::replace(&mut context.consistency, Consistency::Stale);

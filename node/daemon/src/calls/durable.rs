@@ -80,7 +80,9 @@ impl Router {
         // Release the request's permit, or waiting calls could starve the requests that their jobs need in order to
         // finish.
         context.permit = None;
-        let response = self.jobs.job_response(context, &job.id, call.deadline);
+        let response = self
+            .jobs
+            .job_response(context, &job.id, job.index, call.deadline);
         let mut response = response.await?;
         if job.may_exist {
             let submitted_by_this_call = self.replica.read_blocking(move |state| {
@@ -123,6 +125,8 @@ impl Router {
             .catalog
             .resolve_serial_flags_unvalidated(vec![submit], has_session)
             .await?;
+        // The caller goes on to wait for the job, so the leader must not delay this commit.
+        let _demand = self.replica.group.applied_index().follow();
         let submit_result = self.jobs.submit_jobs(context, &session_id, submits).await;
         let (index, session_id) = match submit_result {
             Err(Failure::Rejected(rejection))

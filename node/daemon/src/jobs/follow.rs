@@ -6,10 +6,10 @@ use std::time::Duration;
 use snakepit_client::JobId;
 use snakepit_machine::wording::without_hint;
 use snakepit_proto::session::{GetJobRequest, Job};
-use tokio::time::{Instant, timeout_at};
+use snakepit_raft::JobWatch;
+use tokio::time::Instant;
 
 use super::Jobs;
-use super::waiters::Waiter;
 use crate::failure::Failure;
 use crate::jobs::get_job_request;
 use crate::request::RequestContext;
@@ -22,7 +22,7 @@ pub(crate) struct FollowedJob {
     jobs: Arc<Jobs>,
     context: RequestContext,
     request: GetJobRequest,
-    waiter: Waiter,
+    watch: JobWatch,
     /// The cluster time at the last barrier.
     now_ms: u64,
     next_barrier: Instant,
@@ -37,7 +37,7 @@ impl FollowedJob {
         context.permit = None;
         Self {
             request: get_job_request(&id),
-            waiter: jobs.waiters.subscribe(&jobs.replica, id),
+            watch: jobs.replica.group.watch_job(&id.session, &id.name),
             jobs,
             context,
             now_ms: 0,
@@ -93,11 +93,8 @@ impl FollowedJob {
     /// Waits until the job may have changed, the next barrier is due, or `deadline` passes.
     pub(crate) async fn changed(&mut self, deadline: Option<Instant>) -> Result<(), Failure> {
         let until = deadline.map_or(self.next_barrier, |end| end.min(self.next_barrier));
-        let changed = timeout_at(until, self.waiter.changed());
-        let changed = self
-            .jobs
-            .replica
-            .unless_released(self.context.requester, changed);
-        changed.await?.unwrap_or(Ok(()))
+        self.jobs
+            .wait_for_change(&self.context, &mut self.watch, until)
+            .await
     }
 }

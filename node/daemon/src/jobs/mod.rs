@@ -12,7 +12,7 @@
 //! | `permissions` | Decides who owns a job, and who may read its values |
 //! | `read`, `list` | Read jobs from their rows and events |
 //! | `past` | Rebuilds jobs from the event log when their rows are gone |
-//! | `wait`, `follow`, `waiters` | Wait for a job to finish or change |
+//! | `wait`, `follow` | Wait for a job to finish or change |
 //! | `cancel` | Cancels and stops jobs |
 //! | `resubmit` | Submits a failed job again on request; automatic retries are in `runner::retry` |
 //! | `steps` | Stores and reads the results of steps |
@@ -36,7 +36,6 @@ mod steps;
 mod submit;
 mod timeline;
 mod wait;
-mod waiters;
 mod workflows;
 
 use std::sync::Arc;
@@ -44,6 +43,7 @@ use std::sync::Arc;
 use snakepit_client::JobId;
 use snakepit_machine::JobState;
 use snakepit_proto::session::{GetJobRequest, Job};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::arguments::Parameters;
 pub(crate) use self::follow::FollowedJob;
@@ -55,7 +55,6 @@ pub(crate) use self::submit::{
     check_arguments_size,
 };
 pub(crate) use self::wait::job_to_response;
-use self::waiters::Waiters;
 pub(crate) use self::workflows::LoadedEntry;
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
@@ -64,14 +63,15 @@ use crate::replica::Replica;
 #[derive(Debug)]
 pub(crate) struct Jobs {
     replica: Arc<Replica>,
-    waiters: Arc<Waiters>,
+    /// Cancelled at shutdown, to fail the requests that wait for jobs.
+    stopping: CancellationToken,
 }
 
 impl Jobs {
     pub(crate) fn new(replica: Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica,
-            waiters: Arc::default(),
+            stopping: CancellationToken::new(),
         })
     }
 }

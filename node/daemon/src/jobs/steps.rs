@@ -68,6 +68,8 @@ impl Jobs {
             digest: request.digest.into(),
             result: request.result.unwrap_or_default().encode_to_vec(),
         });
+        // This saves asking the leader for the commit index afterwards.
+        let _demand = self.replica.group.applied_index().follow();
         let (index, existed) = self
             .replica
             .propose_and_check_existed(context, body)

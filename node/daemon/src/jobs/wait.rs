@@ -10,6 +10,7 @@ use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_machine::{JobRow, JobRows as _, JobState, RejectionKind, check_job_name};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
+use snakepit_raft::JobWatch;
 use snakepit_storage::state_store::is_unreachable;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
@@ -21,7 +22,6 @@ use crate::failure::{ErrorKind, Failure, status_with_metadata};
 use crate::jobs::get_job_request;
 use crate::jobs::read::job_from_row;
 use crate::messages::outcome::LoggedOutcome::{Deadline, Lost};
-use crate::replica::events::Subscriber as _;
 use crate::request::{JOBS_PREFIX, RequestContext};
 
 /// The longest single wait. Each one starts with a barrier, so a partitioned node doesn't wait forever.
@@ -36,6 +36,8 @@ impl Jobs {
         request: &GetJobRequest,
     ) -> Result<(u64, Job), Failure> {
         check_job_name(&request.name)?;
+        // Otherwise, the leader could delay the commit of a job that ends during the barrier.
+        let _demand = (request.wait_ms > 0).then(|| self.replica.group.applied_index().follow());
         let barrier = self.replica.barrier(context).await?;
         let mut row_and_job = match self.read_job(context, request, barrier.time_ms).await {
             // Only requests with `with_history` search the log. Clients that wait for a job must still learn
@@ -134,35 +136,66 @@ impl Jobs {
         now_ms: u64,
         until: Instant,
     ) -> Result<(Arc<JobRow>, Job), Failure> {
-        let id = JobId::new(&request.name, &request.session_id);
-        let mut waiter = self.waiters.subscribe(&self.replica, id);
+        let mut watch = self
+            .replica
+            .group
+            .watch_job(&request.session_id, &request.name);
         loop {
             let row_and_job = self.read_job(context, request, now_ms).await?;
             if !row_and_job.0.state().is_open() || Instant::now() >= until {
                 return Ok(row_and_job);
             }
-            let changed = timeout_at(until, waiter.changed());
-            let changed = self.replica.unless_released(context.requester, changed);
-            changed.await?.unwrap_or(Ok(()))?;
+            self.wait_for_change(context, &mut watch, until).await?;
         }
     }
 
-    /// Waits for the job that a call submitted, and returns its response. Errors include the job's id.
+    /// Waits until a job may have changed, or `until` passes.
+    pub(super) async fn wait_for_change(
+        &self,
+        context: &RequestContext,
+        watch: &mut JobWatch,
+        until: Instant,
+    ) -> Result<(), Failure> {
+        let changed = self
+            .stopping
+            .run_until_cancelled(timeout_at(until, watch.changed()));
+        match self
+            .replica
+            .unless_released(context.requester, changed)
+            .await?
+        {
+            Some(_) => Ok(()),
+            None => Err(Failure::Unavailable(
+                "this node is stopping; hint: use another node".into(),
+            )),
+        }
+    }
+
+    /// Waits for the job that a call submitted at a log index, and returns its response. Errors include the job's id.
     pub(crate) async fn job_response(
         &self,
         context: &RequestContext,
         id: &JobId,
+        index: u64,
         deadline: Option<std::time::Instant>,
     ) -> Result<ExecuteToolResponse, Failure> {
         let request = get_job_request(id);
         let deadline = deadline.map(Instant::from_std);
         let wait_for_end = async {
+            self.replica.wait_until_applied(context, index).await?;
+            let mut submitted_ms = Some(self.now_ms(context).await?);
             loop {
                 let wait_limit = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(wait_limit, |deadline| deadline.min(wait_limit));
-                let barrier = self.replica.catch_up(until);
-                let barrier = self.replica.unless_released(context.requester, barrier);
-                let now_ms = barrier.await??.time_ms;
+                // The submit serves as the first barrier.
+                let now_ms = match submitted_ms.take() {
+                    Some(now_ms) => now_ms,
+                    None => {
+                        let barrier = self.replica.catch_up(until);
+                        let barrier = self.replica.unless_released(context.requester, barrier);
+                        barrier.await??.time_ms
+                    }
+                };
                 let row_and_job = self
                     .wait_until_finished(context, &request, now_ms, until)
                     .await?;
@@ -185,7 +218,7 @@ impl Jobs {
 
     /// Fails all requests that are waiting for jobs. Called at shutdown.
     pub(crate) fn abort_job_waits(&self) {
-        self.waiters.stop();
+        self.stopping.cancel();
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) fn has_client_request_id(body: &Body) -> bool {
         Body::StartCall(_) | Body::EndCall(_) | Body::PutChunks(_) | Body::HoldCallKey(_) => false,
         Body::Commit(commit) => commit.call.is_none(),
         Body::CommitJobs(body) => body.commit.call.is_none() && body.end.is_none(),
-        Body::StartJob(_) | Body::WakeJob(_) | Body::ReleaseJob(_) => false,
+        Body::StartJob(_) | Body::StartNewJob(_) | Body::WakeJob(_) | Body::ReleaseJob(_) => false,
         Body::StartPacedJob(_) | Body::WaitJob(_) | Body::SuspendWorkflow(_) => false,
         _ => true,
     }

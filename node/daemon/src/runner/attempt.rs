@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snakepit_machine::wording::without_hint;
-use snakepit_machine::{Event, JobRow, JobRows as _, Payload, RowsExt as _};
+use snakepit_machine::{Event, JobRow, JobRows as _, OPEN_EPOCH, Payload, RowsExt as _};
 use snakepit_pool::{CallError, JobAttempt, Provider, Reservation, ToolCall};
 use snakepit_proto::bridge::{ExecuteToolRequest, ToolSpec};
 use snakepit_proto::values::any_from_json;
@@ -212,7 +212,11 @@ impl JobExecutor {
         }
         // Ignore an invalid correlation id, which would otherwise block the job forever.
         let correlation_id = correlation::resolve_for_call(&mut request, &CorrelationId::default());
-        let session = self.replica.state.rows().session(&row.session_id)?;
+        let rows = self.replica.state.rows();
+        let has_journal = rows.workflow(&row.session_id, &row.name)?.is_some();
+        let steps = rows.job_steps(&row.session_id, OPEN_EPOCH, &row.name)?;
+        let stored_steps = steps.map_or(0, |steps| steps.len());
+        let session = rows.session(&row.session_id)?;
         let copy = session.filter(|session| !session.imported_from.is_empty());
         let description = worker::JobAttempt {
             id: row.id(),
@@ -223,12 +227,8 @@ impl JobExecutor {
             wants_items: true,
             cluster_version: self.replica.machine_version(),
             now_ms: self.replica.group.now_ms(),
-            has_journal: self
-                .replica
-                .state
-                .rows()
-                .workflow(&row.session_id, &row.name)?
-                .is_some(),
+            has_journal,
+            stored_steps: u32::try_from(stored_steps).ok(),
             session_is_copy: copy.is_some(),
             is_replay: copy.is_some_and(|copy| copy.metadata.contains_key(REPLAY_METADATA_KEY)),
         };

@@ -123,6 +123,10 @@ impl JobExecutor {
         if other_versions.is_empty() {
             return false;
         }
+        // Its arguments can't be loaded yet.
+        if job.is_new() {
+            return true;
+        }
         let Ok(request) = self.load_request(row).await else {
             return false;
         };
@@ -149,13 +153,9 @@ impl JobExecutor {
         if let Err(Failure::Rejected(rejection)) = key {
             return Ok(Start::Fail(rejection.to_string()));
         }
-        if !row.user.is_empty() {
-            let (jobs, row) = (self.transactions.jobs.clone(), row.clone());
-            let refusal = move || jobs.reason_to_deny_start(&row.user, &row.session_id);
-            let refusal = tasks::spawn_blocking(refusal).await;
-            if let Some(reason) = refusal.map_err(std::io::Error::other)?? {
-                return Ok(Start::Cancel(reason));
-            }
+        let jobs = &self.transactions.jobs;
+        if let Some(reason) = jobs.reason_to_deny_start(&row.user, &row.session_id)? {
+            return Ok(Start::Cancel(reason));
         }
         let Some(rules) = self.job_rules(job) else {
             return Ok(Start::Skip);

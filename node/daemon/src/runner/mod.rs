@@ -112,6 +112,10 @@ impl Workers for JobExecutor {
         }
     }
 
+    fn has_free_slot(&self, pool: &str) -> bool {
+        std::env::var_os("TMP_NO_EAGER").is_none() && self.pools.has_free_job_slot(pool)
+    }
+
     fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {
         let (row, terms) = (&job.row, self.reservation_terms(job)?);
         self.pools

@@ -67,8 +67,10 @@ pub(super) async fn append_journal(
         commit: requests::commit(commit)?,
         end: None,
     };
+    // This saves asking the leader for the commit index afterwards.
+    let _demand = scope.node.replica.group.applied_index().follow();
     let index = jobs.append_journal(context, &job, request, changes).await?;
-    let last = jobs.last_entry(context).await;
+    let last = jobs.last_entry(context, index).await;
     let last = last.and_then(|last| encode_entry(&scope, &job.session_id, last));
     let last = last.map_err(|failure| failure.mark_partly_done(str::to_owned))?;
     Ok((index, AppendJournalResponse { last: Some(last) }))

@@ -157,6 +157,15 @@ impl State {
         })
     }
 
+    /// Whether a job could start right now, without overtaking a call or another job.
+    pub(crate) fn has_free_job_slot(&self, now: Instant) -> bool {
+        self.waiting.is_empty()
+            && self
+                .ready()
+                .any(|worker| worker.running.len() < worker.slots)
+            && self.job_capacity(now).is_some()
+    }
+
     /// Number of jobs that take capacity.
     pub(crate) fn job_count(&self) -> usize {
         let held: usize = self.workers.iter().map(|worker| worker.jobs).sum();

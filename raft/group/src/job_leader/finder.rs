@@ -9,6 +9,7 @@ use snakepit_storage::StateStorage;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use super::SLOT_SHARES;
 use super::queues::Queues;
 use crate::clock::ClusterClock;
 use crate::peers::leadership::Leadership;
@@ -89,7 +90,21 @@ async fn serve(
         let (mut queues, now) = (known.take().unwrap_or_default(), Instant::now());
         queues.update(index.take_queue_changes(is_leader), now);
         waiting.retain(|waiting| is_leader && !waiting.reply.is_closed());
-        if waiting.is_empty() {
+        for ((node, pool), slots) in index.drain_taken_slots() {
+            let requests = waiting.iter_mut().map(|waiting| &mut waiting.request);
+            for request in requests.filter(|it| it.node_id == node && it.pool == pool) {
+                request.room = request
+                    .room
+                    .saturating_sub(slots.saturating_mul(SLOT_SHARES));
+            }
+        }
+        let has_jobs = index.has_ready_jobs();
+        let gets_none =
+            |it: &mut Waiting| it.request.room == 0 || (!has_jobs && it.deadline <= now);
+        for waiting in waiting.extract_if(.., gets_none) {
+            let _ = waiting.reply.send(FindJobsResponse::default());
+        }
+        if waiting.is_empty() || !has_jobs {
             known = is_leader.then_some(queues);
             continue;
         }

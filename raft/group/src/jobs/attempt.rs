@@ -7,6 +7,7 @@ use std::time::Duration;
 use snakepit_machine::{
     Body, JobRules, RejectionKind, StartJob, StartPacedJob, StopOutcome, attempt_id,
 };
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::commands::{self, loss_reason, stop_job};
@@ -48,6 +49,14 @@ enum NotBegun {
     Claimed,
 }
 
+/// How an attempt's claim reaches the log.
+pub(super) enum Claim {
+    /// The node proposes it by itself, with the next time of a cron job.
+    Separate { next_ms: u64 },
+    /// It accompanies the job's submit; see `ClaimReply`.
+    Eager(oneshot::Receiver<Option<u64>>),
+}
+
 /// How the node ends an attempt that has no result.
 type Stopping = (StopOutcome, String);
 
@@ -58,11 +67,20 @@ impl<W: Workers> Attempts<W> {
         let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
             return;
         };
+        let (attempt, hold) = self.new_attempt(job, rules);
+        self.drive(attempt, hold, reservation, Claim::Separate { next_ms })
+            .await;
+    }
+
+    /// An attempt that is about to be claimed. Its lease starts now.
+    pub(super) fn new_attempt(&self, job: ReadyJob, mut rules: JobRules) -> (Attempt, Hold) {
+        let timeout_ms = self.liveness.node_timeout.as_millis();
+        rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
         let unique = runtime::new_uuid(self.group.now_ms()).to_string();
         let call_id = attempt_id(self.group.local().id(), &unique);
         let lease_end = Instant::now() + self.liveness.lease();
         let hold = self.group.inner.job_index.hold(call_id.clone(), lease_end);
-        let mut attempt = Attempt {
+        let attempt = Attempt {
             job,
             call_id,
             rules,
@@ -70,8 +88,19 @@ impl<W: Workers> Attempts<W> {
             runs: 0,
             stopped: hold.stopped.clone(),
         };
+        (attempt, hold)
+    }
+
+    /// Take an attempt from its claim to its end.
+    pub(super) async fn drive(
+        &self,
+        mut attempt: Attempt,
+        hold: Hold,
+        mut reservation: W::Reservation,
+        claim: Claim,
+    ) {
         let begun = {
-            let mut begin = std::pin::pin!(self.begin(&mut attempt, next_ms, &hold));
+            let mut begin = std::pin::pin!(self.begin(&mut attempt, claim, &hold));
             match runtime::timeout(CLAIM_PATIENCE, &mut begin).await {
                 Ok(begun) => begun,
                 Err(_) => {
@@ -123,9 +152,7 @@ impl<W: Workers> Attempts<W> {
         reservation: &mut W::Reservation,
     ) -> Option<(JobRules, u64)> {
         let (outcome, reason) = match self.workers.rules(job).await {
-            Start::Claim { mut rules, next_ms } if reservation.granted().await => {
-                let timeout_ms = self.liveness.node_timeout.as_millis();
-                rules.node_timeout_ms = u64::try_from(timeout_ms).unwrap_or(u64::MAX);
+            Start::Claim { rules, next_ms } if reservation.granted().await => {
                 return Some((rules, next_ms));
             }
             Start::Claim { .. } => return None,
@@ -148,32 +175,29 @@ impl<W: Workers> Attempts<W> {
     async fn begin(
         &self,
         attempt: &mut Attempt,
-        next_ms: u64,
+        claim: Claim,
         hold: &Hold,
     ) -> Result<(), NotBegun> {
-        let job = &attempt.job;
-        let start = StartJob {
-            session_id: job.session_id.clone(),
-            name: job.name.clone(),
-            position: job.row.position,
-            call_id: attempt.call_id.clone(),
-            pool: job.pool.clone(),
-            rules: attempt.rules,
-            next_ms,
-        };
-        let claim = match job.rate {
-            Some(rate) => Body::StartPacedJob(StartPacedJob { start, rate }),
-            None => Body::StartJob(start),
-        };
-        planted!(RunBeforeClaim => {
-            let group = self.group.clone();
+        planted!(RunBeforeClaim => if let Claim::Separate { next_ms } = claim {
+            let (group, claim) = (self.group.clone(), separate_claim(attempt, next_ms));
             runtime::spawn(async move { commands::propose(&group, claim).await });
             return Ok(());
         });
         let mut applied = self.group.applied_index();
         // The leader then tells this node at once that the claim is committed.
         let demand = applied.follow();
-        attempt.index = self.claim(claim, hold).await?;
+        attempt.index = match claim {
+            Claim::Separate { next_ms } => {
+                self.claim(separate_claim(attempt, next_ms), hold).await?
+            }
+            Claim::Eager(reply) => match self.closing.run_until_cancelled(reply).await {
+                Some(Ok(index)) => index.ok_or(NotBegun::NoAttempt)?,
+                _ => {
+                    self.liveness.abandon(&hold.call_id);
+                    return Err(NotBegun::Claimed);
+                }
+            },
+        };
         tokio::select! {
             biased;
             () = hold.ended.cancelled() => return Err(NotBegun::NoAttempt),
@@ -184,6 +208,7 @@ impl<W: Workers> Attempts<W> {
             }
         }
         drop(demand);
+        let job = &attempt.job;
         // The row was written a moment ago, so it is in memory.
         let row = open_job(&*self.group.inner.store, &job.session_id, &job.name);
         let row = row.map_err(|_| NotBegun::Claimed)?;
@@ -325,5 +350,26 @@ impl<W: Workers> Attempts<W> {
         let cause = format!("node {} has stopped", self.group.local().id());
         let reason = loss_reason(&cause, &attempt.rules, 0);
         (StopOutcome::Interrupted, reason)
+    }
+}
+
+pub(super) fn start_job(attempt: &Attempt, next_ms: u64) -> StartJob {
+    let job = &attempt.job;
+    StartJob {
+        session_id: job.session_id.clone(),
+        name: job.name.clone(),
+        position: job.row.position,
+        call_id: attempt.call_id.clone(),
+        pool: job.pool.clone(),
+        rules: attempt.rules,
+        next_ms,
+    }
+}
+
+fn separate_claim(attempt: &Attempt, next_ms: u64) -> Body {
+    let start = start_job(attempt, next_ms);
+    match attempt.job.rate {
+        Some(rate) => Body::StartPacedJob(StartPacedJob { start, rate }),
+        None => Body::StartJob(start),
     }
 }

@@ -7,12 +7,14 @@
 //! |---|---|---|
 //! | `sweeper` | The leader | Wakes jobs whose time has come, and gives up the attempts of silent nodes |
 //! | `runner` | Each node | Asks for as many jobs as its pools can run |
+//! | `eager` | Each node | Claims a job in the log entry that submits it |
 //! | `attempt` | Each node | Claims one job, runs it, and ends it |
 //! | `liveness` | Each node | Tells the leader that the attempts still run, and ends those of an earlier process |
 //! | `workers`, `commands` | | What the runner needs from the daemon, and what it proposes |
 
 mod attempt;
 mod commands;
+mod eager;
 mod liveness;
 pub(crate) mod runner;
 mod sweeper;

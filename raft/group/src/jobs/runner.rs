@@ -5,16 +5,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use snakepit_machine::{JobPlace, JobRow, Rate};
+use snakepit_machine::{Command, JobPlace, JobRow, Rate};
 use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, OfferedTool, Suggestion};
 use snakepit_storage::StateStorage;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::attempt::Attempts;
+use super::attempt::{Attempts, Claim};
+use super::eager;
 use super::liveness::Liveness;
 use super::workers::{Capacity, PoolOffer, ReadyJob, ToolOffer, Workers};
 use crate::job_leader::{SLOT_SHARES, finder};
+use crate::propose::eager_claim::ClaimReply;
 use crate::runtime::{self, Instant};
 use crate::store::job_index::open_job;
 use crate::{Consistency, Group};
@@ -83,6 +85,9 @@ impl Group {
             permits: runner.permits.clone(),
             halt: runner.halt.clone(),
         });
+        let weak = Arc::downgrade(&search);
+        let claimant = move |command: &Command| weak.upgrade()?.start_eagerly(command);
+        let _ = self.inner.claimant.set(Box::new(claimant));
         let pools = search.clone().follow_pools();
         runtime::spawn(runner.closing.clone().run_until_cancelled_owned(pools));
         let liveness = async move { search.attempts.liveness.run().await };
@@ -108,9 +113,7 @@ impl<W: Workers> Search<W> {
         let (mut changes, mut pools) = (inner.job_index.changes(), Pools::new());
         loop {
             changes.mark_unchanged();
-            let store = inner.store.clone();
-            let has_jobs = runtime::blocking(move || store.has_ready_jobs()).await;
-            if has_jobs.is_ok_and(|has_jobs| !has_jobs) {
+            if !inner.job_index.has_ready_jobs() {
                 self.is_awake.send_replace(false);
                 // The index outlives this task.
                 let _ = changes.changed().await;
@@ -191,6 +194,7 @@ impl<W: Workers> Search<W> {
         }
         let (group, deadline) = (&self.attempts.group, Instant::now() + FIND_TIMEOUT);
         let mut applied = group.applied_index();
+        applied.expect_commit(found.index);
         let reached = runtime::timeout_at(deadline, applied.reach(found.index));
         reached.await.ok()?.ok()?;
         let jobs: Arc<[Suggestion]> = found.jobs.into();
@@ -207,6 +211,21 @@ impl<W: Workers> Search<W> {
         }
         let report = |error: &io::Error| tracing::error!(%error, "the rows of jobs cannot be read");
         rows.inspect_err(report).ok()
+    }
+
+    /// Returns the claim for the job that a command submits, and runs the job if that claim is accepted.
+    fn start_eagerly(self: Arc<Self>, command: &Command) -> Option<(Command, ClaimReply)> {
+        let (attempt, hold, reservation) = self.attempts.reserve_for_submit(command)?;
+        let permit = self.permits.clone().try_acquire_owned().ok()?;
+        let claim = Command::from_node(self.attempts.group.local().id(), eager::claim(&attempt));
+        let (reply, outcome) = oneshot::channel();
+        runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
+            self.attempts
+                .drive(attempt, hold, reservation, Claim::Eager(outcome))
+                .await;
+            drop(permit);
+        }));
+        Some((claim, ClaimReply(reply)))
     }
 
     async fn start(self: &Arc<Self>, row: Arc<JobRow>, asked: &FindJobsRequest) {

@@ -22,10 +22,14 @@ pub trait Workers: Send + Sync + 'static {
     /// Wait until a pool can take more jobs. The runner also asks again several times a second.
     fn capacity(&self, pool: &str) -> impl Future<Output = Capacity> + Send;
 
+    /// Whether a pool could start a job right now. Only then can a job start eagerly, in the log entry that submits it.
+    fn has_free_slot(&self, pool: &str) -> bool;
+
     /// Take capacity for a job at once. `None` if its pool has gone.
     fn reserve(&self, job: &ReadyJob) -> Option<Self::Reservation>;
 
-    /// Decide whether and how a ready job starts. This node has applied the job's row.
+    /// Decide whether and how a ready job starts. This node has applied the job's row, unless the job
+    /// [is new](ReadyJob::is_new). In that case, the future is polled only once.
     fn rules(&self, job: &ReadyJob) -> impl Future<Output = Start> + Send;
 
     /// Run the tool, within its timeout, and then free its capacity. This node has applied the claim. To cancel the tool, the
@@ -82,7 +86,7 @@ pub struct ToolOffer {
     pub rate: Option<Rate>,
 }
 
-/// A job that the leader has suggested to a pool of this node.
+/// A job that a pool of this node may claim.
 #[derive(Clone, Debug)]
 pub struct ReadyJob {
     /// Its session.
@@ -98,6 +102,11 @@ pub struct ReadyJob {
 }
 
 impl ReadyJob {
+    /// Whether it is about to be submitted, so that its row is incomplete and it has no events.
+    pub fn is_new(&self) -> bool {
+        self.row.submitted == 0
+    }
+
     /// Whether it may wait in a queue after its claim. Jobs that then start together could exceed their rate limit.
     pub fn may_start_late(&self) -> bool {
         self.rate.is_none_or(Rate::allows_late_starts)

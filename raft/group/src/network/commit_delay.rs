@@ -2,8 +2,6 @@
 //! active client, every second message between the nodes would otherwise be such a request.
 
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::runtime::Sleep;
@@ -18,15 +16,12 @@ type Request = AppendEntriesRequest<TypeConfig>;
 
 /// Whether a follower needs each commit index without delay. Its responses contain this flag.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ImmediateCommits(Arc<AtomicBool>);
+pub(super) struct ImmediateCommits(watch::Sender<bool>);
 
 impl ImmediateCommits {
     pub(super) fn set(&self, is_needed: bool) {
-        self.0.store(is_needed, Ordering::Relaxed);
-    }
-
-    fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0
+            .send_if_modified(|was_needed| std::mem::replace(was_needed, is_needed) != is_needed);
     }
 }
 
@@ -34,7 +29,7 @@ struct DelayedCommits<S> {
     requests: S,
     /// Highest read index that a follower waits for.
     awaited: watch::Receiver<u64>,
-    immediate_commits: ImmediateCommits,
+    immediate_commits: watch::Receiver<bool>,
     delay_max: Duration,
     /// Last entry that was sent on this stream.
     last_entry: Option<LogId>,
@@ -57,7 +52,7 @@ pub(super) fn delay_commits(
     let commits = DelayedCommits {
         requests,
         awaited,
-        immediate_commits,
+        immediate_commits: immediate_commits.0.subscribe(),
         delay_max,
         last_entry: None,
         last_commit: 0,
@@ -91,6 +86,12 @@ impl<S: Stream<Item = Request> + Unpin> DelayedCommits<S> {
                         return Some(self.send(delayed));
                     }
                 }
+                // An entry can commit before this follower has responded to it.
+                Ok(()) = self.immediate_commits.changed(), if self.delayed.is_some() => {
+                    if *self.immediate_commits.borrow() && let Some(delayed) = self.delayed.take() {
+                        return Some(self.send(delayed));
+                    }
+                }
                 () = &mut self.timer, if self.is_timer_running => {
                     self.is_timer_running = false;
                     if let Some(delayed) = self.delayed.take() {
@@ -108,7 +109,7 @@ impl<S: Stream<Item = Request> + Unpin> DelayedCommits<S> {
             && self.last_entry.is_some()
             && request.prev_log_id == self.last_entry
             && !self.delay_max.is_zero()
-            && !self.immediate_commits.get()
+            && !*self.immediate_commits.borrow()
             && !self.is_awaited()
     }
 
@@ -253,6 +254,7 @@ mod tests {
         assert_eq!(test.next(), None, "no follower waits for index 7");
 
         test.immediate_commits.set(true);
+        assert_eq!(test.next(), Some((7, 0, 7)));
         test.put(request(7, 7, 7)).await;
         assert_eq!(test.next(), Some((7, 0, 7)));
         test.immediate_commits.set(false);

@@ -25,7 +25,7 @@ use crate::propose::forward::Forwarder;
 use crate::propose::queue::CommandBatch;
 use crate::runtime::{self, StateBackend, planted};
 use crate::store::Raft;
-use crate::store::job_index::open_job;
+use crate::store::job_index::{JobIndex, open_job};
 use crate::types::{EncodedProposal, TypeConfig};
 
 /// Upper estimate of the size of a message to another node without its entries.
@@ -67,6 +67,7 @@ pub(crate) struct Proposer {
     pub(crate) forwarder: Forwarder,
     pub(crate) reports: Arc<Reports>,
     pub(crate) store: Arc<StateBackend>,
+    pub(crate) job_index: Arc<JobIndex>,
     pub(crate) queue: mpsc::Receiver<CommandBatch>,
     pub(crate) stop: CancellationToken,
 }
@@ -272,6 +273,12 @@ impl Proposer {
                 return None;
             }
             self.add_members(&mut batches);
+            for command in batches.iter().flat_map(|batch| &batch.commands) {
+                if let Body::StartNewJob(claim) = &command.body {
+                    self.job_index
+                        .record_taken_slot(command.origin.node, &claim.start.pool);
+                }
+            }
             planted!(ClaimWithoutPosition => for command in batches.iter_mut().flat_map(|batch| &mut batch.commands) {
                 if let Body::StartJob(claim) = &mut command.body
                     && let Ok(Some(job)) = open_job(&*self.store, &claim.session_id, &claim.name)

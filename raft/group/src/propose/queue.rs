@@ -79,7 +79,10 @@ impl CommandBatch {
     pub(crate) fn is_repeatable(&self) -> bool {
         self.commands.iter().all(|command| {
             !command.origin.request_id.is_empty()
-                || matches!(command.body, Body::TouchSession(_) | Body::ExpireSession(_))
+                || matches!(
+                    command.body,
+                    Body::TouchSession(_) | Body::ExpireSession(_) | Body::StartNewJob(_)
+                )
         })
     }
 

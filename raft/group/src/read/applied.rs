@@ -1,7 +1,7 @@
 //! The last applied log index, and whether a caller is waiting for later entries.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::runtime;
@@ -39,6 +39,9 @@ impl AppliedIndex {
             return Ok(());
         }
         let _guard = self.follow();
+        if self.demand.may_be_delayed(index) {
+            self.demand.commit_needed.notify_one();
+        }
         let result = self.index.wait_for(|applied| *applied >= index).await;
         result.map(|_| ()).map_err(|_| Stopped)
     }
@@ -51,6 +54,7 @@ impl AppliedIndex {
         mut index: u64,
         mut request_again: impl FnMut() -> F,
     ) -> Result<u64, Stopped> {
+        self.expect_commit(index);
         loop {
             if let Ok(result) = runtime::timeout(READ_INDEX_RETRY_AFTER, self.reach(index)).await {
                 return result.map(|()| index);
@@ -64,9 +68,25 @@ impl AppliedIndex {
         self.index.changed().await.map_err(|_| Stopped)
     }
 
-    /// Whether a caller needs entries as soon as they are committed.
-    pub(crate) fn has_demand(&self) -> bool {
+    /// Record that this node acknowledges the entries up to `index`. Returns whether the leader must send their commit index
+    /// without delay.
+    pub(crate) fn acknowledge(&self, index: u64) -> bool {
+        if self.demand.exists() {
+            return true;
+        }
+        self.demand.delayable.fetch_max(index, Ordering::SeqCst);
+        // A caller that arrived in between hasn't seen the new value.
         self.demand.exists()
+    }
+
+    /// Record that the leader has sent this commit index, or knows that this node waits for it.
+    pub(crate) fn expect_commit(&self, index: u64) {
+        self.demand.expected.fetch_max(index, Ordering::SeqCst);
+    }
+
+    /// Wait until a caller needs a commit index that the leader may be delaying. Only one task may wait at a time.
+    pub(crate) async fn until_commit_needed(&self) {
+        self.demand.commit_needed.notified().await;
     }
 
     /// Apply all entries as soon as they are committed, until the returned guard is dropped.
@@ -93,9 +113,20 @@ pub(crate) struct ApplyDemand {
     callers: AtomicUsize,
     /// Notified when the number grows.
     increased: Notify,
+    /// The last entry that this node acknowledged while it had no callers.
+    delayable: AtomicU64,
+    /// The highest commit index that has arrived, or is on its way.
+    expected: AtomicU64,
+    commit_needed: Notify,
 }
 
 impl ApplyDemand {
+    /// Whether the leader may believe that nobody here waits for an entry.
+    fn may_be_delayed(&self, index: u64) -> bool {
+        self.expected.load(Ordering::SeqCst) < index
+            && index <= self.delayable.load(Ordering::SeqCst)
+    }
+
     /// Whether there is a caller.
     pub(crate) fn exists(&self) -> bool {
         self.callers.load(Ordering::SeqCst) > 0

@@ -66,7 +66,7 @@ impl raft_server::Raft for RaftService {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         // An invalid message ends the stream. The leader then opens a new one.
-        let reports = self.channels.reports.clone();
+        let (applied, reports) = (self.applied.clone(), self.channels.reports.clone());
         let mut stream = self.failover.stream();
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
             let message = message.ok()?;
@@ -78,6 +78,10 @@ impl raft_server::Raft for RaftService {
                 .ok()?;
             reports.clock.adopt(term, time_ms);
             reports.record_call();
+            // A heartbeat can carry a commit index beyond the entries that it confirms.
+            let last = request.entries.last().map(|entry| entry.log_id);
+            let commit = request.leader_commit.min(last.or(request.prev_log_id));
+            applied.expect_commit(commit.map_or(0, |id| id.index()));
             Some(request)
         });
         let requests = requests.take_until(self.stopped.clone().cancelled_owned());
@@ -88,7 +92,9 @@ impl raft_server::Raft for RaftService {
             .stream_append(requests)
             .map(move |result| match result {
                 Ok(result) => {
-                    let (eager, released_term) = (applied.has_demand(), leases.released_term());
+                    let matched = result.as_ref().ok().copied().flatten();
+                    let eager = applied.acknowledge(matched.map_or(0, |id| id.index()));
+                    let released_term = leases.released_term();
                     Ok(wire::appended(&result, eager, reports.own(), released_term))
                 }
                 Err(fatal) => Err(stopped(fatal)),

@@ -1,7 +1,7 @@
 //! What a node remembers of the rows of jobs. RocksDB scans over deleted keys, and these rows are deleted all the time. So
 //! the node follows their changes instead of searching them. Waiting and ready jobs are only on disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use snakepit_storage::StateStorage;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::job_watch::JobWatchers;
 use crate::runtime::{self, Instant, lock};
 
 /// Maximum number of changes of queues that wait for the finder. With more, it reads the queues again.
@@ -52,12 +53,19 @@ pub(crate) struct JobIndex {
     known: Mutex<Known>,
     changes: watch::Sender<()>,
     has_timers: Notify,
+    pub(crate) watchers: JobWatchers,
 }
 
 #[derive(Debug, Default)]
 struct Known {
     /// The attempts of all nodes, by call id. The slots of the cluster limit their number.
     attempts: BTreeMap<String, Arc<AttemptRow>>,
+    /// Their number on each node.
+    loads: BTreeMap<u64, usize>,
+    /// The tools that have ready jobs.
+    ready_tools: BTreeSet<String>,
+    /// The slots that eager starts have taken since the finder last asked, by node and pool.
+    taken_slots: BTreeMap<(u64, String), u32>,
     /// The attempts that this process claims or runs, by call id.
     held: BTreeMap<String, Held>,
     /// No timer comes before this.
@@ -75,8 +83,17 @@ struct Held {
 }
 
 impl Known {
+    fn add_attempt(&mut self, call_id: String, row: Arc<AttemptRow>) {
+        let node = row.node;
+        if self.attempts.insert(call_id, row).is_none() {
+            *self.loads.entry(node).or_default() += 1;
+        }
+    }
+
     fn end_attempt(&mut self, call_id: &str) {
-        self.attempts.remove(call_id);
+        if let Some(row) = self.attempts.remove(call_id) {
+            self.loads.entry(row.node).and_modify(|load| *load -= 1);
+        }
         if let Some(held) = self.held.get(call_id) {
             held.ended.cancel();
             if held.released.is_some() {
@@ -109,6 +126,7 @@ impl JobIndex {
             known: Mutex::default(),
             changes: watch::Sender::new(()),
             has_timers: Notify::new(),
+            watchers: JobWatchers::default(),
         });
         index.reload(store)?;
         let listener = index.clone();
@@ -126,18 +144,24 @@ impl JobIndex {
                 attempts.insert(call_id, row);
             }
         }
-        let has_jobs = !attempts.is_empty() || store.has_ready_jobs()?;
+        let ready_tools = store.tools_with_ready_jobs()?;
+        let has_jobs = !attempts.is_empty() || !ready_tools.is_empty();
         let mut known = lock(&self.known);
-        for call_id in std::mem::replace(&mut known.attempts, attempts).into_keys() {
-            if !known.attempts.contains_key(&call_id) {
+        known.ready_tools = ready_tools.into_iter().collect();
+        for call_id in Vec::from_iter(known.attempts.keys().cloned()) {
+            if !attempts.contains_key(&call_id) {
                 known.end_attempt(&call_id);
             }
+        }
+        for (call_id, row) in attempts {
+            known.add_attempt(call_id, row);
         }
         for job in &stopped {
             known.stop_attempt(job);
         }
         (known.timers_from, known.queue_changes) = (first_place(0), None);
         drop(known);
+        self.watchers.wake_all();
         self.has_timers.notify_one();
         if has_jobs {
             self.changes.send_replace(());
@@ -146,14 +170,21 @@ impl JobIndex {
     }
 
     fn record(&self, rows: &[(RowKey, Option<Row>)]) {
-        let mut known = lock(&self.known);
+        let (mut known, mut has_changed) = (lock(&self.known), false);
         for (key, row) in rows {
+            has_changed |= matches!(key, RowKey::Ready(_) | RowKey::Attempt(_) | RowKey::Pauses);
             match (key, row) {
                 (RowKey::Attempt(call_id), Some(Row::Attempt(row))) => {
-                    known.attempts.insert(call_id.clone(), row.clone());
+                    known.add_attempt(call_id.clone(), row.clone());
                 }
                 (RowKey::Attempt(call_id), _) => known.end_attempt(call_id),
-                (RowKey::Job(..), Some(Row::Job(stopped))) => known.stop_attempt(stopped),
+                (RowKey::Job(..), Some(Row::Job(job))) if job.is_stopped() => {
+                    known.stop_attempt(job)
+                }
+                (RowKey::ToolJobs(tool), Some(Row::ToolJobs(jobs))) if jobs.ready > 0 => {
+                    known.ready_tools.insert(tool.clone());
+                }
+                (RowKey::ToolJobs(tool), _) => _ = known.ready_tools.remove(tool),
                 (RowKey::JobTimer(time_ms, ..), Some(_)) if *time_ms <= known.timers_from.0 => {
                     known.timers_from = first_place(*time_ms);
                     self.has_timers.notify_one();
@@ -168,10 +199,36 @@ impl JobIndex {
             }
         }
         drop(known);
-        let is_timer = |key: &RowKey| matches!(key, RowKey::JobTimer(..));
-        if !rows.iter().all(|(key, _)| is_timer(key)) {
+        self.watchers.wake(rows.iter().map(|(key, _)| key));
+        if has_changed {
             self.changes.send_replace(());
         }
+    }
+
+    pub(crate) fn has_ready_jobs(&self) -> bool {
+        !lock(&self.known).ready_tools.is_empty()
+    }
+
+    pub(crate) fn has_ready_jobs_of(&self, tool: &str) -> bool {
+        lock(&self.known).ready_tools.contains(tool)
+    }
+
+    /// Whether this process claims or runs more jobs than any of these nodes runs.
+    pub(crate) fn is_busier_than_any(&self, nodes: &[u64]) -> bool {
+        let known = lock(&self.known);
+        let load = |node| known.loads.get(node).copied().unwrap_or(0);
+        nodes.iter().any(|node| known.held.len() > load(node))
+    }
+
+    /// On the leader: note that a pool uses a slot for an eager start, so its pending request for jobs has less room.
+    pub(crate) fn record_taken_slot(&self, node: u64, pool: &str) {
+        let slots = &mut lock(&self.known).taken_slots;
+        *slots.entry((node, pool.to_owned())).or_default() += 1;
+    }
+
+    /// The slots that were recorded since the last call.
+    pub(crate) fn drain_taken_slots(&self) -> BTreeMap<(u64, String), u32> {
+        std::mem::take(&mut lock(&self.known).taken_slots)
     }
 
     /// Signals each write that changes queues, attempts or pauses.

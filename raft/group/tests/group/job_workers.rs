@@ -130,6 +130,10 @@ impl Workers for Node {
         }
     }
 
+    fn has_free_slot(&self, _: &str) -> bool {
+        self.free.available_permits() > 0
+    }
+
     fn reserve(&self, _: &ReadyJob) -> Option<Slot> {
         Some(Slot(self.free.clone().try_acquire_owned().ok()))
     }

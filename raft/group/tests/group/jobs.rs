@@ -350,3 +350,28 @@ async fn a_node_finds_the_jobs_and_attempts_of_a_snapshot() {
     assert!(!tools.runs("hold"));
     cluster.stop(node).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_starts_with_its_submit_unless_the_node_is_busier_than_another() {
+    let (cluster, tools) = (Cluster::form(no_timeouts()).await, Arc::<Tools>::default());
+    for id in IDS {
+        tools.start(&cluster, id, 4, NEVER);
+    }
+    let starts_eagerly = async |id: u64, name: &str| {
+        cluster.wait_until_equal().await;
+        let submit = command(name, commit_jobs(vec![once(name)], None));
+        let index = cluster.propose(id, submit).await.unwrap().index;
+        let row = reaches(&cluster, name, JobState::Running).await;
+        let started = cluster.store(1).event(row.position).unwrap();
+        snakepit_proto::events::decode(&started.bytes)
+            .unwrap()
+            .raft_index
+            == index
+    };
+    for id in IDS {
+        assert!(starts_eagerly(id, &format!("hold-{id}")).await);
+    }
+    assert!(starts_eagerly(1, "hold-4").await);
+    assert!(!starts_eagerly(1, "hold-5").await);
+    eventually("all tools have begun", || tools.begun().len() == 5).await;
+}

@@ -249,6 +249,25 @@ fn applied(store: &StateStore) -> u64 {
     store.head().applied.map_or(0, |id| id.index)
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_never_waits_for_the_timer_of_a_delayed_commit_index() {
+    // Heartbeats carry the commit index too.
+    let cluster = Cluster::form(RaftOptions {
+        apply_lag_max: Duration::from_secs(3_600),
+        heartbeat_interval_ms: 600_000,
+        election_timeout_min_ms: 1_800_000,
+        election_timeout_max_ms: 3_600_000,
+        ..options()
+    })
+    .await;
+    for (writer, reader) in IDS.into_iter().flat_map(|id| IDS.map(|other| (id, other))) {
+        let written = cluster.propose(writer, command("", set("v"))).await;
+        let mut applied = cluster.group(reader).applied_index();
+        let reached = tokio::time::timeout_at(deadline(), applied.reach(written.unwrap().index));
+        assert_eq!(reached.await, Ok(Ok(())), "from {writer} to {reader}");
+    }
+}
+
 /// Entries that no caller waits for may be applied late. If a caller waits, they are applied immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delayed_entries_are_applied_when_a_caller_waits() {

@@ -273,6 +273,7 @@ commands! {
         end jobs::SuspendWorkflow,
         session jobs::AnswerJob,
         session jobs::UnblockJob,
+        start jobs::StartNewJob,
     }
 }
 

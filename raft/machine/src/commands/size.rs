@@ -131,6 +131,7 @@ impl Size<'_> {
             | Body::LogWorkerControl(_)
             | Body::StartJob(_)
             | Body::StartPacedJob(_)
+            | Body::StartNewJob(_)
             | Body::WakeJob(_)
             | Body::ReleaseJob(_)
             | Body::PauseJobs(_) => self,

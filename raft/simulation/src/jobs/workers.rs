@@ -97,6 +97,10 @@ impl Workers for NodeWorkers {
         }
     }
 
+    fn has_free_slot(&self, _: &str) -> bool {
+        self.shares.available_permits() >= SHARES as usize
+    }
+
     fn reserve(&self, job: &ReadyJob) -> Option<Shares> {
         let is_quick = job.row.tool == Tool::Count.name();
         let shares = if is_quick { SHARES / 4 } else { SHARES };
@@ -111,7 +115,7 @@ impl Workers for NodeWorkers {
         let Some(tool) = Tool::named(&job.row.tool) else {
             return Start::Skip;
         };
-        if tool != Tool::Count {
+        if tool != Tool::Count && !job.is_new() {
             self.world.pause(DELAY_MAX).await;
         }
         Start::Claim {

@@ -108,6 +108,10 @@ impl Workers for NodeWorkers {
         }
     }
 
+    fn has_free_slot(&self, _: &str) -> bool {
+        self.node.read(|pool| pool.has_free_job_slot())
+    }
+
     fn reserve(&self, ready: &ReadyJob) -> Option<Reservation> {
         let ((job, terms), id) = (self.terms(ready), ready.row.id());
         let node = self.node.clone();

@@ -210,6 +210,15 @@ fn workflow_commands() -> Vec<(&'static str, Body)> {
         session_id: SESSION.into(),
         name: "first".into(),
     };
+    let start_new = snakepit_machine::StartNewJob {
+        start: StartJob {
+            session_id: SESSION.into(),
+            name: "first".into(),
+            ..StartJob::default()
+        },
+        key: "key-1".into(),
+        rate: snakepit_machine::Rate::new(600, 60_000),
+    };
     let waiting = Suspension::Waiting {
         seen: 300,
         wake_ms: TIME_MS,
@@ -221,6 +230,7 @@ fn workflow_commands() -> Vec<(&'static str, Body)> {
         ("suspend_workflow_cancelled", suspend(Suspension::Cancelled)),
         ("answer_job", Body::AnswerJob(answer)),
         ("unblock_job", Body::UnblockJob(unblock)),
+        ("start_new_job", Body::StartNewJob(start_new)),
     ]
 }
 

@@ -146,7 +146,7 @@ fn timers(state: &impl StateStorage, from_ms: u64, until_ms: u64, limit: usize) 
 
 fn a_state_without_jobs_has_empty_indexes(state: &impl StateStorage) {
     state.apply(super::history()).unwrap();
-    assert!(!state.has_ready_jobs().unwrap());
+    assert!(state.tools_with_ready_jobs().unwrap().is_empty());
     assert_eq!(state.next_queue("train", "", None).unwrap(), None);
     assert_eq!(state.attempts().unwrap(), []);
     assert!(timers(state, 0, u64::MAX, 9).is_empty());
@@ -170,7 +170,10 @@ fn queues_are_apart_and_in_order(state: &impl StateStorage) {
     accept_from(state, "ann", vec![submit("s", vec![job("of-ann")])]);
     accept_from(state, "", vec![submit("s", vec![job("of-nobody")])]);
 
-    assert!(state.has_ready_jobs().unwrap());
+    assert_eq!(
+        state.tools_with_ready_jobs().unwrap(),
+        ["trai", "train", "trains"]
+    );
     assert_eq!(ready(state, "an", 0, 9), ["z", "y", "x"]);
     assert_eq!(ready(state, "an", 6, 1), ["y"]);
     assert_eq!(ready(state, "", 0, 9), ["of-nobody"]);
@@ -192,7 +195,7 @@ fn queues_are_apart_and_in_order(state: &impl StateStorage) {
 fn timers_are_in_order(state: &impl StateStorage) {
     let jobs = vec![delayed("a", 300), delayed("b", 1), delayed("c", 256)];
     accept(state, vec![create("s", 60_000), submit("s", jobs)]);
-    assert!(!state.has_ready_jobs().unwrap());
+    assert!(state.tools_with_ready_jobs().unwrap().is_empty());
     assert_eq!(timers(state, 0, u64::MAX, 9), ["b", "c", "a"]);
     assert_eq!(timers(state, 0, u64::MAX, 2), ["b", "c"]);
     assert_eq!(timers(state, NOW_MS + 256, NOW_MS + 256, 9), ["c"]);
@@ -218,9 +221,22 @@ fn the_listener_gets_written_rows(state: impl StateStorage) {
     let call_id = start(&state, "s", "a", 0);
     let ready = RowKey::Ready(job.ready_key().into());
     let timer = RowKey::JobTimer(NOW_MS + 5, "s".into(), "b".into());
+    let open = |name: &str| (RowKey::Job("s".into(), name.into()), true);
+    let counts = (RowKey::ToolJobs("train".into()), true);
     let expected = [
-        [(ready.clone(), true), (timer, true)],
-        [(ready, false), (RowKey::Attempt(call_id), true)],
+        vec![
+            open("a"),
+            open("b"),
+            (ready.clone(), true),
+            (timer, true),
+            counts.clone(),
+        ],
+        vec![
+            open("a"),
+            (ready, false),
+            (RowKey::Attempt(call_id), true),
+            counts,
+        ],
     ];
     assert_eq!(*calls.lock().unwrap(), expected);
 }

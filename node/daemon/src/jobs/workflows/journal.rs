@@ -119,12 +119,13 @@ impl Jobs {
         Ok(self.replica.commit_entries(context, body).await?.0)
     }
 
-    /// Reads back the entry that the attempt has just appended, so that it sees exactly what a replay will.
+    /// Reads back the entry that the attempt has just appended at this log index, so that it sees exactly what a replay will.
     pub(crate) async fn last_entry(
         &self,
         context: &RequestContext,
+        index: u64,
     ) -> Result<LoadedEntry, Failure> {
-        self.replica.catch_up_for(context).await?;
+        self.replica.wait_until_applied(context, index).await?;
         let job = self.calling_job(context)?;
         let key = self.replica.session_key(context, &job.session_id).await?;
         let call_id = context.origin.call_id.clone();

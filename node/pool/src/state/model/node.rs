@@ -82,6 +82,10 @@ impl Node {
         self.0.state.job_capacity(self.0.now)
     }
 
+    pub fn has_free_job_slot(&self) -> bool {
+        self.0.state.has_free_job_slot(self.0.now)
+    }
+
     pub fn job_count(&self) -> usize {
         self.0.state.job_count()
     }

@@ -1,6 +1,7 @@
 //! Jobs. `laws::jobs` checks them after random commands.
 
 mod attempts;
+mod eager;
 mod exact;
 mod fence;
 mod lifetimes;

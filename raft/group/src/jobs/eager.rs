@@ -1,0 +1,108 @@
+//! Eager starts: the node that receives a submit claims the job in the same log entry, which saves a commit and a request
+//! to the leader.
+//!
+//! The node needs a free slot, no ready job may be waiting for its pool, and it must be no busier than any other node.
+//! Nothing here waits, so submits are neither delayed nor reordered. A rejected claim leaves an ordinary job.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use snakepit_machine::{
+    Body, Command, EAGER_STARTS_SINCE, JobRow, Replace, StartNewJob, SubmitJob,
+};
+use snakepit_storage::StateStorage as _;
+
+use super::attempt::{Attempts, start_job};
+use super::workers::{Attempt, PoolOffer, ReadyJob, Reservation as _, Start, ToolOffer, Workers};
+use crate::store::job_index::Hold;
+
+impl<W: Workers> Attempts<W> {
+    /// Reserve a slot for the job that a command submits, if it may start eagerly.
+    pub(super) fn reserve_for_submit(
+        &self,
+        command: &Command,
+    ) -> Option<(Attempt, Hold, W::Reservation)> {
+        let submit = immediate_job(command)?;
+        let (pool, tool) = self.idle_pool(submit)?;
+        let row = JobRow {
+            session_id: command.body.session_id().to_owned(),
+            name: submit.name.clone(),
+            tool: submit.tool.clone(),
+            pool: submit.pool.clone(),
+            principal: command.origin.principal.clone(),
+            user: submit.user.clone(),
+            key: submit.key.clone(),
+            options: submit.options,
+            serial: submit.serial,
+            without_session: submit.without_session,
+            ..JobRow::default()
+        };
+        let job = ReadyJob {
+            session_id: row.session_id.clone(),
+            name: row.name.clone(),
+            pool: pool.name,
+            row: Arc::new(row),
+            rate: tool.rate,
+        };
+        let Start::Claim { rules, .. } = self.workers.rules(&job).now_or_never()? else {
+            return None;
+        };
+        let mut reservation = self.workers.reserve(&job)?;
+        reservation.granted().now_or_never()?.then(|| {
+            let (attempt, hold) = self.new_attempt(job, rules);
+            (attempt, hold, reservation)
+        })
+    }
+
+    /// The pool that can run a job right now, without overtaking another job or taking more than this node's share.
+    fn idle_pool(&self, job: &SubmitJob) -> Option<(PoolOffer, ToolOffer)> {
+        let (inner, index) = (&self.group.inner, &self.group.inner.job_index);
+        let mut others = inner.leadership.members();
+        others.retain(|node| *node != inner.leadership.local);
+        if index.has_ready_jobs_of(&job.tool)
+            || index.is_busier_than_any(&others)
+            || self.closing.is_cancelled()
+            || !self.group.takes_jobs()
+            || inner.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
+        {
+            return None;
+        }
+        let mut pools = self.workers.offers().into_iter().filter_map(|pool| {
+            let tool = pool.tools.iter().find(|it| it.name == job.tool)?.clone();
+            let is_eligible = job.pool == pool.name || (job.pool.is_empty() && tool.is_default);
+            is_eligible.then_some((pool, tool))
+        });
+        // Several pools take turns, which the leader arranges.
+        let (Some((pool, tool)), None) = (pools.next(), pools.next()) else {
+            return None;
+        };
+        let has_backlog = pool
+            .tools
+            .iter()
+            .any(|it| index.has_ready_jobs_of(&it.name));
+        (!has_backlog && self.workers.has_free_slot(&pool.name)).then_some((pool, tool))
+    }
+}
+
+/// The job that a client's command submits, if there is only one, and it is due at once.
+fn immediate_job(command: &Command) -> Option<&SubmitJob> {
+    let Body::CommitJobs(body) = &command.body else {
+        return None;
+    };
+    let [job] = &body.submit[..] else {
+        return None;
+    };
+    // The claim identifies the job by its key, which tools and retries may reuse.
+    let has_new_key =
+        command.origin.call_id.is_empty() && !matches!(job.replace, Replace::EndedAt(_));
+    let is_due = job.delay_ms == 0 && job.start_ms == 0 && job.when_ended.is_empty();
+    (has_new_key && is_due && !command.origin.is_repeat).then_some(job)
+}
+
+pub(super) fn claim(attempt: &Attempt) -> Body {
+    Body::StartNewJob(StartNewJob {
+        start: start_job(attempt, 0),
+        key: attempt.job.row.key.clone(),
+        rate: attempt.job.rate,
+    })
+}

@@ -10,7 +10,7 @@ use snakepit_machine::wording::{split_hint, without_hint};
 use snakepit_machine::{JobRow, JobRows as _, JobState, RejectionKind, check_job_name};
 use snakepit_proto::bridge::ExecuteToolResponse;
 use snakepit_proto::session::{GetJobRequest, Job};
-use snakepit_raft::JobWatch;
+use snakepit_raft::{JobWatch, ReadError};
 use snakepit_storage::state_store::is_unreachable;
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
@@ -182,8 +182,12 @@ impl Jobs {
         let request = get_job_request(id);
         let deadline = deadline.map(Instant::from_std);
         let wait_for_end = async {
-            self.replica.wait_until_applied(context, index).await?;
-            let mut submitted_ms = Some(self.now_ms(context).await?);
+            let mut submitted_ms = match self.replica.wait_until_applied(context, index).await {
+                Ok(()) => Some(self.now_ms(context).await?),
+                // The call may have more time than a request.
+                Err(Failure::Read(ReadError::Deadline)) => None,
+                Err(failure) => return Err(failure),
+            };
             loop {
                 let wait_limit = Instant::now() + WAIT_MAX;
                 let until = deadline.map_or(wait_limit, |deadline| deadline.min(wait_limit));

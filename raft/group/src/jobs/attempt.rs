@@ -213,7 +213,12 @@ impl<W: Workers> Attempts<W> {
         let row = open_job(&*self.group.inner.store, &job.session_id, &job.name);
         let row = row.map_err(|_| NotBegun::Claimed)?;
         let row = row.filter(|row| row.attempt_id() == Some(&attempt.call_id));
+        let was_new = job.is_new();
         attempt.job.row = row.ok_or(NotBegun::NoAttempt)?;
+        // The first decision may have missed a write from before the submit, such as the removal of the job's user.
+        if was_new && !matches!(self.workers.rules(&attempt.job).await, Start::Claim { .. }) {
+            return Err(NotBegun::Claimed);
+        }
         // With the rest of a lease, the tool might be stopped before the next `KeepAlive`, and that would count as a loss.
         let needed = Instant::now() + self.liveness.lease() / 4;
         match hold.lease_end() {

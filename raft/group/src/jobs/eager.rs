@@ -44,6 +44,10 @@ impl<W: Workers> Attempts<W> {
             row: Arc::new(row),
             rate: tool.rate,
         };
+        // If the client disconnects, the job is returned to its queue, and its claim has still counted towards the rate.
+        if !job.may_start_late() {
+            return None;
+        }
         let Start::Claim { rules, .. } = self.workers.rules(&job).now_or_never()? else {
             return None;
         };

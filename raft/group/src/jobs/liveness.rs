@@ -77,7 +77,9 @@ impl Liveness {
             let mut sent = Instant::now();
             let confirmed = runtime::timeout(self.lease() / 2, async {
                 let read_index = leader.keep_alive().await?;
-                self.group.applied_index().reach(read_index).await.ok()
+                let mut applied = self.group.applied_index();
+                applied.expect_commit(read_index);
+                applied.reach(read_index).await.ok()
             });
             if let Ok(Some(())) = confirmed.await {
                 planted!(CountFromAnswer => sent = Instant::now());

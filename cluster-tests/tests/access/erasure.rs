@@ -242,14 +242,10 @@ async fn erasing_a_subject_makes_its_values_unreadable() {
         &cluster,
         &["log", "export", "--out", export.to_str().unwrap()],
     );
-    eventually("all nodes have created a snapshot", || async {
-        let statuses = cluster.statuses().await?;
-        let have_snapshots = statuses.iter().all(|status| status.snapshot_index > 0);
-        have_snapshots
-            .then_some(())
-            .ok_or_else(|| format!("{statuses:?}"))
-    })
-    .await;
+    cluster.agree().await;
+    for id in cluster.ids() {
+        cluster.client_of(id).take_snapshot().await.unwrap();
+    }
 
     let keys = cluster.node_ref(1).data().join("keys");
     let mut key_files = Vec::new();

@@ -35,11 +35,13 @@ Staff = Annotated[AsyncClient, Depends(staff)]
 
 @app.get("/api/inbox")
 async def inbox(client: Staff) -> list[dict]:
-    return [
-        {"job": job.id, "id": question.id, **question.value}
+    questions = [
+        {**question.value, "job": job.id, "id": question.id}
         async for job in client.jobs(tool="review_refund", asking=True)
         for question in job.questions
     ]
+    # Oldest first, so that a new request can't slide under the pointer.
+    return sorted(questions, key=lambda question: question["id"])
 
 
 @app.put("/api/inbox")
@@ -54,7 +56,8 @@ async def answer(client: Staff, job: str, question: int, approved: Annotated[boo
 
 @app.get("/api/refunds", dependencies=[Depends(staff)])
 async def decided_refunds(job: Annotated[list[str], Query()]) -> list[dict]:
-    return [await describe(await cluster.job(job_id).status(arguments=True)) for job_id in job]
+    jobs = [await cluster.job(job_id).status(arguments=True) for job_id in job]
+    return [await describe(found) for found in jobs if found.tool == "review_refund"]
 
 
 @app.get("/api/refunds/{chat}")
@@ -67,8 +70,12 @@ async def own_refunds(session: Annotated[AsyncSession, Depends(conversation)]) -
 
 
 async def describe(job: JobStatus) -> dict:
-    is_broken = job.state in ("failed", "cancelled")
-    status = job.state if is_broken else await cluster.session(job.session_id).get(job.name)
+    status = await cluster.session(job.session_id).get(job.name)
+    if job.state in ("failed", "cancelled") and status == "waiting for staff":
+        status = job.state
+    elif job.state in ("failed", "cancelled") and status.startswith("approved"):
+        # It may have gone through. `snakepit job retry` repeats it with the same key.
+        status += ", but the payment is unconfirmed"
     return {"job": job.id, "status": status, **job.arguments}
 
 

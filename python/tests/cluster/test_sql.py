@@ -115,7 +115,5 @@ def test_agent_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, exampl
     ]
     assert database.sql("SELECT result, release FROM steps WHERE step = 'pay'").fetchall() == [("5", code)]
     assert tools == [("ada", "refund", "returned", "paid 40", code)]
-    assert [row[:2] for row in tokens] == [("ada", 2), ("bob", 2)]
-    assert list(tokens[0][2:]) == [
-        sum(it[name] for it in usage) for name in ("input_tokens", "output_tokens")
-    ]
+    assert [row[:2] for row in tokens] == [("ada", 1), ("bob", 1), ("staff", 2)]
+    assert list(tokens[0][2:]) == [usage[0]["input_tokens"], usage[0]["output_tokens"]]

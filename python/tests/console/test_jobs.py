@@ -135,3 +135,12 @@ def test_a_question_is_answered_once_from_the_inbox(page, session):
     second.get_by_role("button", name="Deny").click()
     expect(second.locator("#problem")).to_contain_text("is not open")
     assert job.result() is True
+
+
+def test_text_in_a_timeline_does_not_pass_for_a_decision(page, session):
+    job = session.submit("confirm", text="40")
+    wait_until(lambda: job.status().questions)
+    job.answer(job.status().questions[0].id, "approved")
+    job.result()
+    page.goto(f"/job?session={session.id}&name={job.name}")
+    expect(column(page, "Result")).to_contain_text(['"approved"'])

@@ -38,6 +38,7 @@ from tests.support.waiting import WAIT_S, wait_until
 pytestmark = needs_nodes
 
 PAID = "paid, approved by web/staff-eve"
+QUESTION = '{"amount":40,"customer":"web/ann","order":"A17"}'
 
 
 def shows(page: Page, status: str) -> None:
@@ -122,6 +123,8 @@ def test_a_refund_is_paid_once_and_ends_in_a_receipt(
         assert (
             httpx.put(answer, json=True, headers={"Cookie": "staff=ann"}, timeout=WAIT_S).status_code == 403
         )
+        for command in ("ls --state asking", f"show {question['job']}"):
+            assert QUESTION in run(f"snakepit job {command}", tmp_path, site.environment)
         assert (server.refunds, server.passed["find_order"]) == ([], 1)
         with disrupted(site, server, "refund", release=5):
             staff.page.get_by_role("button", name="Approve").click()
@@ -137,6 +140,8 @@ def test_a_refund_is_paid_once_and_ends_in_a_receipt(
         assert [refund["release"] for refund in server.refunds] == [4, 5, 5]
         assert len({(refund["key"], refund["amount"]) for refund in server.refunds}) == 1
 
+        shown = run(f"snakepit job show {question['job']}", tmp_path, site.environment)
+        assert json.loads(re.findall(r"(?m)^asked +(.*)", shown)[0]) == json.loads(QUESTION)
         check_timelines(staff.page, site, customer.session.id, tmp_path)
         release = json.loads(run("snakepit release ls -o json", site.project, site.environment))[0]["release"]
         (tmp_path / "cluster.pub").write_bytes((site.cluster.dir / "cluster.pub").read_bytes())
@@ -181,7 +186,7 @@ def test_the_readme_works_to_the_letter(
         )
         run("snakepit init support --template agent", tmp_path, environment)
         assert "../" not in (project / "README.md").read_text()
-        assert "3 passed" in run(prepare, project, environment)
+        assert "5 passed" in run(prepare, project, environment)
 
         log = stack.enter_context(running(f"{dev} --base-port {base}", project, environment))
         wait_until(lambda: "serving support" in log.read_text())

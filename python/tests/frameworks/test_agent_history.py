@@ -137,6 +137,7 @@ class World:
                 assert (result["outcome"], result["content"]) == ("success", f"result {call}")
             elif call in self.started | self.denied:
                 assert result["outcome"] == ("denied" if call in self.denied else "interrupted")
+                assert "before this call ran" not in result["content"]
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 10 * ROUNDS))

@@ -97,6 +97,7 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
         if (question_id := _messages.question_id(stored)) is not None:
             turns.append((question_id, []))
             (stored["metadata"] or {}).pop(_messages.QUESTION_ID)
+        (stored.get("metadata") or {}).pop(_messages.FAILED, None)
         if turns:
             turns[-1][1].append(stored)
     shown = []

@@ -21,6 +21,7 @@ from snakepit.integrations import _large_values
 from snakepit.integrations._job_turn import turn_key
 from snakepit.integrations._parts import ROOM_BYTES
 from snakepit.integrations._pydantic_ai import messages
+from snakepit.integrations._pydantic_ai.abridge import load_for_model
 from snakepit.integrations._pydantic_ai.history import SUPERSEDED, Checkpoint, Outcome, Turn, reconcile
 from snakepit.integrations._pydantic_ai.messages import Message, Part
 from snakepit.integrations._pydantic_ai.recorder import CHECKPOINTS, Checkpoints, Recorder
@@ -125,7 +126,7 @@ class Attempt:
             answers.answered_by = await self._decide(answers.to_tool_call_results())
             options["deferred_tool_results"] = answers
         options["capabilities"].append(self.recorder)
-        history = messages.load(self.messages + self.denials)
+        history = load_for_model(self.messages + self.denials)
         return self.adapter.run_stream_native(message_history=history, **options)
 
     async def save(self, result: ai.AgentRunResult[Any] | ai.RunCancelled) -> None:

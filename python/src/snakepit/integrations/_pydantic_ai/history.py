@@ -12,6 +12,7 @@ from typing import Final, Literal, NotRequired, TypedDict
 from snakepit._tools._durable import mark_final
 from snakepit.errors import Invalid
 from snakepit.integrations._pydantic_ai.messages import (
+    FAILED,
     QUESTION_ID,
     Message,
     Part,
@@ -27,6 +28,7 @@ from snakepit.integrations._pydantic_ai.messages import (
 
 SUPERSEDED: Final = "The user sent a new message instead of approving."
 _STOPPED: Final = "The user stopped this call, which may have taken effect."
+_NOT_STARTED: Final = "The user stopped the answer before this call ran."
 _UNKNOWN: Final = "The turn failed during this call, which may have taken effect."
 # The key in a response's metadata that has the ids of its calls that needed approval.
 _APPROVALS: Final = "approvals"
@@ -167,17 +169,28 @@ def _failed_turn(before: list[Message], checkpoints: list[Checkpoint]) -> list[M
         messages = [*_close(before, "denied", SUPERSEDED, {}), question, *messages[1:]]
     known = _known_results(before, checkpoints)
     messages = _close_earlier_calls(before, messages, known)
-    return messages + _close(before + messages, "interrupted", _UNKNOWN, known)
+    messages += _close(before + messages, "interrupted", _UNKNOWN, known)
+    if messages:
+        messages[-1] = with_metadata(messages[-1], FAILED, value=True)
+    return messages
 
 
 def _finished_turn(before: list[Message], own: list[Checkpoint], outcome: Outcome) -> list[Message]:
     known = {**_known_results(before, own), **outcome.results}
     messages = _close_earlier_calls(before, _with_earlier_attempts(outcome, _recorded(own)), known)
     if outcome.is_stopped:
-        return messages + _close(before + messages, "interrupted", _STOPPED, known)
+        text = _NOT_STARTED if _is_cut_short(last_response(messages), own) else _STOPPED
+        return messages + _close(before + messages, "interrupted", text, known)
     # Once they are answered, these calls look like any other.
     asking = last_response(messages) if outcome.pending else None
     return [with_metadata(it, _APPROVALS, list(outcome.pending)) if it is asking else it for it in messages]
+
+
+def _is_cut_short(response: Message | None, own: list[Checkpoint]) -> bool:
+    """Whether a stop came while the model was writing this response, and no attempt has started its calls."""
+    if response is None or response.get("state") != "interrupted":
+        return False
+    return response_key(response) not in map(response_key, _recorded(own))
 
 
 def _with_earlier_attempts(outcome: Outcome, recorded: list[Message]) -> list[Message]:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Any, Final, Literal, TypedDict
+from typing import Any, Final, Literal, NotRequired, TypedDict
 
 from pydantic_ai import ModelMessage, ModelMessagesTypeAdapter, ModelRequest, ToolReturnPart
 
 VARIABLE: Final = "chat"
 # The key in a question's metadata that has its id in the page.
 QUESTION_ID: Final = "question_id"
+# The key in the metadata of a failed turn's last message.
+FAILED: Final = "turn_failed"
 
 
 class Part(TypedDict, total=False):
@@ -31,6 +33,7 @@ class Message(TypedDict):
     parts: list[Part]
     timestamp: str
     metadata: dict[str, Any] | None
+    state: NotRequired[str]
 
 
 def load(stored: Sequence[Message]) -> list[ModelMessage]:

@@ -52,7 +52,8 @@ def plan_retry(error: BaseException) -> None:
         if refusal.status_code == 429 and not isinstance(refusal, ModelQuotaExceededError):
             raise RetryLater((refusal.headers or {}).get("retry-after")) from error
     if refusals:
-        is_transient = any(it.status_code in (408, 409) or it.status_code >= 500 for it in refusals)
+        # An error in the middle of a stream can have the status 200.
+        is_transient = any(it.status_code in (408, 409) or it.status_code // 100 != 4 for it in refusals)
         vars(error)["retry"] = is_transient or len(refusals) < len(causes)
 
 

@@ -1,0 +1,109 @@
+"""A chat goes on after a provider has rejected its input, or an answer has broken off."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pydantic_ai as ai
+import pytest
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+
+from snakepit import AsyncTransaction, current_job, durable, errors, testing
+from snakepit.integrations.pydantic_ai import chat_turn, ui_messages
+from tests.frameworks.common import in_loop
+from tests.frameworks.test_pydantic_ai import question, texts
+from tests.support.waiting import WAIT_S
+
+ARCHIVE = ai.BinaryContent(b"PK", media_type="application/zip")
+RESULTS = {
+    "long": "x" * 20_000,
+    "huge": "found " + "y" * 100_000,
+    "file": ["found", ARCHIVE],
+    "extra": ai.ToolReturn("found", content=[ARCHIVE]),
+    "pay": "paid",
+}
+
+
+@durable(serial=True, retries=1, retry_delay_s=0)
+async def chat(session: AsyncTransaction, request: dict[str, Any]) -> None:
+    """The model calls the tools that a question names. The variable `seen` has its last input."""
+    stop = ai.CancellationToken()
+    seen = ""
+
+    async def respond(messages: list[ai.ModelMessage], _: Any) -> AsyncIterator[Any]:
+        nonlocal seen
+        seen = str(messages)
+        if len(seen) > 50_000 or ARCHIVE.media_type in seen:
+            raise ai.ModelHTTPError(400, "model")
+        yield "Well."
+        for index, word in enumerate(str(getattr(messages[-1].parts[-1], "content", "")).split()):
+            if word in RESULTS:
+                yield {index: DeltaToolCall(word, "{}")}
+            elif word == "stop":
+                stop.cancel()
+                await asyncio.sleep(WAIT_S)
+            elif word == "overload" and current_job().attempt == 1:
+                raise ai.ModelHTTPError(200, "model")
+
+    def tool(ctx: ai.RunContext[Any]) -> Any:
+        return RESULTS[ctx.tool_name or ""]
+
+    agent = ai.Agent(
+        FunctionModel(stream_function=respond),
+        tools=[ai.Tool(tool, name=name, requires_approval=name == "pay") for name in RESULTS],
+        output_type=[str, ai.DeferredToolRequests],
+    )
+    async for _ in chat_turn(agent, session, request, cancellation_token=stop):
+        pass
+    session["seen"] = seen
+
+
+def upload() -> dict[str, Any]:
+    request = question("upload", "found")
+    file = {"type": "file", "mediaType": ARCHIVE.media_type, "url": ARCHIVE.data_uri}
+    request["messages"][0]["parts"].append(file)
+    return request
+
+
+@pytest.mark.parametrize(
+    ("before", "rejected"),
+    [
+        ("hi", question("huge")),
+        ("hi", question("file")),
+        ("hi", question("extra")),
+        ("pay", upload()),
+        ("huge pay", question("no")),
+    ],
+)
+@in_loop
+async def test_rejected_input_fails_only_one_turn(before: str, rejected: dict[str, Any]) -> None:
+    async with testing.connect_async([chat]) as client:
+        session = await client.create_session("s")
+        for name in ("long", before):
+            await client.call("chat", session, request=question(name))
+        with pytest.raises(errors.ToolError, match="ModelHTTPError"):
+            await client.call("chat", session, request=rejected)
+        for name in "ab":
+            await client.call("chat", session, request=question(name))
+            seen = await session.get("seen")
+            assert all(text in seen for text in (RESULTS["long"], "found", "omitted"))
+        assert "omitted" not in str(await session.get("chat"))
+        assert "failed" not in str(await ui_messages(session))
+
+
+@in_loop
+async def test_an_error_inside_a_successful_response_is_retried() -> None:
+    async with testing.connect_async([chat]) as client:
+        session = await client.create_session("s")
+        await client.call("chat", session, request=question("overload"))
+        assert texts(await ui_messages(session)) == ["overload", "Well."]
+
+
+@in_loop
+async def test_a_call_that_is_stopped_while_the_model_writes_it_has_not_run() -> None:
+    async with testing.connect_async([chat]) as client:
+        session = await client.create_session("s")
+        await client.call("chat", session, request=question("pay stop"))
+        assert "before this call ran" in (await ui_messages(session))[-1]["parts"][-1]["output"]

@@ -107,3 +107,15 @@ async def test_a_call_that_is_stopped_while_the_model_writes_it_has_not_run() ->
         session = await client.create_session("s")
         await client.call("chat", session, request=question("pay stop"))
         assert "before this call ran" in (await ui_messages(session))[-1]["parts"][-1]["output"]
+
+
+@in_loop
+async def test_a_failed_question_and_its_edit_have_different_ids() -> None:
+    async with testing.connect_async([chat]) as client:
+        session = await client.create_session("s")
+        with pytest.raises(errors.ToolError, match="ModelHTTPError"):
+            await client.call("chat", session, request=question("q", "huge"))
+        assert (await ui_messages(session))[0]["id"] == "q"
+        await client.call("chat", session, request=question("q", "edited", messageId="q"))
+        failed, _, edited, _ = await ui_messages(session)
+        assert failed["id"] != edited["id"] == "q"

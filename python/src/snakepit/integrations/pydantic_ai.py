@@ -100,16 +100,21 @@ async def ui_messages(session: AsyncSession, *, last: int = 200) -> list[dict[st
         (stored.get("metadata") or {}).pop(_messages.FAILED, None)
         if turns:
             turns[-1][1].append(stored)
-    shown = []
-    for question_id, turn in turns:
+    shown: list[dict[str, Any]] = []
+    later_ids: set[str] = set()
+    for question_id, turn in reversed(turns):
         dumped = VercelAIAdapter.dump_messages(_messages.load(turn), sdk_version=SDK_VERSION)
         question, *rest = (it.model_dump(mode="json", by_alias=True, exclude_none=True) for it in dumped)
+        if question["id"] in later_ids:
+            # A failed turn stays next to its edited or regenerated version, and the page needs unique ids.
+            question["id"] = question_id
+        later_ids.add(question["id"])
         steps = ([{"type": "step-start"}, *it["parts"]] for it in rest if it["role"] == "assistant")
         parts: list[Any] = [part for one in steps for part in one]
         for part in parts:
             if part.get("state") == "approval-requested":
                 part["approval"]["id"] = _messages.call_key(turn, part["toolCallId"])
-        shown += [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts}]
+        shown[:0] = [question, {"id": answer_id(question_id), "role": "assistant", "parts": parts}]
     return shown
 
 

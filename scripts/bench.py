@@ -1,4 +1,4 @@
-"""Compare Snakepit with Postgres, Restate, etcd, Redis, Ray and Celery, one at a time on this machine.
+"""Compare Snakepit with other systems, one at a time on this machine.
 
 ``scripts/bench`` installs and builds what this needs, and runs it. benchmarks.md has the results.
 """

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import statistics
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from bench_lib.cells import Cell
 from bench_lib.systems.network import isolate, require_loopback
@@ -26,9 +24,9 @@ class Harness:
     flags: argparse.Namespace
     results: Results
 
-    def cluster(self, workers: Sequence[int] = (0, 0, 0), **options: Any) -> Cluster:
+    def cluster(self, adapter: str = "") -> Cluster:
         """Return a cluster that hasn't been started. See `Cluster` for the arguments."""
-        return Cluster(self.binary, self.flags.base_port, workers, **options)
+        return Cluster(self.binary, self.flags.base_port, adapter=adapter)
 
     def running(self, system: System) -> AbstractContextManager[None]:
         """Run a system with fresh data for the duration of a `with` block."""
@@ -61,11 +59,3 @@ class Harness:
                         self.measure(system, number, cell)
                     # Some processes open their ports only when they get work.
                     require_loopback(system)
-
-    def add_values(self, name: str, unit: str, values: list[float], system: str = "snakepit") -> None:
-        """Record one value for each round, and their median."""
-        median = statistics.median(values)
-        say(f"{system}: {name}, median {median:,.0f} {unit}")
-        rounds = [round(value, 1) for value in values]
-        result = {"unit": unit, "median": round(median, 1), "rounds": rounds}
-        self.results.add({"system": system, "op": name, "clients": 1, "result": result})

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import contextlib
 import importlib
 import os
 import socket
@@ -99,44 +101,27 @@ def test_the_table_has_medians_and_compares_within_each_round(bench, flags, resu
     for ours, theirs in [(1000, 500), (9000, 3000), (2000, 4000)]:
         add(results, "snakepit", cell_of("many", "atomic"), ours)
         add(results, "snakepit", cell_of("shared", "atomic"), 1)
-        add(results, "postgres", cell_of("many", "atomic"), theirs)
+        add(results, "restate", cell_of("many", "atomic"), theirs)
     assert bench("tables.sessions").table(results, flags("--cells many").first)[2:4] == [
         "| 64 | 64 | snakepit, atomic | 2,000 | - | 2.0 ms | 20.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",
-        "| 64 | 64 | postgres | 3,000 | 2.00 (0.50 to 3.00) | 3.0 ms | 30.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",  # noqa: E501
+        "| 64 | 64 | restate | 3,000 | 2.00 (0.50 to 3.00) | 3.0 ms | 30.0 ms | 10 µs | 20 µs | 30 µs | 0 of 15 | 0 |",  # noqa: E501
     ]
 
 
-def test_a_larger_size_that_costs_more_has_ratios_above_one(bench, flags, results):
-    first = flags("--sizes 100x100,1000x100 --cells one").first
-    for size, rate, cpu_us in zip(first.sizes, (100, 80), (10, 40), strict=True):
-        add(results, str(size), bench("tables.sessions").cell_of("one", "atomic", size), rate, cpu_us)
-    row = bench("tables.sessions").table(results, first)[3]
-    assert "| 1000 | 1000x100, atomic | 80 | 1.25 (1.25 to 1.25) | 1.50 (1.50 to 1.50) |" in row
-
-
 @pytest.mark.parametrize(
-    ("text", "rivals", "tables"),
+    ("text", "rivals", "has_state"),
     [
-        ("", ["postgres", "restate", "ray"], ["state"]),
-        ("--sessions", ["postgres", "restate", "ray"], []),
-        ("--against postgres --ops atomic", ["postgres"], []),
-        ("--against ray", None, ["tools"]),
-        ("--against etcd,ray,celery", None, ["state", "tools"]),
-        ("--rounds 5 --extra failover", None, ["state"]),
-        ("--python --before HEAD", None, ["python"]),
+        ("", ["restate", "ray"], True),
+        ("--sessions", ["restate", "ray"], False),
+        ("--against restate --ops atomic", ["restate"], False),
+        ("--against etcd", None, True),
     ],
 )
-def test_options_select_their_tables(flags, text, rivals, tables):
+def test_options_select_their_tables(flags, text, rivals, has_state):
     read = flags(text)
     assert (read.first and list(read.first.against)) == rivals
-    assert [name for name in ("state", "tools", "python") if getattr(read, name)] == tables
+    assert read.state == has_state
     assert (read.duration, read.warmup) == (10, 2)
-
-
-def test_a_folder_without_the_package_is_refused(flags, tmp_path, capsys):
-    with pytest.raises(SystemExit):
-        flags(f"--sessions --before-source {tmp_path}")
-    assert "has no package snakepit" in capsys.readouterr().err
 
 
 def test_an_attempt_that_hangs_does_not_hold_back_the_next_one(bench):
@@ -144,7 +129,7 @@ def test_an_attempt_that_hangs_does_not_hold_back_the_next_one(bench):
     failed.set_exception(OSError())
     refused.set_result(False)
     acknowledged.set_result(True)
-    bench("extras.outage").first_success_s(lambda: attempts.pop(0), bool)
+    bench("outage").first_success_s(lambda: attempts.pop(0), bool)
     assert not attempts
     assert not hanging.done()
 
@@ -179,8 +164,7 @@ def test_the_help_lists_each_benchmark(bench):
     assert modules == set(singles.MODULES)
     assert all(f"\n  {name} " in usage for name in singles.SUBJECTS)
     for name in singles.EXAMPLES:
-        crates = (SCRIPTS.parent / crate for crate in ("storage", "node/pool"))
-        assert any(any(crate.glob(f"examples/{name}*")) for crate in crates)
+        assert any(SCRIPTS.parent.glob(f"storage/examples/{name}*"))
     assert f"({'|'.join(singles.EXAMPLES)})" in (SCRIPTS / "bench").read_text()
 
 
@@ -222,7 +206,7 @@ def test_a_chat_counts_only_complete_streams_and_finds_lost_turns(bench):
             return 0
 
         async def tokens(self, session, text):
-            async for token in chats.model([chats.message("user", text)], "first_token"):
+            async for token in chats.model([chats.message("user", text)], "stream"):
                 yield "" if session == "cut" else token
 
     load = bench("programs.steps").Load(Forgetful("stream"), ["whole", "cut"], [0, 0])
@@ -236,46 +220,65 @@ def test_a_chat_counts_only_complete_streams_and_finds_lost_turns(bench):
 @pytest.mark.parametrize(("turn_s", "callers"), [(1.3, 1), (1.9, 1), (2.1, 1), (5.0, 1), (0.1, 125)])
 def test_the_rate_of_chats_does_not_depend_on_waves_or_queues(bench, monkeypatch, turn_s, callers):
     driver, now = bench("programs.driver"), [0.0]
-    monkeypatch.setattr(driver, "time", SimpleNamespace(perf_counter=lambda: now[0], process_time=float))
+    for module in (driver, bench("programs.steps")):
+        monkeypatch.setattr(module, "time", SimpleNamespace(perf_counter=lambda: now[0]))
     window = driver.SteadyWindow(driver.Window("stream", 1, 1, 3))
     server = asyncio.Lock()
 
-    async def turn():
+    async def step(*_):
         async with server:
             await asyncio.sleep(0)
             now[0] += turn_s
 
-    asyncio.run(window.repeat_in_tasks([turn] * callers))
+    asyncio.run(bench("programs.steps").Load(SimpleNamespace(step=step), ["a"], [0]).run(callers, window))
     assert window.row(callers)["operations_per_s"] == pytest.approx(1 / turn_s)
 
 
-@pytest.mark.parametrize("rates", [{15: 30, 31: 38, 62: 35, 125: 6}, {15: 30, 31: 38, 62: 35, 125: 37}])
-def test_the_search_for_the_best_concurrency_stops_at_a_collapse_or_a_plateau(bench, rates):
-    # Anything above 125 chats would be a KeyError.
-    assert bench("tables.concurrency").fastest(rates.__getitem__, 500) == 31
+@pytest.mark.parametrize("count", [9, 10, 11])
+def test_a_job_counts_only_with_the_result_of_ten_steps(bench, count):
+    chats = bench("programs.chats")
+
+    class Engine(chats.Chats):
+        async def call(self, session, text):
+            for _ in range(count):
+                text = chats.digest(text)
+            assert len(text) == 256
+            return text
+
+    with contextlib.nullcontext() if count == 10 else pytest.raises(ValueError, match="differs"):
+        asyncio.run(Engine("workflow").step("workflow", "none", "text"))
 
 
-@pytest.mark.parametrize("limit", [0, 1, 7, 100, 499, 500, 900])
-def test_the_search_for_a_limit_never_overestimates_it(bench, limit):
-    found = bench("tables.concurrency").most(lambda chats: chats <= limit, 500)
-    assert min(limit, 500) / 1.1 <= found <= min(limit, 500)
+def test_rivals_share_our_measurements_and_a_failure_costs_only_its_round(bench, monkeypatch, tmp_path):
+    chat, measured = bench("singles.chat"), []
+    options = chat.read_flags(argparse.ArgumentParser(), ["binary", "--rows", "steps", "--callers", "1"])
+
+    def measure(system, number, cell, duration_s):
+        measured.append(system.name)
+        if (system.name, number) == ("dbos", 0):
+            raise SystemExit("error: it broke")
+        rate = 10**number * {"snakepit": 6, "dbos": 2, "restate": 3}[system.name]
+        result = {"operations_per_s": rate, "latency_us": {"p50": 1000}, "counts": Counter(entries=12)}
+        return {"round": number + 1, "others_cores": 0, "result": result}
+
+    monkeypatch.setattr(chat, "measure", measure)
+    with contextlib.ExitStack() as stack:
+        systems = chat.Systems(options, tmp_path, stack)
+        for name in ("snakepit", "dbos", "restate"):
+            systems.installed[name] = SimpleNamespace(name=name, start=str, stop=str, pids=list)
+        lines = chat.compare(systems, *chat.workloads(options))
+    order = ["snakepit", "dbos", "restate"]
+    assert measured == [*order, *reversed(order), *order]
+    assert lines[2].endswith("| 12.00; 0.00 | dbos | 110.0/s, 1.0 ms, 1 at once | 3.00 (3.00 to 3.00) |")
+    assert lines[3].endswith("| 2.00 (2.00 to 2.00) |")
+    assert systems.problems == ["dbos, round 1: it broke"]
 
 
-def test_the_delay_of_a_paced_token_counts_from_the_schedule_of_the_model(bench, monkeypatch):
-    chats, now = bench("programs.chats"), [0.0]
-    monkeypatch.setattr(chats, "time", SimpleNamespace(perf_counter=lambda: now[0]))
-
-    class Buffered(chats.Chats):
-        """Delivers all tokens when the model has finished."""
-
-        async def tokens(self, session, text):
-            now[0] = 7.0
-            tokens = chats.model([chats.message("user", text)], "paced")
-            received = [await anext(tokens)]
-            now[0] = 8.0
-            for token in received + [token async for token in tokens]:
-                yield token
-
-    client = Buffered("paced")
-    asyncio.run(client.step("paced", "s", "x" * chats.TOKENS))
-    assert [delay for _, delay in client.delays_s] == pytest.approx([n / 50 for n in range(49, -1, -1)])
+def test_a_turn_counts_in_the_window_of_its_arrival(bench):
+    turns = [(-1, 9.0), (21, 0.5), (1, 0.1), (2, 0.2), (19.9, 2.0)]
+    assert bench("singles.arrivals").table(turns, [(25, 3)], 20)[2:] == [
+        "| 0 | 3 | 200 | 2000 |  |",
+        "| 20 | 1 | 500 | 500 | node 3 at 25 s |",
+        "",
+        "The worst window's p99 is 4.00 times the best one's (2000 and 500 ms).",
+    ]

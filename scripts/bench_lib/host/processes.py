@@ -80,6 +80,12 @@ def is_running(pid: int) -> bool:
     return process is not None and not process.ended
 
 
+def signal_all(roots: Iterable[int], number: int) -> None:
+    """Send a signal to these processes and their descendants."""
+    for process in tree(roots):
+        _send(process, number)
+
+
 def end(roots: Iterable[int], timeout_s: float = 10.0, family: Iterable[Stat] = ()) -> None:
     """Send SIGTERM to these processes. Then kill what still runs of them, their descendants and `family`."""
     roots = list(roots)

@@ -37,6 +37,8 @@ class Router:
     def __init__(self, stack: contextlib.ExitStack) -> None:
         # One way, between nodes.
         self.delay_s = 0.0
+        # One way, between the client and a node.
+        self.client_delay_s = 0.0
         # By receiving host.
         self.bytes_per_s: dict[int, float] = {}
         self._cut: set[frozenset[int]] = set()
@@ -61,7 +63,7 @@ class Router:
         """Remove all faults."""
         self._cut = set()
         self.bytes_per_s = {}
-        self.delay_s = 0.0
+        self.delay_s = self.client_delay_s = 0.0
 
     def _add(self, host: int, stack: contextlib.ExitStack) -> int:
         name = f"host{host}"
@@ -105,4 +107,4 @@ class Router:
             if sent - now > QUEUE_S:
                 return None
             self._busy_until[receiver] = sent
-        return sent if CLIENT in (sender, receiver) else sent + self.delay_s
+        return sent + (self.client_delay_s if CLIENT in (sender, receiver) else self.delay_s)

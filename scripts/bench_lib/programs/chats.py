@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
+import base64
+import hashlib
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any
 
-from bench_lib.programs import jobs, steps
-from bench_lib.programs.driver import SteadyWindow, Window, quantile_us
+from bench_lib.programs import steps
+from bench_lib.programs.driver import SteadyWindow, Window
 
 MODEL_S = 0.2
 TOKENS = 50
 MESSAGE_CHARS = 500
 # The number of messages with which the sessions of an operation begin.
-HISTORIES = {"chat": 100, "stream": 20, "first_token": 20, "paced": 20, "agent": 40}
-HISTORIES |= {"new_client": 20, "warm_client": 20}
-HISTORIES |= {"last_plain": 200, "last_atomic": 200, "last_plain_long": 2000, "last_atomic_long": 2000}
+HISTORIES = {"stream": 20, "agent": 40}
 # The time for each token, for the operations that stream.
-TOKEN_S = {"stream": MODEL_S / TOKENS, "first_token": 0.0, "hold": 0.1, "paced": 0.02}
-TOKEN_S |= dict.fromkeys(("agent", "new_client", "warm_client"), TOKEN_S["stream"])
+TOKEN_S = {"stream": MODEL_S / TOKENS, "agent": MODEL_S / TOKENS, "paced": 0.02}
+# The operations that run a job of durable steps, without a session.
+STEP_OPS = ("workflow", "durable")
+STEPS = 10
+STEP_BYTES = 256
 # Sessions that are filled at the same time.
 BATCH = 100
 
@@ -32,21 +34,23 @@ def message(role: str, content: str = "") -> dict[str, str]:
 
 
 async def model(messages: Sequence[Mapping[str, str]], op: str) -> AsyncIterator[str]:
-    """Yield the tokens of an answer, which is the last message backwards.
-
-    In the operation `paced`, the model keeps its schedule like a remote one, even if its reader falls behind,
-    and each token is the time at which it was due. All processes share that clock.
-    """
+    """Yield the tokens of an answer, which is the last message backwards."""
     text, size = messages[-1]["content"][::-1], MESSAGE_CHARS // TOKENS
-    started, token_s = time.perf_counter(), TOKEN_S[op]
     for number in range(TOKENS):
-        if op == "paced":
-            due = started + (number + 1) * token_s
-            await asyncio.sleep(due - time.perf_counter())
-            yield f"{due:.4f}"
-        else:
-            await asyncio.sleep(token_s)
-            yield text[number * size :][:size]
+        await asyncio.sleep(TOKEN_S[op])
+        yield text[number * size :][:size]
+
+
+def digest(text: str) -> str:
+    """Do the work of one durable step. Each gets the previous result, so the last one depends on all."""
+    return base64.b64encode(hashlib.shake_128(text.encode()).digest(STEP_BYTES * 3 // 4)).decode()
+
+
+def chain(step: Callable[[str], str], text: str) -> str:
+    """Pass a text through all steps of a job."""
+    for _ in range(STEPS):
+        text = step(text)
+    return text
 
 
 class Chats:
@@ -55,19 +59,22 @@ class Chats:
     def __init__(self, op: str) -> None:
         self.op = op
         # Whether each step adds a turn. Otherwise, it adds one to `count`.
-        self.appends = op == "chat" or op in TOKEN_S
+        self.appends = op in TOKEN_S
         # An agent also stores its tool call and the result.
         self.turn_messages = 4 if op == "agent" else 2
-        # For each paced token: when it arrived, and how long after the model produced it.
-        self.delays_s: list[tuple[float, float]] = []
 
-    async def create(self, session: str, variables: int, value_bytes: int, /) -> None:
+    async def create(self, session: str) -> None:
         """Create an empty session."""
         raise NotImplementedError
 
     async def append(self, session: str) -> None:
         """Add the messages of a turn."""
         raise NotImplementedError
+
+    async def add_history(self, session: str) -> None:
+        """Fill a chat turn by turn, so that its messages are stored like real ones."""
+        for _ in range(HISTORIES.get(self.op, 0) // self.turn_messages):
+            await self.append(session)
 
     async def count(self, session: str) -> int:
         """Return the number of steps that the session has stored."""
@@ -84,26 +91,21 @@ class Chats:
     async def step(self, op: str, session: str, text: str) -> float:
         """Run a step, and return when its first response arrived."""
         if op not in TOKEN_S:
-            await self.call(session, text)
+            result = await self.call(session, text)
+            if op in STEP_OPS and result != chain(digest, text):
+                raise ValueError("the job's result differs from that of its steps")
             return time.perf_counter()
         first, tokens = 0.0, []
         async for token in self.tokens(session, text):
             first = first or time.perf_counter()
             tokens.append(token)
-            if op == "paced":
-                now = time.perf_counter()
-                self.delays_s.append((now, now - float(token)))
-        if op == "paced":
-            is_complete = len(tokens) == TOKENS and tokens == sorted(set(tokens), key=float)
-        else:
-            is_complete = "".join(tokens) == text[::-1]
-        if not is_complete:
+        if "".join(tokens) != text[::-1]:
             raise ValueError("the stream differs from the answer of the model")
         return first
 
 
 class Runner(steps.Runner):
-    """Starts each chat with a history, and can also measure the time to the first token."""
+    """Starts each chat with a history."""
 
     def __init__(self, client_for: Callable[[str], Chats]) -> None:
         super().__init__(client_for)
@@ -114,38 +116,17 @@ class Runner(steps.Runner):
         return HISTORIES.get(op, 0)
 
     async def fill(self, sessions: list[str], request: Mapping[str, Any]) -> None:
-        """Create chats turn by turn, so that their messages are stored like real ones."""
+        """Create chats."""
         client = self.client_for(request["op"])
 
         async def create(share: Sequence[str]) -> None:
             for session in share:
-                await client.create(session, 0, 0)
-                for _ in range(self.history(request["op"]) // client.turn_messages):
-                    await client.append(session)
+                await client.create(session)
+                await client.add_history(session)
 
         await asyncio.gather(*(create(sessions[first::BATCH]) for first in range(BATCH)))
 
     async def measure(self, clients: int, window: Window) -> dict[str, Any]:
-        """Measure under load, or with a pause before each step of a single caller."""
-        if window.op == "paced":
-            return await self._measure_delay(clients, SteadyWindow(window))
-        if window.op in ("chat", "stream", "agent"):
-            return await self.load.run(clients, SteadyWindow(window))
-        if window.op not in ("first_token", "sets"):
-            return await self.load.run(clients, window)
-        client, sessions = self.client_for(window.op), itertools.cycle(self.load.sessions)
-        while not window.over():
-            await asyncio.sleep(jobs.IDLE_S)
-            session, text, started = next(sessions), message("user")["content"], time.perf_counter()
-            responded = await client.step(window.op, session, text)
-            window.done(started + time.perf_counter() - responded)
-            self.load.acknowledged[session] += window.op == "first_token"
-        return window.row(clients) | {"calls": len(window.latencies_s)}
-
-    async def _measure_delay(self, clients: int, window: Window) -> dict[str, Any]:
-        """Also return the p99 of the delay that the system adds to a token."""
-        # Real chats don't all start their turns at the same moment.
-        row = await self.load.run(clients, window, ramp_s=TOKENS * TOKEN_S[window.op])
-        assert isinstance(self.load.service, Chats)
-        delays_s = sorted(delay for arrived, delay in self.load.service.delays_s if arrived >= window.begin)
-        return row | {"token_delay_p99_us": quantile_us(delays_s, 0.99)}
+        """Run the prepared load. Jobs of steps have no session, so only their results are checked."""
+        load = steps.Load(self.load.service, ["none"], [0]) if window.op in STEP_OPS else self.load
+        return await load.run(clients, SteadyWindow(window))

@@ -1,15 +1,16 @@
 """The service of `postgres_chats` on DBOS: each turn is a workflow that writes to a durable stream.
 
-BENCH_DBOS_TOKENS is the number of tokens in one write, except where their delay is measured. Workflows start
-at once, because a queue would add its polling interval. So as in `postgres_chats`, a lock in the process
-orders the turns of a chat.
+BENCH_DBOS_TOKENS is the number of tokens in one write. Workflows start at once, because a queue would add
+its polling interval. So as in `postgres_chats`, a lock in the process orders the turns of a chat.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from collections.abc import AsyncIterable, AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pydantic_ai as ai
@@ -17,11 +18,13 @@ from dbos import DBOS  # type: ignore[import-not-found]
 from pydantic_ai.durable_exec.dbos import DBOSDurability
 
 from bench_lib.programs import agent
-from bench_lib.programs.chats import HISTORIES, message, model
+from bench_lib.programs.chats import HISTORIES, chain, digest, message, model
 from bench_lib.programs.postgres_chats import APPEND, ChatService
 
 TOKENS_PER_WRITE = int(os.environ["BENCH_DBOS_TOKENS"])
 STREAM = "tokens"
+# For sync workflows, as many as a web framework such as FastAPI has.
+THREADS = ThreadPoolExecutor(40)
 # A step can run twice.
 ONCE = " on conflict do nothing"
 INSERT = (
@@ -52,6 +55,8 @@ class DbosService(ChatService):
                 yield token
 
     async def _handle(self, handler: str, session: str, text: str) -> object:
+        if handler == "workflow":
+            return await asyncio.wrap_future(THREADS.submit(workflow_steps, text))
         if text != "agent":
             return await super()._handle(handler, session, text)
         length, _ = await self.last(session, 1)
@@ -63,13 +68,25 @@ class DbosService(ChatService):
 app = DbosService()
 
 
-async def write_tokens(tokens: AsyncIterable[str], per_write: int) -> str:
+@DBOS.step()  # type: ignore[untyped-decorator]
+def work(text: str) -> str:
+    """Return 256 bytes."""
+    return digest(text)
+
+
+@DBOS.workflow()  # type: ignore[untyped-decorator]
+def workflow_steps(text: str) -> str:
+    """Run ten steps. An async workflow would switch threads for each database access."""
+    return chain(work, text)
+
+
+async def write_tokens(tokens: AsyncIterable[str]) -> str:
     """Write tokens to the stream of the current workflow, and return their text."""
     text, batch = "", []
     async for token in tokens:
         text += token
         batch.append(token)
-        if len(batch) == per_write:
+        if len(batch) == TOKENS_PER_WRITE:
             await DBOS.write_stream_async(STREAM, batch)
             batch = []
     if batch:
@@ -81,8 +98,7 @@ async def write_tokens(tokens: AsyncIterable[str], per_write: int) -> str:
 async def answer(op: str, session: str, text: str) -> tuple[int, str]:
     """Read the history and stream the answer. Return the length of the chat, and the answer."""
     length, history = await app.last(session, 20)
-    per_write = 1 if op == "paced" else TOKENS_PER_WRITE
-    return length, await write_tokens(model([*history, message("user", text)], op), per_write)
+    return length, await write_tokens(model([*history, message("user", text)], op))
 
 
 @DBOS.step()  # type: ignore[untyped-decorator]
@@ -109,7 +125,7 @@ async def stream_text(_context: object, events: AsyncIterable[ai.AgentStreamEven
             elif isinstance(event, ai.PartDeltaEvent) and isinstance(event.delta, ai.TextPartDelta):
                 yield event.delta.content_delta
 
-    await write_tokens(tokens(), TOKENS_PER_WRITE)
+    await write_tokens(tokens())
 
 
 AGENT = agent.create(DBOS.step()(agent.weather), DBOSDurability(event_stream_handler=stream_text))

@@ -27,34 +27,8 @@ class Window:
         self.duration_s = duration_s
         self.count = 0
         self.latencies_s: list[float] = []
-        # The processor time of all threads when the measured time begins, and when it ends.
-        self.first_cpu_s = self.last_cpu_s = 0.0
-        self.start()
-
-    def start(self) -> None:
-        """Begin the warm-up now."""
         self.begin = time.perf_counter() + self.warmup_s
         self.end = self.begin + self.duration_s
-
-    def repeat(self, operation: Callable[[], object]) -> None:
-        """Measure one caller."""
-        self.start()
-        while not self.over():
-            started = time.perf_counter()
-            operation()
-            self.done(started)
-
-    async def repeat_in_tasks(self, operations: list[Callable[[], Awaitable[object]]]) -> None:
-        """Measure one task for each operation."""
-
-        async def repeat(operation: Callable[[], Awaitable[object]]) -> None:
-            while not self.over():
-                started = time.perf_counter()
-                await operation()
-                self.done(started)
-
-        self.start()
-        await asyncio.gather(*map(repeat, operations))
 
     def over(self) -> bool:
         """Return whether the measurement has ended, so that no further call may start."""
@@ -66,23 +40,18 @@ class Window:
         # A call that has waited since the warm-up counts too.
         if now >= self.begin:
             self.latencies_s.append(now - started)
-        if now >= self.end:
-            self.last_cpu_s = self.last_cpu_s or time.process_time()
-        elif now >= self.begin:
-            self.first_cpu_s = self.first_cpu_s or time.process_time()
+        if self.begin <= now < self.end:
             self.count += 1
 
     def row(self, clients: int) -> dict[str, Any]:
         """Return count, rate and latencies."""
         latencies_s = sorted(self.latencies_s)
-        cpu_s = (self.last_cpu_s or time.process_time()) - self.first_cpu_s
         return {
             "op": self.op,
             "clients": clients,
             "elapsed_s": self.duration_s,
             "operations": self.count,
             "operations_per_s": self.count / self.duration_s,
-            "client_cpu_us": round(cpu_s / self.count * 1e6, 1) if self.count else 0.0,
             "errors": {},
             "latency_us": {f"p{q}": quantile_us(latencies_s, q / 100) for q in (50, 90, 99)},
         }
@@ -135,22 +104,12 @@ class SteadyWindow(Window):
         return super().row(clients) | {"operations_per_s": self.shares / self.duration_s}
 
 
-def serve(run: Callable[[int, Window], None], out: Callable[[object], None]) -> None:
-    """Run measurements until standard input ends. `run(clients, window)` calls until the window is over."""
-    out({"ready": True})
-    for line in sys.stdin:
-        request = json.loads(line)
-        window = Window(request["op"], request["value_bytes"], request["warmup"], request["duration"])
-        run(request["clients"], window)
-        out(window.row(request["clients"]))
-
-
 async def serve_async(
     measure: Callable[[int, Window], Awaitable[dict[str, Any]]],
     out: Callable[[object], None],
     **actions: Callable[[Mapping[str, Any]], Awaitable[object]],
 ) -> None:
-    """Like `serve`, but a request with the key `do` runs that one of `actions`, if the driver has it."""
+    """Measure until standard input ends. A request with the key `do` runs that one of `actions`, if any."""
     out({"ready": True})
     while line := await asyncio.to_thread(sys.stdin.readline):
         request = json.loads(line)

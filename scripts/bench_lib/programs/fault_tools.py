@@ -1,11 +1,11 @@
-"""The tools of `scripts/bench faults`."""
+"""The tools of `scripts/bench faults` and `round_trips`."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
 
-from snakepit import Transaction, tool
+from snakepit import Transaction, durable, tool
 
 
 @tool
@@ -20,3 +20,8 @@ def tokens() -> Iterator[int]:
     for number in range(3000):
         yield number
         time.sleep(0.2)
+
+
+@durable
+def empty() -> None:
+    """Do nothing, as a job."""

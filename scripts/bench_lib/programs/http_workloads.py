@@ -1,6 +1,6 @@
 """The driver for the HTTP services: ``python -m bench_lib.programs.http_workloads WORKLOAD URL…``.
 
-WORKLOAD is `steps`, `chats`, `jobs`, or `web` for chats through the HTTP API of Snakepit.
+WORKLOAD is `steps`, `chats`, `restate-chats`, `jobs`, or `web` for chats through the HTTP API of Snakepit.
 Connections stay open.
 """
 
@@ -25,7 +25,7 @@ class Steps:
     def __init__(self, client: Any, urls: list[str]) -> None:
         self.client, self.urls = client, itertools.cycle(urls)
 
-    async def create(self, session: str, _variables: int, _value_bytes: int, /) -> None:
+    async def create(self, session: str) -> None:
         """Create a session."""
         await self._post(session, "create", "")
 
@@ -49,7 +49,7 @@ class Chats(chats.Chats):
         super().__init__(op)
         self.client, self.urls, self.next_urls = client, urls, itertools.cycle(urls)
 
-    async def create(self, session: str, _variables: int, _value_bytes: int, /) -> None:
+    async def create(self, session: str) -> None:
         """Create an empty session."""
         await self._post(session, "create")
 
@@ -66,11 +66,8 @@ class Chats(chats.Chats):
         return await self._post(session, "step" if self.op == "atomic" else self.op, text)
 
     async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
-        """Read server-sent events, or the whole answer from a system that can't stream."""
+        """Read server-sent events."""
         async with self.client.post(self._url(session, self.op), json=text) as response:
-            if response.content_type == "application/json":
-                yield await response.json()
-                return
             async for line in response.content:
                 if line.startswith(b"data: "):
                     yield json.loads(line[6:])
@@ -85,6 +82,23 @@ class Chats(chats.Chats):
             return json.loads(await response.read())
 
 
+class RestateChats(Chats):
+    """Calls the handlers in `restate_app`."""
+
+    async def add_history(self, session: str) -> None:
+        """Write the history at once, because it is a single value."""
+        await self._post(session, "fill")
+
+    async def tokens(self, session: str, text: str) -> AsyncIterator[str]:
+        """Yield the whole answer, because a handler can't stream."""
+        yield await self._post(session, self.op, text)
+
+    def _url(self, session: str, handler: str) -> str:
+        if handler == "workflow":
+            return f"{next(self.next_urls)}/Jobs/workflow"
+        return super()._url(session, handler)
+
+
 class WebChats(chats.Chats):
     """Calls the tools in `chat_tools` through a node's HTTP API."""
 
@@ -92,7 +106,7 @@ class WebChats(chats.Chats):
         super().__init__(op)
         self.client, self.url = client, f"{url}/v1"
 
-    async def create(self, session: str, _variables: int, _value_bytes: int, /) -> None:
+    async def create(self, session: str) -> None:
         """Create an empty session."""
         async with self.client.put(f"{self.url}/session?session={session}") as response:
             await response.read()
@@ -147,6 +161,8 @@ async def main(workload: str, urls: list[str]) -> None:
             await driver.serve_async(partial(jobs.run, OneWayCalls(client, urls)), out)
         elif workload == "chats":
             await chats.Runner(partial(Chats, client, urls)).serve(out)
+        elif workload == "restate-chats":
+            await chats.Runner(partial(RestateChats, client, urls)).serve(out)
         elif workload == "web":
             await chats.Runner(partial(WebChats, client, urls[0])).serve(out)
         else:

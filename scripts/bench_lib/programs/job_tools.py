@@ -15,12 +15,6 @@ def quick(number: int) -> list[float]:
     return [number, time.perf_counter()]
 
 
-@tool("Return the number. Its jobs are not safe to retry.")
-def ordinary(number: int) -> list[float]:
-    """Do nothing else."""
-    return [number]
-
-
 @tool("Wait to be killed.", idempotent=True)
 def victim(path: str) -> None:
     """Note the time, the node and the process. Only the first attempt waits."""

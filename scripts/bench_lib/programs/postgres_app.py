@@ -81,6 +81,3 @@ class Service:
 
 async def _keep(_connection: object) -> None:
     """Do nothing. By default, the pool spends a round trip after each use to reset a connection."""
-
-
-app = Service()

@@ -11,7 +11,7 @@ import json
 from collections import defaultdict
 from collections.abc import AsyncIterator
 
-from bench_lib.programs.chats import MODEL_S, TOKEN_S, message, model
+from bench_lib.programs.chats import TOKEN_S, message, model
 from bench_lib.programs.postgres_app import Send, Service
 
 LAST = "select number, role, content from messages where chat = $1 order by number desc limit $2"
@@ -45,8 +45,6 @@ class ChatService(Service):
         await self.pool.execute(APPEND, session, length, text, reply)
 
     async def _handle(self, handler: str, session: str, text: str) -> object:
-        if handler == "chat":
-            return await self._chat(session, text)
         if handler == "plain":
             return await self._plain(session, text)
         if handler not in ("append", "turns"):
@@ -55,15 +53,6 @@ class ChatService(Service):
         if handler == "append":
             await self.pool.execute(APPEND, session, length, *(message("")["content"] for _ in range(2)))
         return length // 2
-
-    async def _chat(self, session: str, text: str) -> str:
-        async with self.locks[session]:
-            length, history = await self.last(session, 100)
-            messages = [*history, message("user", text)]
-            await asyncio.sleep(MODEL_S)
-            reply = messages[-1]["content"][::-1]
-            await self.pool.execute(APPEND, session, length, text, reply)
-        return reply
 
     async def last(self, session: str, count: int) -> tuple[int, list[dict[str, str]]]:
         """Return the length of a chat, and its last messages."""

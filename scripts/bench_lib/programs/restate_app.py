@@ -7,7 +7,7 @@ from typing import Any
 
 import restate  # type: ignore[import-not-found]
 
-from bench_lib.programs.chats import message, model
+from bench_lib.programs.chats import HISTORIES, STEPS, digest, message, model
 
 
 async def step(context: Any, text: str) -> int:
@@ -37,31 +37,40 @@ async def stream(context: Any, text: str) -> str:
         return "".join([token async for token in model([*history, message("user", text)], "stream")])
 
     reply: str = await context.run_typed("model", answer)
-    await _add_turn(context, history, text, reply)
+    # Restate sends the whole state with each call, so it keeps only what the model reads.
+    context.set("chat", [*history, message("user", text), message("assistant", reply)][-20:])
+    context.set("count", (await context.get("count") or 0) + 1)
     return reply
 
 
-async def append(context: Any, _text: str) -> int:
-    """Add a turn without the model."""
+async def fill(context: Any, _text: str) -> int:
+    """Give a chat its history."""
+    roles = ["user", "assistant"] * (HISTORIES["stream"] // 2)
     # A replay must store the same text, so the random one goes into the journal.
-    texts = await context.run_typed("texts", lambda: [message("")["content"] for _ in range(2)])
-    await _add_turn(context, await context.get("chat") or [], *texts)
+    context.set("chat", await context.run_typed("history", lambda: [message(role) for role in roles]))
     return 0
 
 
-async def _add_turn(context: Any, history: list[dict[str, str]], question: str, reply: str) -> None:
-    # Restate sends the whole state with each call, so it keeps only what the model reads.
-    context.set("chat", [*history, message("user", question), message("assistant", reply)][-20:])
-    context.set("count", (await context.get("count") or 0) + 1)
+async def work(text: str) -> str:
+    """Return 256 bytes. A sync function would cost a switch to another thread."""
+    return digest(text)
+
+
+async def workflow(context: Any, text: str) -> str:
+    """Run ten steps. A service's handler is durable too, without the keyed state of a `restate.Workflow`."""
+    for _ in range(STEPS):
+        text = await context.run_typed("work", work, text=text)
+    return text
 
 
 jobs = restate.Service("Jobs")
 jobs.handler()(quick)
+jobs.handler()(workflow)
 steps = restate.VirtualObject("Steps")
 steps.handler()(step)
 steps.handler()(count)
 steps.handler()(stream)
-steps.handler()(append)
+steps.handler()(fill)
 steps.handler(name="turns")(count)
 # An object exists without being created.
 steps.handler(name="create")(count)

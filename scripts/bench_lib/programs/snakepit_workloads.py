@@ -7,15 +7,11 @@ import sys
 import time
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from snakepit import AsyncClient
+from snakepit import AsyncClient, AsyncJob
 
 from bench_lib.programs import chats, driver, jobs, steps
-
-if TYPE_CHECKING:
-    # The package of `--before` may predate jobs.
-    from snakepit import AsyncJob
 
 # Waiting jobs are spread over this number of sessions, and submitted in transactions of this size.
 SESSIONS, BATCH = 4, 1000
@@ -28,11 +24,9 @@ class Steps:
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
 
-    async def create(self, session: str, variables: int, value_bytes: int) -> None:
-        """Create a session. Its first step adds two more variables."""
+    async def create(self, session: str) -> None:
+        """Create a session."""
         await self.client.create_session(session)
-        if variables > 2:
-            await self.client.call("fill", session, variables=variables - 2, value_bytes=value_bytes)
 
     async def step(self, op: str, session: str, text: str) -> object:
         """Call the tool."""
@@ -46,12 +40,12 @@ class Steps:
 class Jobs:
     """Jobs without a session."""
 
-    def __init__(self, client: AsyncClient, tool: str = "quick") -> None:
-        self.client, self.tool = client, tool
+    def __init__(self, client: AsyncClient) -> None:
+        self.client = client
 
     async def submit(self, number: int) -> AsyncJob:
         """Submit a job."""
-        return await self.client.submit(self.tool, number=number)
+        return await self.client.submit("quick", number=number)
 
     async def result(self, job: AsyncJob) -> Sequence[float]:
         """Wait for its result."""
@@ -92,7 +86,7 @@ class Chats(chats.Chats):
         super().__init__(op)
         self.client = client
 
-    async def create(self, session: str, _variables: int, _value_bytes: int, /) -> None:
+    async def create(self, session: str) -> None:
         """Create an empty session."""
         await self.client.create_session(session)
 
@@ -109,10 +103,10 @@ class Chats(chats.Chats):
         return await variables.extend("chat", []) // self.turn_messages
 
     async def call(self, session: str, text: str) -> object:
-        """Call the tool, or write three times."""
-        if self.op != "sets":
-            return await self.client.call(self.op.removesuffix("_long"), session, text=text)
-        return [await self.client.session(session).put("last", text) for _ in range(3)]
+        """Call the tool. For a durable one, this submits a job and waits for its result."""
+        if self.op in chats.STEP_OPS:
+            return await self.client.call(f"{self.op}_steps", text=text)
+        return await self.client.call(self.op, session, text=text)
 
     def tokens(self, session: str, text: str) -> AsyncIterator[str]:
         """Submit a turn, and follow it."""
@@ -134,40 +128,6 @@ class AgentChats(Chats):
                 yield chunk["delta"]
 
 
-class ChatRunner(chats.Runner):
-    """Also measures jobs without a session, and the first streams of a client."""
-
-    def __init__(self, client: AsyncClient, endpoints: str) -> None:
-        super().__init__(lambda op: (AgentChats if op == "agent" else Chats)(client, op))
-        self.jobs = Jobs(client, "ordinary")
-        self.endpoints = endpoints
-
-    async def measure(self, clients: int, window: driver.Window) -> dict[str, Any]:
-        """Measure an operation."""
-        if window.op == "jobs":
-            return await jobs.run(self.jobs, clients, window)
-        if window.op in ("new_client", "warm_client"):
-            return await self._measure_burst(window)
-        return await super().measure(clients, window)
-
-    async def _measure_burst(self, window: driver.Window) -> dict[str, Any]:
-        """Run one turn in all chats at once, with a client that has streamed once or never."""
-        sessions = self.load.sessions
-
-        async def turn(session: str) -> None:
-            started = time.perf_counter()
-            await Chats(client, window.op).step(window.op, session, chats.message("user")["content"])
-            window.latencies_s.append(time.perf_counter() - started)
-            self.load.acknowledged[session] += 1
-
-        async with AsyncClient(self.endpoints) as client:
-            if window.op == "warm_client":
-                await turn(sessions[0])
-                window.latencies_s.clear()
-            await asyncio.gather(*map(turn, sessions))
-        return window.row(len(sessions)) | {"calls": len(sessions)}
-
-
 async def main(workload: str, endpoints: str) -> None:
     """Measure until standard input ends."""
     out = driver.responses()
@@ -176,7 +136,7 @@ async def main(workload: str, endpoints: str) -> None:
             queue = Jobs(client)
             await driver.serve_async(queue.measure, out, add_waiting=queue.add_waiting)
         elif workload == "chats":
-            await ChatRunner(client, endpoints).serve(out)
+            await chats.Runner(lambda op: (AgentChats if op == "agent" else Chats)(client, op)).serve(out)
         else:
             await steps.Runner(lambda _: Steps(client)).serve(out)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
-
 from snakepit import Session, Transaction, tool
 
 
@@ -23,10 +21,3 @@ def plain(session: Session, text: str) -> int:
     session.get("last")
     session["count"], session["last"] = count, text
     return count
-
-
-@tool("Add variables that the other tools do not use.")
-def fill(session: Transaction, variables: int, value_bytes: int) -> None:
-    """Give each variable a random text."""
-    for number in range(variables):
-        session[f"v{number}"] = secrets.token_urlsafe(value_bytes)[:value_bytes]

@@ -23,8 +23,8 @@ BATCH = 8
 class Service(Protocol):
     """The client of a system. Successive calls go to successive nodes."""
 
-    async def create(self, session: str, variables: int, value_bytes: int, /) -> None:
-        """Create a session with this number of variables, which includes `count` and `last`."""
+    async def create(self, session: str) -> None:
+        """Create a session."""
 
     async def step(self, op: str, session: str, text: str) -> object:
         """Read `count` and `last`. Then add one to `count`, and store the text as `last`."""
@@ -41,14 +41,12 @@ class Load:
         self.acknowledged: Counter[str] = Counter()
         self.failed: Counter[str] = Counter()
 
-    async def run(self, clients: int, window: Window, ramp_s: float = 0.0) -> dict[str, Any]:
-        """Let each caller go through its sessions until the window is over. They start within `ramp_s`."""
+    async def run(self, clients: int, window: Window) -> dict[str, Any]:
+        """Let each caller go through its sessions until the window is over."""
         errors: Counter[str] = Counter()
         size = len(window.value)
 
-        async def call(number: int, sessions: Sequence[str]) -> None:
-            if ramp_s:
-                await asyncio.sleep(ramp_s * number / clients)
+        async def call(sessions: Sequence[str]) -> None:
             for session in itertools.cycle(sessions):
                 if window.over():
                     return
@@ -63,7 +61,7 @@ class Load:
                     window.done(started)
                     self.acknowledged[session] += 1
 
-        await asyncio.gather(*map(call, range(clients), shares(self.sessions, clients)))
+        await asyncio.gather(*map(call, shares(self.sessions, clients)))
         return window.row(clients) | {"errors": errors, "calls": self.acknowledged.total()}
 
     async def check(self) -> dict[str, int]:
@@ -109,7 +107,7 @@ class Runner:
         service = self.service_for(request["op"])
 
         async def create(session: str) -> None:
-            await service.create(session, request["variables"], request["value_bytes"])
+            await service.create(session)
             await service.step(request["op"], session, "first")
 
         await for_all(create, sessions)

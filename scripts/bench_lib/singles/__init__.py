@@ -10,8 +10,9 @@ import sys
 
 # The modules of this folder. Only the chosen one is imported, because some need further packages.
 MODULES = {
+    "arrivals": "the time to the first token at a fixed arrival rate, with 2 GB of chats",
     "audit": "a receipt with ten times the history, and an export with and without decoded values",
-    "chat": "an LLM chat, tools and jobs beside Postgres, DBOS, LangGraph and Restate",
+    "chat": "an LLM chat, steps and failover, beside Postgres, DBOS, LangGraph, Restate and etcd",
     "compare": "several builds or settings, in turn",
     "faults": "the pauses that hung disks, partitions and dead machines cause, beside etcd; needs root",
     "flood": "a client beside a flood of requests",
@@ -19,27 +20,19 @@ MODULES = {
     "many_sessions": "the memory, disk and start time of a node with a million sessions",
     "operations": "changes of members, a new node with data, backups and restores",
     "deploy": "the time of a code-only deploy and of a rollback, on three nodes",
-    "reload": "the time from a save to an answer by the new code, under `snakepit dev`",
-    "scheduling": "one user beside the faults of another, and quick calls and jobs",
+    "round_trips": "the network round trips of a job; needs root",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
     "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
     "web": "calls over HTTP and MCP, and the pages of the console",
     "workflows": "the time of a workflow with ten times the steps or children",
 }
 STORAGE = ("--package=snakepit-storage", "--features=jemalloc")
-# Examples of the Rust crates: the options of Cargo, the arguments, and the subject.
+# Examples of the storage crate: the arguments and the subject.
 EXAMPLES = {
-    "apply_time": (STORAGE, "[PART_OF_A_NAME]", "the time to apply the largest commands"),
-    "log_flush": (STORAGE, "DIR", "the flushes of the Raft log"),
-    "log_speed": (STORAGE, "EVENTS DIR", "reading, replaying and restoring the event log"),
-    "pool_bench": (
-        ("--package=snakepit-pool",),
-        "[--worker fake|python] [--workers N] [--slots N] [--callers N] [--seconds N] [--tool NAME]"
-        " [--credits N]",
-        "the calls of a pool, without the rest of the node",
-    ),
+    "apply_time": ("[PART_OF_A_NAME]", "the time to apply the largest commands"),
+    "log_speed": ("EVENTS DIR", "reading, replaying and restoring the event log"),
 }
-SUBJECTS = MODULES | {name: subject for name, (_, _, subject) in EXAMPLES.items()}
+SUBJECTS = MODULES | {name: subject for name, (_, subject) in EXAMPLES.items()}
 
 
 def overview() -> str:
@@ -69,10 +62,24 @@ def add_binary(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("binary", nargs="?" if built else None, default=built, metavar="BINARY", help=text)
 
 
+def add_project(parser: argparse.ArgumentParser) -> None:
+    """Add the program, and the options that change a project's defaults."""
+
+    def variable(text: str) -> tuple[str, str]:
+        name, value = text.split("=", 1)
+        return name, value
+
+    add_binary(parser)
+    add = parser.add_argument
+    add("--workers", type=int, default=len(os.sched_getaffinity(0)), help="workers per node (one per core)")
+    text = "an environment variable for the nodes, such as a setting; repeatable"
+    add("--env", type=variable, action="append", default=[], metavar="NAME=VALUE", help=text)
+
+
 def _run_example(name: str, words: list[str]) -> int:
-    options, arguments, subject = EXAMPLES[name]
+    arguments, subject = EXAMPLES[name]
     if {"-h", "--help"} & set(words):
         print(f"usage: scripts/bench {name} {arguments}\n\nMeasure {subject}.")
         return 0
-    command = ["cargo", "run", "--locked", "--release", *options, "--example", name, "--", *words]
+    command = ["cargo", "run", "--locked", "--release", *STORAGE, "--example", name, "--", *words]
     return subprocess.run(command, check=False).returncode

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from bench_lib.host.processes import Child
 from bench_lib.systems.environments import python_with
+from bench_lib.systems.snakepit import Cluster
 from bench_lib.systems.stepper import SnakepitLoad, Stepper
 from bench_lib.systems.talk import READY_S, SCRIPTS
 
@@ -60,10 +61,13 @@ class Served(Stepper):
 class WebLoad(SnakepitLoad):
     """A cluster whose load comes from the same HTTP client as that of the other systems."""
 
+    def __init__(self, name: str, workload: str, cluster: Cluster) -> None:
+        super().__init__(name, workload, cluster)
+        self.python = python_with(*PACKAGES)
+
     def start(self, folder: Path) -> None:
         """Start the nodes, then the driver."""
         self.cluster.start(folder)
-        self.python = python_with(*PACKAGES)
         self.start_driver(folder, "http_workloads", self.workload, self.cluster.web_url)
 
 

@@ -30,20 +30,18 @@ class Etcd:
 
     name = "etcd"
 
-    def __init__(self, load: Path, base_port: int) -> None:
-        self.binary, self.folder = load, Path()
+    def __init__(self, base_port: int, generator: Path | None = None) -> None:
+        self.generator = generator
+        self.folder = Path()
         self.clients = [f"127.0.0.1:{base_port + number}" for number in range(3)]
         self.peers = [f"127.0.0.1:{base_port + 100 + number}" for number in range(3)]
-        self.launched: list[subprocess.Popen[bytes]] = []
+        self.members: list[processes.Child] = []
 
     def start(self, folder: Path) -> None:
-        """Start all members. Each has a start script, which the failover benchmark uses to restart it."""
-        self.folder, self.launched = folder, []
+        """Start all members, and wait until they are healthy."""
+        self.folder = folder
         for number in (1, 2, 3):
-            self._write_start_script(number)
-        for number in (1, 2, 3):
-            script = folder / f"node-{number}" / "start"
-            self.launched.append(subprocess.Popen([script], stdin=subprocess.DEVNULL, start_new_session=True))
+            self._start_member(number)
         deadline = time.monotonic() + READY_S
         command = [ETCDCTL, "--endpoints", ",".join(self.clients), "endpoint", "health"]
         env = os.environ | {"ETCDCTL_API": "3"}
@@ -52,7 +50,7 @@ class Etcd:
                 raise SystemExit(f"error: etcd is not ready\nhint: see {folder}/node-1/log")
             time.sleep(0.1)
 
-    def _write_start_script(self, number: int) -> None:
+    def _start_member(self, number: int) -> None:
         folder = self.folder / f"node-{number}"
         folder.mkdir(parents=True)
         client, peer = self.clients[number - 1], self.peers[number - 1]
@@ -63,20 +61,18 @@ class Etcd:
             *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
             *("--initial-cluster", members, "--initial-cluster-token", "bench"),
         ]
-        script = folder / "start"
-        text = f'#!/bin/sh\ncd "$(dirname "$0")"\necho $$ >pid\nexec {" ".join(command)} >>log 2>&1\n'
-        script.write_text(text)
-        script.chmod(0o755)
+        self.members.append(processes.Child(command, folder / "log"))
 
     def stop(self) -> None:
-        """End all members, including those that the failover benchmark has restarted."""
-        processes.end({*self.pids(), *(process.pid for process in self.launched)})
-        for process in self.launched:
-            process.wait()
+        """Kill the members. A leader would otherwise spend seconds trying to hand over."""
+        while self.members:
+            member = self.members.pop()
+            member.process.kill()
+            member.stop()
 
     def pids(self) -> list[int]:
-        """Read the process ids that the start scripts have written."""
-        return [int(path.read_text()) for path in sorted(self.folder.glob("node-*/pid"))]
+        """Return the process ids of the members."""
+        return [member.pid for member in self.members]
 
     def leader(self) -> int:
         """Return the number of the leader, from 1."""
@@ -91,14 +87,9 @@ class Etcd:
         return first_row(
             processes.output_of(
                 [
-                    *(self.binary, "load", "--endpoints", ",".join(self.clients), "--op", cell.op),
+                    *(self.generator, "load", "--endpoints", ",".join(self.clients), "--op", cell.op),
                     *("--clients", cell.clients, "--target", cell.target, "--value-bytes", flags.value_bytes),
                     *("--duration", flags.duration, "--warmup", flags.warmup),
                 ]
             )
         )
-
-    def failover(self, rounds: int) -> dict[str, Any]:
-        """Kill the leader with SIGKILL in each round."""
-        options = ["--dir", self.folder, "--endpoints", ",".join(self.clients), "--rounds", rounds]
-        return dict(json.loads(processes.output_of([self.binary, "failover", *options])))

@@ -1,8 +1,7 @@
-"""A service in two ASGI processes on a Postgres server, which may have standbys."""
+"""A service in two ASGI processes on a Postgres server, which has two standbys."""
 
 from __future__ import annotations
 
-import argparse
 import os
 import shutil
 import subprocess
@@ -15,7 +14,6 @@ from bench_lib.cells import Cell
 from bench_lib.host import processes
 from bench_lib.host.processes import Child
 from bench_lib.systems.asgi import PROCESSES, Served, post, require_free
-from bench_lib.systems.system import say
 
 SCHEMA = """
 create table sessions (id text primary key, count bigint not null default 0, last text)
@@ -30,6 +28,10 @@ create table messages (
 """
 # Clients use the Unix socket. fsync and synchronous_commit are on by default.
 SETTINGS = ("listen_addresses=", "shared_buffers=512MB", "fsync=on", "synchronous_commit=on")
+# Replication must survive while all servers are suspended.
+NO_TIMEOUTS = ("wal_sender_timeout=0", "wal_receiver_timeout=0")
+# A commit waits until one of them has flushed it.
+STANDBYS = 2
 # Autovacuum takes up to a minute to notice a filled table. Until then, queries are planned for a tiny one.
 ANALYZE = """
 do $$ declare name regclass; begin
@@ -51,20 +53,13 @@ def programs() -> Path:
     return Path(initdb).resolve().parent
 
 
-def version() -> str:
-    """Return the version of the installed Postgres."""
-    return processes.output_of([programs() / "postgres", "--version"]).strip()
-
-
 class Postgres(Served):
     """Each process of the service has its own port, so that both get the same number of calls."""
 
     name = "postgres"
     home: Path | None = None
-    # With standbys, a commit waits until one of them has flushed it.
-    standbys = 0
     # The module in `bench_lib.programs`, and its settings.
-    application = "postgres_app"
+    application = "postgres_chats"
     env: Mapping[str, str] = {}
 
     def start(self, folder: Path) -> None:
@@ -78,17 +73,15 @@ class Postgres(Served):
         data = (home if user else folder) / "data"
         if user:
             shutil.chown(home, user)
-            if home.stat().st_dev != folder.stat().st_dev:
-                say(f"warning: Postgres has another disk than the others; use --results {TEMPORARY}/bench")
         initdb = [programs() / "initdb", "--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust"]
         processes.output_of([*initdb, "-U", "postgres", "-D", data], user=user)
-        server = [programs() / "postgres", "-k", home, *(f"--{text}" for text in SETTINGS)]
+        server = [programs() / "postgres", "-k", home, *(f"--{text}" for text in SETTINGS + NO_TIMEOUTS)]
         self.servers.append(Child([*server, "-D", data], folder / "postgres.log", user=user))
         psql = self._psql()
         self.wait_until(lambda: subprocess.run([*psql, ""], capture_output=True, check=False).returncode == 0)
         # The checkpoint writes the new files now, instead of during a measurement.
         processes.output_of([*psql, SCHEMA, "-c", "checkpoint"])
-        for number in range(1, self.standbys + 1):
+        for number in range(1, STANDBYS + 1):
             copy = data.with_name(f"standby-{number}")
             backup = [programs() / "pg_basebackup", "-h", home, "-U", "postgres", "-R", "-c", "fast"]
             # Without a slot, the checkpoint of the next backup could remove WAL that this standby needs.
@@ -98,23 +91,21 @@ class Postgres(Served):
             self.servers.append(
                 Child([*server, "-D", copy, "-p", number], folder / f"{copy.name}.log", user=user)
             )
-        if self.standbys:
-            quorum = "alter system set synchronous_standby_names = 'ANY 1 (*)'"
-            processes.output_of([*psql, quorum, "-c", "select pg_reload_conf()"])
-            count = [*psql, "select count(*) from pg_stat_replication where sync_state = 'quorum'", "-At"]
-            self.wait_until(lambda: int(processes.output_of(count)) == self.standbys)
+        quorum = "alter system set synchronous_standby_names = 'ANY 1 (*)'"
+        processes.output_of([*psql, quorum, "-c", "select pg_reload_conf()"])
+        count = [*psql, "select count(*) from pg_stat_replication where sync_state = 'quorum'", "-At"]
+        self.wait_until(lambda: int(processes.output_of(count)) == STANDBYS)
         for port in ports:
             self.serve(
                 self.application, port, ["--http", "1"], folder, {"BENCH_POSTGRES": str(home), **self.env}
             )
-            if self.workload == "chats":
-                # One at a time, because a framework creates its tables when it starts.
-                self.wait_until(partial(post, port, "/Steps/ready/turns", ""))
+            # One at a time, because a framework creates its tables when it starts.
+            self.wait_until(partial(post, port, "/Steps/ready/turns", ""))
         self.drive(ports, folder)
 
-    def prepare(self, cell: Cell, flags: argparse.Namespace) -> None:
+    def prepare(self, cell: Cell) -> None:
         """Also update the statistics of the tables that have doubled, as one does after loading data."""
-        super().prepare(cell, flags)
+        super().prepare(cell)
         processes.output_of([*self._psql(), ANALYZE])
 
     def _psql(self) -> list[str]:

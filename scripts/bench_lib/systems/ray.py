@@ -10,21 +10,18 @@ from pathlib import Path
 from bench_lib.host import processes
 from bench_lib.systems.environments import python_with
 from bench_lib.systems.stepper import Stepper
-from bench_lib.systems.talk import Driven
 
 RAY = "ray==2.60.0"
 
 
-class Ray(Driven):
-    """Ray with default settings, without the dashboard. All its processes are descendants of the driver.
+class Ray(Stepper):
+    """Ray with default settings, without the dashboard. All its processes are descendants of the driver."""
 
-    With the workload `wait`, the driver waits for any running call, and with `get` for the oldest one.
-    """
+    name = "ray"
 
-    def __init__(self, workload: str = "wait") -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.name = "ray get" if workload == "get" else "ray"
-        self.workload, self.python = workload, python_with(RAY)
+        self.python = python_with(RAY)
         self.home: Path | None = None
 
     def start(self, folder: Path) -> None:
@@ -35,20 +32,13 @@ class Ray(Driven):
         env = {"HOME": str(self.home), "RAY_USAGE_STATS_ENABLED": "0"}
         # Despite its name, this keeps Ray on loopback on all systems.
         env["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
-        self.start_driver(folder, "ray_workloads", self.workload, self.home, env=env)
+        self.start_driver(folder, "ray_workloads", self.home, env=env)
 
     def stop(self) -> None:
         """Stop all processes, and delete the home."""
         super().stop()
         if self.home:
             shutil.rmtree(self.home, ignore_errors=True)
-
-
-class RaySteps(Ray, Stepper):
-    """Ray with two actors that keep sessions in memory."""
-
-    def __init__(self) -> None:
-        super().__init__("steps")
 
     def server_pids(self) -> set[int]:
         """Return the ids of all processes except the actors."""

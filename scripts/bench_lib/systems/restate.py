@@ -84,6 +84,8 @@ class Restate(Served):
         deployment = {"uri": f"http://127.0.0.1:{service}"}
         self.wait_until(lambda: post(ports[0] + ADMIN, "/deployments", deployment))
         self.wait_until(lambda: all(post(port + INGRESS, "/Steps/ready/count", "") for port in ports))
+        # Enough keys to reach every partition, so that none is still starting during the measurement.
+        self.wait_until(lambda: all(post(ports[0] + INGRESS, f"/Steps/{key}/count", "") for key in range(30)))
         self.drive([port + INGRESS for port in ports], folder)
 
     def stop(self) -> None:

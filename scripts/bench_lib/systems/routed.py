@@ -7,10 +7,11 @@ import contextlib
 import http.client
 import itertools
 import json
+import re
 import struct
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -48,7 +49,16 @@ class RoutedSnakepit:
 
     name = "Snakepit"
 
-    def __init__(self, binary: str, router: Router, folder: Path, stack: contextlib.ExitStack) -> None:
+    def __init__(
+        self,
+        binary: str,
+        router: Router,
+        folder: Path,
+        stack: contextlib.ExitStack,
+        pool: Mapping[str, object] | None = None,
+    ) -> None:
+        """`pool` has further settings of the pools."""
+        self._pool = pool or {}
         self._binary, self._router, self._folder, self._stack = binary, router, folder, stack
         self.nodes: dict[int, Child] = {}
         self._library = folder / "faults.so"
@@ -72,6 +82,7 @@ class RoutedSnakepit:
                 "size = 1",
             ]
             lines += [f"python = '{sys.executable}'", f"cwd = '{ROOT / 'scripts'}'"]
+            lines += [f"{key} = {json.dumps(value)}" for key, value in self._pool.items()]
         data.with_suffix(".toml").write_text("\n".join(lines))
         data.with_suffix(".faults").write_bytes(FAULTS.pack(0, 0))
 
@@ -95,6 +106,11 @@ class RoutedSnakepit:
     def _metric(self, node: int, name: str) -> int:
         lines = request(node, 7201, "/metrics").splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+    def has_workers(self) -> bool:
+        """Return whether the pool `calls` is ready on every node."""
+        ready = re.compile(r'^snakepit_worker_ready\{.*"calls".* 1$', re.MULTILINE)
+        return all(ready.search(request(node, 7201, "/metrics")) for node in NODES)
 
     def lead(self, node: int) -> None:
         """Wait until all nodes are ready, and make this one the leader."""

@@ -4,42 +4,45 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import Any, Self
 
 from bench_lib.cells import Cell
 from bench_lib.host import processes
-from bench_lib.systems.snakepit import Cluster, import_path
+from bench_lib.systems.snakepit import Cluster
 from bench_lib.systems.talk import EXTRA_TIMEOUT_S, Driven
 
-# A million variables take minutes to write.
+# A million jobs take minutes to submit.
 PREPARE_TIMEOUT_S = 1800.0
 
 
 class Stepper(Driven):
     """A system whose driver prepares and checks each load, so that CPU time covers only the load."""
 
-    # The variables in each session.
-    variables = 2
-
     def server_pids(self) -> set[int]:
         """Return the ids of all processes of the servers. All others, except the driver, run the function."""
         return {process.pid for process in processes.tree(child.pid for child in self.servers)}
 
-    def prepare(self, cell: Cell, flags: argparse.Namespace) -> None:
+    def counters(self) -> Counter[str]:
+        """Return running totals, which a measurement reports per call."""
+        return Counter()
+
+    def prepare(self, cell: Cell) -> None:
         """Create the sessions of a cell if they are missing, and note their counts."""
         assert self.driver is not None
-        request = {**cell._asdict(), "variables": self.variables, "value_bytes": flags.value_bytes}
-        self.driver.ask({"do": "prepare", **request}, PREPARE_TIMEOUT_S)
+        self.driver.ask({"do": "prepare", **cell._asdict()}, PREPARE_TIMEOUT_S)
 
     def load(self, cell: Cell, flags: argparse.Namespace) -> dict[str, Any]:
         """Measure a cell, and check the counts. CPU time includes the calls of the warm-up."""
         assert self.driver is not None
-        self.prepare(cell, flags)
+        self.prepare(cell)
+        counted = self.counters()
         before = self._used_s(self.driver.child.pid)
         result = self.driver.measure(cell, flags)
         after, calls = self._used_s(self.driver.child.pid), max(1, result["calls"])
         result["cpu_us"] = {part: round((after[part] - before[part]) / calls * 1e6, 1) for part in after}
+        result["counts"] = {name: (total - counted[name]) / calls for name, total in self.counters().items()}
         return result | self.driver.ask({"do": "check"}, EXTRA_TIMEOUT_S)
 
     def _used_s(self, client: int) -> dict[str, float]:
@@ -61,16 +64,15 @@ class SnakepitLoad(Stepper):
         self.name, self.workload, self.cluster = name, workload, cluster
 
     @classmethod
-    def of(cls, name: str, workload: str, binary: Path, base_port: int, source: Path | None = None) -> Self:
-        """Use three nodes with one worker each. `source` has another package for workers and driver."""
+    def of(cls, name: str, workload: str, binary: Path, base_port: int) -> Self:
+        """Use three nodes with one worker each."""
         adapter = "bench_lib.programs.job_tools" if workload == "jobs" else "bench_lib.programs.step_tools"
-        return cls(name, workload, Cluster(binary, base_port, (1, 1, 1), adapter=adapter, source=source))
+        return cls(name, workload, Cluster(binary, base_port, adapter=adapter))
 
     def start(self, folder: Path) -> None:
         """Start the nodes, then the driver."""
         self.cluster.start(folder)
-        env = import_path(self.cluster.source)
-        self.start_driver(folder, "snakepit_workloads", self.workload, self.cluster.endpoints, env=env)
+        self.start_driver(folder, "snakepit_workloads", self.workload, self.cluster.endpoints)
 
     def stop(self) -> None:
         """Stop the driver, then the nodes."""
@@ -84,6 +86,10 @@ class SnakepitLoad(Stepper):
     def server_pids(self) -> set[int]:
         """Return the process ids of the nodes."""
         return set(self.cluster.pids())
+
+    def counters(self) -> Counter[str]:
+        """Return the Raft entries and requests so far."""
+        return self.cluster.counters()
 
     def memory_mb(self) -> list[float]:
         """Return the resident memory of each node, without the pages of its executable."""

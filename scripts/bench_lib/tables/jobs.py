@@ -1,4 +1,4 @@
-"""Jobs compared with Celery and Restate, plus recovery, large backlogs and the cost to other work."""
+"""Jobs compared with Celery and Restate, plus recovery and large backlogs."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from snakepit import Client
 from bench_lib.cells import Cell
 from bench_lib.harness import Harness
 from bench_lib.host import processes
-from bench_lib.systems.celery import CeleryJobs
+from bench_lib.systems.celery import Celery
 from bench_lib.systems.restate import Restate
-from bench_lib.systems.snakepit import Cluster, wait_until
+from bench_lib.systems.snakepit import wait_until
 from bench_lib.systems.stepper import PREPARE_TIMEOUT_S, SnakepitLoad
 from bench_lib.systems.system import System, say
 from bench_lib.tables import report
@@ -27,9 +27,8 @@ from bench_lib.tables.ratios import in_turn, ratio
 from bench_lib.tables.report import Results, Row
 
 RIVALS = ("celery", "restate")
-PARTS = ("one", "many", "deaths", "waiting", "without")
+PARTS = ("one", "many", "deaths", "waiting")
 START, SET, RATE = Cell("start", 1), Cell("set", 1), Cell("job", 64)
-WITHOUT_JOBS = (Cell("set", 64), Cell("call", 64))
 # The cluster with many waiting jobs is compared with one that has this number.
 FEW = 1000
 BUSY = ", at the end of the submits"
@@ -46,9 +45,7 @@ def measure(harness: Harness) -> None:
     cells = [cell for name, cell in (("one", START), ("many", RATE)) if name in flags.cells]
     systems: list[System] = [SnakepitLoad.of("snakepit", "jobs", harness.binary, flags.base_port)]
     rivals = flags.against if cells else ()
-    systems += [
-        CeleryJobs() if name == "celery" else Restate(flags.base_port + 700, "jobs") for name in rivals
-    ]
+    systems += [Celery() if name == "celery" else Restate(flags.base_port + 700, "jobs") for name in rivals]
     ours = [SET, *cells] if START in cells else cells
     rounds = flags.rounds if cells else 0
     harness.isolated_rounds(rounds, systems, lambda name, _: ours if name == "snakepit" else cells)
@@ -56,12 +53,6 @@ def measure(harness: Harness) -> None:
         _measure_deaths(harness)
     if "waiting" in flags.cells:
         _measure_waiting(harness)
-    if "without" in flags.cells and flags.before_binary:
-        before = Cluster(
-            flags.before_binary, flags.base_port, (1, 1, 1), name="before", source=flags.before_source
-        )
-        for number in range(flags.rounds):
-            harness.round(number, [harness.cluster((1, 1, 1), name="today"), before], WITHOUT_JOBS)
 
 
 def _add_figure(harness: Harness, system: str, name: str, value: float) -> None:
@@ -71,7 +62,7 @@ def _add_figure(harness: Harness, system: str, name: str, value: float) -> None:
 
 def _measure_deaths(harness: Harness) -> None:
     """Measure the time from SIGKILL until the function of a running job begins again."""
-    system = harness.cluster((1, 1, 1), adapter="bench_lib.programs.job_tools")
+    system = harness.cluster(adapter="bench_lib.programs.job_tools")
     with harness.running(system), Client(system.endpoints) as client:
         assert system.nodes is not None
         # The pause before the restart of a worker grows with each crash, so the workers die in turn.
@@ -169,14 +160,6 @@ def table(results: Results, flags: argparse.Namespace) -> list[str]:
     lines += report.markdown("SIGKILL of the job's | it runs again after", deaths)
     header = f"waiting jobs | {FEW:,} | {flags.waiting:,} | difference or ratio"
     lines += report.markdown(header, _waiting(results))
-
-    rows = (results.row([f"{it.op}, {it.clients} clients"], "today", it, "before") for it in WITHOUT_JOBS)
-    lines += report.markdown(
-        "without jobs | before, op/s | today, op/s | ratio",
-        (_both_rates(row) for row in rows if row.series and row.reference),
-    )
-    if "without" in flags.cells and not flags.before_binary:
-        lines += ["Calls and writes without jobs were not compared: this needs --before-binary.", ""]
     return lines + report.warnings(faults(results))
 
 

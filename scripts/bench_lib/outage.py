@@ -13,7 +13,7 @@ import signal
 import threading
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import Any, NamedTuple
@@ -22,11 +22,8 @@ import grpc
 from snakepit._proto import snakepit_bridge_pb2 as bridge
 from snakepit._values import _encoding
 
-from bench_lib.harness import Harness
 from bench_lib.systems.etcd import Etcd
 from bench_lib.systems.snakepit import Cluster
-from bench_lib.systems.system import say
-from bench_lib.tables.ratios import in_turn
 
 INTERVAL_S = 0.002
 TIMEOUT_S = 30.0
@@ -46,17 +43,9 @@ class Target(NamedTuple):
     still_leads: Callable[[], bool]
 
 
-def measure(harness: Harness, systems: Sequence[Cluster | Etcd]) -> None:
-    """Kill the leader of a new cluster in each round. The systems take turns."""
-    times_ms: dict[str, list[float]] = {system.name: [] for system in systems}
-    for number in range(harness.flags.failover_rounds):
-        for system in in_turn(systems, number):
-            with harness.running(system):
-                target = _etcd(system) if isinstance(system, Etcd) else _snakepit(system)
-                times_ms[system.name].append(_outage_s(target) * 1000)
-                say(f"{system.name:15} round {number + 1} outage: {times_ms[system.name][-1]:.1f} ms")
-    for name, values in times_ms.items():
-        harness.add_values("outage", "ms", values, name)
+def measure_s(cluster: Cluster | Etcd) -> float:
+    """Kill the leader of a running cluster, and return how long writes paused."""
+    return _outage_s(_etcd(cluster) if isinstance(cluster, Etcd) else _snakepit(cluster))
 
 
 def first_success_s(start: Callable[[], Future[Any]], is_success: Callable[[Any], bool]) -> float:
@@ -74,7 +63,7 @@ def first_success_s(start: Callable[[], Future[Any]], is_success: Callable[[Any]
         start().add_done_callback(ended)
         if succeeded.wait(INTERVAL_S):
             return successes[0]
-    raise SystemExit(f"error: no write was acknowledged in {TIMEOUT_S:.0f} s\nhint: --keep keeps the logs")
+    raise SystemExit(f"error: no write was acknowledged in {TIMEOUT_S:.0f} s")
 
 
 def _outage_s(target: Target) -> float:

@@ -23,8 +23,8 @@ from bench_lib.programs.postgres_chats import APPEND, ChatService
 
 TOKENS_PER_WRITE = int(os.environ["BENCH_DBOS_TOKENS"])
 STREAM = "tokens"
-# For sync workflows, as many as a web framework such as FastAPI has.
-THREADS = ThreadPoolExecutor(40)
+# For sync workflows. With more threads than DBOS's 20 connections, some would wait seconds for one.
+THREADS = ThreadPoolExecutor(16)
 # A step can run twice.
 ONCE = " on conflict do nothing"
 INSERT = (

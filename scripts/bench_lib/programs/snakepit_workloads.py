@@ -105,7 +105,7 @@ class Chats(chats.Chats):
     async def call(self, session: str, text: str) -> object:
         """Call the tool. For a durable one, this submits a job and waits for its result."""
         if self.op in chats.STEP_OPS:
-            return await self.client.call(f"{self.op}_steps", text=text)
+            return (await self.client.call(f"{self.op}_steps", text=text)).value
         return await self.client.call(self.op, session, text=text)
 
     def tokens(self, session: str, text: str) -> AsyncIterator[str]:

@@ -23,6 +23,9 @@ from pathlib import Path
 
 from snakepit import AsyncClient
 from snakepit._local import _ports
+from snakepit._proto.session_v1_pb2 import CommitRequest, ListChange
+from snakepit._transport._methods import COMMIT
+from snakepit._values._encoding import encode_item
 
 from bench_lib.cells import NODES
 from bench_lib.programs.chats import MESSAGE_CHARS, message
@@ -36,6 +39,8 @@ from bench_lib.systems.system import running, say
 from bench_lib.tables.report import markdown
 
 LOADERS = 64
+# Enough distinct histories that compression finds no repeats within a block.
+HISTORIES = 2000
 WARMUP_S = 2.0
 POLL_INTERVAL_S = 2.0
 
@@ -50,15 +55,18 @@ def schedule(rate: float, duration_s: float) -> Iterator[float]:
 
 
 async def fill(client: AsyncClient, sessions: Sequence[str], turns: int) -> None:
-    """Create each chat with a single append."""
+    """Create each chat with a single append. Encoding would dominate, so chats reuse encoded histories."""
     roles = ["user", "assistant"] * turns
+    histories = itertools.cycle(
+        ListChange(items=[encode_item(message(role)) for role in roles]) for _ in range(HISTORIES)
+    )
 
     async def create(share: Sequence[str]) -> None:
         for name in share:
-            text = secrets.token_urlsafe(len(roles) * MESSAGE_CHARS * 3 // 4)
-            texts = (text[start : start + MESSAGE_CHARS] for start in range(0, len(text), MESSAGE_CHARS))
             session = await client.create_session(name)
-            await session.extend("chat", list(map(message, roles, texts)))
+            request = CommitRequest(session_id=name)
+            request.changes.add(name="chat", list=next(histories))
+            await client._sender.send(session._scope.call(COMMIT, request, lambda _: None))
 
     await asyncio.gather(*(create(sessions[first::LOADERS]) for first in range(LOADERS)))
 

@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from itertools import cycle
 from pathlib import Path
 from statistics import median
 
@@ -54,12 +55,13 @@ def main(parser: argparse.ArgumentParser) -> None:
         system.lead(1)
         wait_until(system.has_workers)
         client = system.connect(stack, (1,))
-        session = client.create_session("round-trips")
+        # Where a job runs may depend on its session.
+        sessions = cycle([client.create_session(f"trips-{number}") for number in range(flags.rounds)])
         term = system.term()
         operations: dict[str, Callable[[], object]] = {
-            "Set": lambda: session.put("x", 1),
-            "Job, with `call`": lambda: client.call("empty", pool="calls"),
-            "Job, with `submit` and `result`": lambda: client.submit("empty", pool="calls").result(),
+            "Set": lambda: next(sessions).put("x", 1),
+            "Job, with `call`": lambda: client.call("empty", next(sessions), pool="calls"),
+            "Job, with `submit` and `result`": lambda: next(sessions).submit("empty", pool="calls").result(),
         }
         lines = []
         for name, operation in operations.items():

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from snakepit import LocalCluster, connect
+from snakepit._proto.cluster_v1_pb2 import StatusRequest
+from snakepit._transport._methods import STATUS
 
 from bench_lib.cells import NODES, Cell
 from bench_lib.host import processes
@@ -81,9 +83,10 @@ class Cluster:
     def counters(self) -> Counter[str]:
         """Return the cluster's Raft `entries`, its gRPC `requests`, and the requests of each method."""
         counts: Counter[str] = Counter()
-        nodes = range(NODES)
-        counts["entries"] = int(max(self.metric("snakepit_raft_last_log_index", node) for node in nodes))
-        for node in nodes:
+        # The gauge of the last index lags behind.
+        with connect(self.endpoints) as client:
+            counts["entries"] = client._sender.transport.unary(STATUS, StatusRequest()).last_log_index
+        for node in range(NODES):
             for series, value in self._samples("snakepit_requests_total", node).items():
                 counts["requests"] += int(value)
                 counts[series.partition('call="')[2].partition('"')[0]] += int(value)

@@ -331,3 +331,13 @@ def test_an_idle_timeout_limits_only_the_silence(name: str) -> None:
 def test_an_idle_timeout_needs_a_generator() -> None:
     with pytest.raises(errors.Invalid, match="no generator"):
         durable(idle_timeout_s=1)(postpone_once)
+
+
+def test_waiting_for_a_retry_in_memory_shows_the_exception() -> None:
+    @durable(retries=1)
+    def charge() -> None:
+        raise ValueError("no card")
+
+    with pytest.raises(errors.StillRunning, match="after it raised ValueError: no card") as raised:
+        result_of(charge)
+    assert "in charge" in raised.value.__notes__[-1]

@@ -350,8 +350,7 @@ class Jobs:
                 raise ops.waiting_in_tool(job.id)
             if not self._run_next() and job.is_open:
                 with self._lock:
-                    hint = "in snakepit.testing, client.run_jobs(advance_s=…) advances the clock"
-                    raise ops.still_running(self._show(job), hint)
+                    raise _still_waiting(self._show(job))
 
     def run_due(self, advance_s: float) -> int:
         """Move the clock, and run each job when it is due. Returns the number of attempts."""
@@ -531,6 +530,19 @@ class Jobs:
         )
         shown.state, shown.due_ms = "waiting", _real_ms() + job.due_ms
         shown.ClearField("progress")
+
+
+def _still_waiting(job: sessions.Job) -> errors.StillRunning:
+    """The error for a job that needs the clock to move. Before a retry, it shows the tool's exception."""
+    hint = "in snakepit.testing, client.run_jobs(advance_s=…) advances the clock"
+    raised = job.result.error
+    if job.outcome != "raised" or raised.postpone:
+        return ops.still_running(job, hint)
+    job.reason += f", after it raised {raised.type}: {raised.message}"
+    error = ops.still_running(job, hint)
+    if raised.traceback:
+        error.add_note(raised.traceback.rstrip())
+    return error
 
 
 def _check_name(name: str) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -18,6 +19,8 @@ from tests.support.waiting import FOREVER_MS, WAIT_S, wait_until
 
 pytestmark = needs_nodes
 WARMUP_RUNS, RUNS = 5, 100
+STEPS = 10
+JOB_METHODS = ("CommitJobs", "GetStep", "PutStep", "LoadJournal", "AppendJournal", "PollWaits")
 
 
 class Cost(NamedTuple):
@@ -30,11 +33,11 @@ class Cost(NamedTuple):
 OPERATIONS: dict[str, tuple[Callable[[Client, Session], object], Cost]] = {
     "set": (lambda _, session: session.set("count", 1), Cost(1, 0, 0, 0)),
     # The variables travel with the call, and the changes with the result.
-    "atomic call": (lambda client, session: client.call("step", session), Cost(1, 1, 1, 1)),
-    # Submit, claim and finish. Waiting for the result needs the barrier.
-    "job": (lambda client, session: client.submit("double", session, number=1).result(), Cost(3, 1, 1, 1)),
+    "atomic call": (lambda client, session: client.call("increment", session), Cost(1, 1, 1, 1)),
+    # The submit with the claim, and the finish. Waiting for the result needs the barrier.
+    "job": (lambda client, session: client.submit("double", session, number=1).result(), Cost(2, 1, 1, 1)),
     # The frames have the first token, the other 49, and the result.
-    "turn": (lambda client, session: list(client.stream("answer", session, text="x" * 50)), Cost(3, 0, 1, 3)),
+    "turn": (lambda client, session: list(client.stream("answer", session, text="x" * 50)), Cost(2, 0, 1, 3)),
 }
 
 
@@ -79,3 +82,28 @@ def test_an_operation_stays_within_its_budget(node: LocalCluster, name: str) -> 
     assert cost.entries >= RUNS * budget.entries
     assert (cost.frames_to_worker > 0) == (budget.frames_to_worker > 0)
     assert spent(node).barriers >= budget.barriers
+
+
+def job_requests(node: LocalCluster) -> Counter[str]:
+    return Counter({it: int(metric(node, "snakepit_requests_total", f'call="{it}"')) for it in JOB_METHODS})
+
+
+@pytest.mark.parametrize(
+    ("tool", "count", "entries", "requests"),
+    [
+        ("durable_steps", 0, 2, {}),
+        ("durable_steps", STEPS, 2 + STEPS, {"PutStep": STEPS}),
+        # A step's end shares an entry with the next one's start.
+        ("workflow_steps", STEPS, 3 + STEPS, {"LoadJournal": 1, "AppendJournal": 1 + STEPS}),
+    ],
+)
+def test_a_job_takes_two_entries_and_each_step_one(
+    node: LocalCluster, tool: str, count: int, entries: int, requests: dict[str, int]
+) -> None:
+    with node.connect(timeout_s=WAIT_S) as client:
+        session = client.create_session(f"{tool}-{count}")
+        before = job_requests(node)
+        assert session.submit(tool, count=count).result() == list(range(count))
+        assert job_requests(node) - before == {"CommitJobs": 1, **requests}
+        # Background entries have no events in this session. Its creation has taken one entry.
+        assert len({event.raft_index for event in client.log(session=session)}) == 1 + entries

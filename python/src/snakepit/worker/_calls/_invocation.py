@@ -100,7 +100,7 @@ class Invocation:
         # Set by `Job.stop`. Unlike the reasons above, it keeps the result.
         self.stop_request = StopRequest() if call.HasField("job") else None
         if self.stop_request is not None:
-            self.steps = StepRuns()
+            self.steps = StepRuns(call.job, now)
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
         # The id of the thread that runs it; 0 before and after that.

@@ -16,10 +16,12 @@ from typing import Final, Literal
 from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
+from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import current
 from snakepit._tools import _scopes
 from snakepit.errors import Refused
 from snakepit.worker._calls._step_writes import StepWrites
+from snakepit.worker._calls._stored_steps import StoredSteps
 from snakepit.worker._calls._suspension import is_unwinding, suspension
 from snakepit.worker._calls._trail import Effect, Trail
 
@@ -66,7 +68,8 @@ def mark_tool() -> None:
 class StepRuns:
     """The state that the steps of an attempt share, across threads and tasks."""
 
-    def __init__(self) -> None:
+    def __init__(self, job: JobAttempt | None = None, received: float = 0.0) -> None:
+        self.stored = StoredSteps(job or JobAttempt(), received)
         self.running: set[StepRun] = set()
         self.trail = Trail()
         self._keys: set[bytes] = set()
@@ -114,6 +117,7 @@ class StepRuns:
         except BaseException as error:
             # If the tool tries again, that call takes this one's place, and a later attempt replays it here.
             self._keys.discard(run.key)
+            self.stored.require_lookup()
             if isinstance(error, Exception):
                 self._errors.append(error)
             if self.wait is None:

@@ -15,8 +15,8 @@ from fnmatch import fnmatchcase
 from typing import Any, NoReturn, Protocol
 
 from snakepit._client._ops.variables import HISTORY_PAGE, NO_DEFAULT
-from snakepit._client._scope import CLUSTER_SCOPE, Scope, Steps
-from snakepit._proto.session_v1_pb2 import GetStepRequest, PutStepRequest, StepResult
+from snakepit._client._scope import Scope, Steps
+from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._proto.snakepit_bridge_pb2 import (
     GetVariableHistoryRequest,
     ToolError,
@@ -61,13 +61,13 @@ def wait_for(
     key = call.steps.begin(hashlib.sha256(identity).digest(), each_call=True).key
     outcome_key = hashlib.sha256(key).digest()
     deleted = call.steps.deleted.copy()
-    outcome = yield from _get(outcome_key)
+    outcome = yield from call.steps.stored.get(outcome_key)
     if outcome is None or deleted:
-        if (begun := (yield from _get(key))) is None:
+        if (begun := (yield from call.steps.stored.get(key))) is None:
             summary: dict[str, Any] = {"variable": name, "by": by, "timeout_s": timeout_ms / 1000}
             if deleted:
                 summary["deleted"] = deleted
-            begun = yield from _put(key, "wait_for", summary, b"%d" % (_now_ms(call) + timeout_ms))
+            begun = yield from _put(call, key, "wait_for", summary, b"%d" % (_now_ms(call) + timeout_ms))
         call.steps.consumed |= _encoding.decode(begun.value).get("deleted", {})
         for each in deleted:
             call.steps.deleted.pop(each, None)
@@ -101,13 +101,13 @@ def _decide(
     answer, seen = yield from _find_answer(call, scope, name, by, until_ms)
     if answer is not None:
         author = {"variable": name, "by": answer.cause.principal, "version": answer.version}
-        outcome = yield from _put(key, "wait_for answered", author, answer.SerializeToString())
+        outcome = yield from _put(call, key, "wait_for answered", author, answer.SerializeToString())
         if (yield from _is_behind(call, scope, name, answer)):
             # It could neither delete this answer nor commit. A new attempt starts at once, and uses no retry.
             _suspend(call, VariableWait(variable=name, by=by), 0)
         return outcome
     if now_ms >= until_ms:
-        return (yield from _put(key, "wait_for timed out", {"variable": name}, b""))
+        return (yield from _put(call, key, "wait_for timed out", {"variable": name}, b""))
     if call.call.job.is_replay:
         raise mark_final(Refused(f"a replay can't wait for variable {name}, which has no answer in its fork"))
     _suspend(call, VariableWait(variable=name, by=by, seen=seen), until_ms - now_ms)
@@ -200,13 +200,8 @@ def _is_by(by: str, entry: VariableHistoryEntry, job: JobAttempt) -> bool:
     return by == "*" or (not is_copy and matches(by, entry.cause.principal))
 
 
-def _get(key: bytes) -> Steps[StepResult | None]:
-    response = yield CLUSTER_SCOPE.call(_methods.GET_STEP, GetStepRequest(digest=key), lambda it: it)
-    return response.result if response.HasField("result") else None
-
-
-def _put(key: bytes, step: str, summary: dict[str, Any], data: bytes) -> Steps[StepResult]:
+def _put(call: Attempt, key: bytes, step: str, summary: dict[str, Any], data: bytes) -> Steps[StepResult]:
     """Store a step. The job's timeline shows `summary`, and later attempts read `data`."""
     result = StepResult(value=_encoding.encode(summary)[0], binary_value=data)
-    yield CLUSTER_SCOPE.call(_methods.PUT_STEP, PutStepRequest(digest=key, step=step, result=result), id)
+    yield from call.steps.stored.put(key, step, result)
     return result

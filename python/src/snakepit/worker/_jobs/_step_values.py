@@ -7,8 +7,9 @@ import functools
 import hashlib
 import inspect
 import json
+import sys
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from google.protobuf.any_pb2 import Any as WireAny
@@ -31,6 +32,7 @@ from snakepit.worker._jobs._step_constraints import find_violation
 SNAPSHOT, STREAM, ASYNC_STREAM = (_encoding.URL_PREFIX + it for it in ("snapshot", "stream", "async_stream"))
 # Larger snapshots are compressed. The chunks of a model's stream differ in only a few bytes.
 _UNCOMPRESSED_BYTES_MAX: Final = 16 << 10
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 # These fields of a new message differ in each attempt.
 _UNSTABLE_FIELDS: Final = {
     "langchain_core.messages": {"id"},
@@ -46,7 +48,14 @@ class StepValues:
 
     def __init__(self, function: Callable[..., Any], name: str, *, converts: bool) -> None:
         self._function, self._name, self._converts = function, name, converts
+        self.final_errors = _FinalErrors(name)
         self._parameters = signature_of(function)
+        parameters = self._parameters.parameters.values()
+        is_simple = all(it.kind is it.POSITIONAL_OR_KEYWORD for it in parameters)
+        self._positional_names = [it.name for it in parameters] if is_simple else None
+        self._has_scalar_defaults = all(
+            it.default is it.empty or type(it.default) in _SCALARS for it in parameters
+        )
         # The return type, once `_reader` has found that it can be checked.
         self._type: Type | None = None
 
@@ -71,12 +80,16 @@ class StepValues:
 
     def arguments(self, positional: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
         """The JSON that identifies a call in a workflow. It leaves out sessions and unpassed defaults."""
-        parts = {}
-        for name, value in self._parameters.bind(*positional, **named).arguments.items():
-            if not isinstance(value, SessionBase | AsyncSessionBase):
-                label = f"argument {name} of the step {self._name}"
-                parts[name] = json.loads(_encoding.encode_json(value, name=label, hook=_key_form))
-        return parts
+        return {
+            name: self._key_part(name, value, _key_form)
+            for name, value in self._bind(positional, named, with_defaults=False).items()
+            if not isinstance(value, (SessionBase, AsyncSessionBase))
+        }
+
+    def may_change(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bool:
+        """Whether a call may have a mutable argument."""
+        kinds = map(type, (*positional, *named.values()))
+        return not (self._has_scalar_defaults and _SCALARS.issuperset(kinds))
 
     def earlier_digests(self, positional: tuple[Any, ...], named: dict[str, Any]) -> set[bytes]:
         """The keys that 0.4.0 and 0.5.0 gave a call. They differ only if it has objects of an SDK."""
@@ -94,16 +107,30 @@ class StepValues:
         default_form: _encoding.Hook,
     ) -> bytes:
         parts = {}
-        bound = self._parameters.bind(*positional, **named)
-        bound.apply_defaults()
-        for name, value in bound.arguments.items():
+        for name, value in self._bind(positional, named, with_defaults=True).items():
             # A default such as a client or a sentinel is left out, like a global.
             is_default = value is self._parameters.parameters[name].default
-            with contextlib.suppress(Invalid) if is_default else self.final_errors():
-                label = f"argument {name} of the step {self._name}"
-                hook = default_form if is_default else form
-                parts[name] = json.loads(_encoding.encode_json(value, name=label, hook=hook))
+            with contextlib.suppress(Invalid) if is_default else self.final_errors:
+                parts[name] = self._key_part(name, value, default_form if is_default else form)
         return hashlib.sha256(json.dumps([self._name, parts], sort_keys=True).encode()).digest()
+
+    def _bind(
+        self, positional: tuple[Any, ...], named: dict[str, Any], *, with_defaults: bool
+    ) -> dict[str, Any]:
+        names = self._positional_names
+        if names is not None and len(names) == len(positional) and not named:
+            return dict(zip(names, positional, strict=True))
+        bound = self._parameters.bind(*positional, **named)
+        if with_defaults:
+            bound.apply_defaults()
+        return bound.arguments
+
+    def _key_part(self, name: str, value: Any, hook: _encoding.Hook) -> Any:
+        # The encoder neither changes nor rejects these.
+        if (type(value) is str and value.isascii()) or (type(value) is int and abs(value) <= sys.maxsize):
+            return value
+        label = f"argument {name} of the step {self._name}"
+        return json.loads(_encoding.encode_json(value, name=label, hook=hook))
 
     def encode(self, value: Any) -> tuple[StepResult, Any]:
         """What to store, and what the caller gets.
@@ -111,7 +138,7 @@ class StepValues:
         Plain JSON is preferred to a snapshot, because it survives changes of the classes that it came from.
         """
         try:
-            with self.final_errors():
+            with self.final_errors:
                 plain = _plain(value)
             converted = self.read(plain)
         except Invalid:
@@ -125,11 +152,13 @@ class StepValues:
 
     def _may_replace(self, value: Any, converted: Any, plain: StepResult) -> bool:
         """Whether the caller may get `converted`, which was read from `plain`, in place of `value`."""
+        if self._converts and type(converted) in _SCALARS:
+            return True
         classes: set[type] = set()
         own_classes: set[type] = set()
         if not self._converts:
             return self._json(converted, classes) == self._json(value, own_classes)
-        with self.final_errors():
+        with self.final_errors:
             _snapshots.take(converted, classes)
             if not any(map(_snapshots.is_from_sdk, classes)):
                 return True
@@ -146,7 +175,7 @@ class StepValues:
         if self._type is None:
             return
         classes: set[type] = set()
-        with self.final_errors():
+        with self.final_errors:
             if (violation := find_violation(self._type, value)) is not None:
                 raise violation
             _snapshots.take(value, classes)
@@ -159,36 +188,42 @@ class StepValues:
     def snapshot(self, value: Any) -> bytes:
         """The JSON of a snapshot that can be restored."""
         text = self._json(value, set())
-        with self.final_errors():
+        with self.final_errors:
             _snapshots.restore(_encoding.decode_json(text))
         return text
 
     def read(self, result: StepResult) -> Any:
         """The value of a stored result."""
-        with self.final_errors():
+        with self.final_errors:
             if result.value.type_url not in (SNAPSHOT, STREAM, ASYNC_STREAM):
                 return self._reader(_tool_values.decode(result.value, result.binary_value or None))
             text = zlib.decompress(result.binary_value) if result.binary_value else result.value.value
             return _snapshots.restore(_encoding.decode_json(text))
 
     def _json(self, value: Any, classes: set[type]) -> bytes:
-        with self.final_errors():
+        with self.final_errors:
             name = f"the result of the step {self._name}"
             return _encoding.encode_json(
                 _snapshots.take(value, classes), name=name, hook=_encoding.mark_array
             )
 
-    @contextlib.contextmanager
-    def final_errors(self) -> Iterator[None]:
-        """Make Invalid fail the job without retries, and explain errors of conversions."""
-        try:
-            yield
-        except (MisfitError, RecursionError) as error:
+
+class _FinalErrors:
+    """Makes Invalid fail the job without retries, and explains errors of conversions."""
+
+    def __init__(self, step: str) -> None:
+        self._step = step
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, (MisfitError, RecursionError)):
             misfit = error if isinstance(error, MisfitError) else MisfitError("contains itself")
-            message = misfit.as_invalid(f"the result of the step {self._name}").message
+            message = misfit.as_invalid(f"the result of the step {self._step}").message
             hint = "correct its return type; if that has changed, rename the step"
             raise mark_final(Invalid(message, hint=hint)) from None
-        except Invalid as error:
+        if isinstance(error, Invalid):
             raise mark_final(error) from None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import hashlib
@@ -11,7 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, overload
 
 from snakepit._client._draft import Draft, Operation
-from snakepit._client._scope import CLUSTER_SCOPE, Apply, Call, Steps
+from snakepit._client._scope import Apply, Steps
 from snakepit._client._transaction import Transaction
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._running import current, runs_jobs, warn_once, workflow_body, workflow_hosts, workflow_step
@@ -19,7 +20,6 @@ from snakepit._tools._annotations import signature_of
 from snakepit._tools._callables import BOUND
 from snakepit._tools._durable import mark_final
 from snakepit._tools._until_stopped import close, close_async
-from snakepit._transport import _methods
 from snakepit._values._durations import to_count, to_ms
 from snakepit.errors import Exhausted, Invalid, Refused
 from snakepit.worker._calls._step_runs import StepRuns
@@ -206,6 +206,9 @@ class _Call:
 
     async def _run_async(self) -> Any:
         with self._runs.inside(self._run):
+            if self._runs.stored.knows_all_keys:
+                # Even without a lookup, a pending cancellation must arrive before the step has an effect.
+                await asyncio.sleep(0)
             if (stored := await self._send_async(self._find(is_async=True))) is not None:
                 return self._replay(stored)
             value = self._step.function(*self._positional, **self._named)
@@ -253,12 +256,14 @@ class _Call:
 
     def _find(self, *, is_async: bool) -> Steps[pb.StepResult | None]:
         """The stored result that stands for this call, if there is one."""
-        stored: pb.StepResult | None = yield _get(self._run.key)
+        if self._job is not None and not _is_running(self._job):
+            self._runs.stored.require_lookup()
+        stored = yield from self._runs.stored.get(self._run.key)
         if stored is None and self._runs.transaction is not None:
             stored = yield from self._find_with_writes(is_async=is_async)
-        if stored is None and self._step.each_call is None:
+        if stored is None and self._step.each_call is None and self._runs.stored.has_earlier_steps:
             for key in self._values.earlier_digests(self._positional, self._named) - {self._digest}:
-                stored = stored or (yield _get(key))
+                stored = stored or (yield from self._runs.stored.get(key))
         if stored is not None:
             self._note_finished(is_replayed=True)
         elif self._job is not None:
@@ -268,7 +273,7 @@ class _Call:
     def _find_with_writes(self, *, is_async: bool) -> Steps[pb.StepResult | None]:
         """Results can't be replaced, so each rerun of a step has added its own under the next key."""
         runs: list[StoredWrites] = []
-        while (stored := (yield _get(self._writes_key))) is not None:
+        while (stored := (yield from self._runs.stored.get(self._writes_key))) is not None:
             runs.append(StoredWrites(stored))
             self._writes_key = _next_key(self._writes_key)
         for writes in reversed(runs):
@@ -323,7 +328,8 @@ class _Call:
 
     def _store(self, result: pb.StepResult) -> Steps[pb.StepResult | None] | None:
         """The requests that store a result, if a replay can stand for this run."""
-        if self._values.digest(self._positional, self._named) != self._digest:
+        may_change = self._values.may_change(self._positional, self._named)
+        if may_change and self._values.digest(self._positional, self._named) != self._digest:
             raise self._step.changed_argument()
         if self._run.unstorable:
             self._warn(f"{self._run.unstorable}, so it is not stored and runs in every attempt")
@@ -333,14 +339,16 @@ class _Call:
 
     def _put(self, result: pb.StepResult) -> Steps[pb.StepResult | None]:
         """Returns the result of a concurrent call, if that was first."""
-        existed = yield _put(self._run.key, self._step.name, result)
+        existed = yield from self._runs.stored.put(self._run.key, self._step.name, result)
         self._note_finished(is_replayed=False)
-        return (yield _get(self._run.key)) if existed else None
+        return (yield from self._runs.stored.get(self._run.key)) if existed else None
 
     def _put_with_writes(self, result: pb.StepResult) -> Steps[None]:
         self._runs.note_applied([self._run.key])
         try:
-            yield _put(self._writes_key, self._step.name, self._run.writes.pack(result, self._draft))
+            yield from self._runs.stored.put(
+                self._writes_key, self._step.name, self._run.writes.pack(result, self._draft)
+            )
             self._note_finished(is_replayed=False)
         except (Invalid, Exhausted):
             # The commit may still fit, so this is no reason to fail the job.
@@ -363,13 +371,13 @@ class _Call:
     def _send(self, requests: Steps[Any] | None) -> Any:
         if self._job is None or requests is None:
             return None
-        with self._values.final_errors():
+        with self._values.final_errors:
             return self._job.callbacks.session(self._job)._sender.run(requests)
 
     async def _send_async(self, requests: Steps[Any] | None) -> Any:
         if self._job is None or requests is None:
             return None
-        with self._values.final_errors():
+        with self._values.final_errors:
             return await self._job.callbacks.async_session(self._job)._sender.run(requests)
 
     def _count_cuts(self) -> int:
@@ -377,16 +385,8 @@ class _Call:
         return 0 if self._job is None or self._job.stop_request is None else self._job.stop_request.cuts
 
 
-def _get(key: bytes) -> Call[pb.StepResult | None]:
-    request = pb.GetStepRequest(digest=key)
-    return CLUSTER_SCOPE.call(
-        _methods.GET_STEP, request, lambda it: it.result if it.HasField("result") else None
-    )
-
-
-def _put(key: bytes, name: str, result: pb.StepResult) -> Call[bool]:
-    request = pb.PutStepRequest(digest=key, step=name, result=result)
-    return CLUSTER_SCOPE.call(_methods.PUT_STEP, request, lambda response: response.existed)
+def _is_running(call: Invocation) -> bool:
+    return bool(call.thread) and call.stop_reason is None and call.requested_stop is None
 
 
 def _next_key(key: bytes) -> bytes:

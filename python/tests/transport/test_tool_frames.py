@@ -20,8 +20,7 @@ from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._transport import _methods
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._http2.call import encode_message
-from snakepit._transport._http2.channel import CONNECTIONS_MAX
-from snakepit._transport._tool_frames import BODY_BYTES_MAX, HEAD_BYTES_MAX, FrameChannel
+from snakepit._transport._tool_frames import BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, FrameChannel
 from tests.support.fake_node import FakeNode
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import WAIT_S

@@ -45,6 +45,11 @@ class ToolLoop:
             return self._main.loop
         return self._own_loop or self._start()
 
+    @property
+    def needs_this_thread(self) -> bool:
+        """Whether the loop stands still while the caller blocks, except in `run`."""
+        return self._main is not None and is_main_thread()
+
     def run(self, work: Awaitable[T]) -> T:
         """Wait for an awaitable, from a thread that runs a sync tool."""
         if self._main is not None and is_main_thread():

@@ -18,7 +18,7 @@ from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._workflows._body import Body
 from snakepit.worker._workflows._engine import Engine
 from snakepit.worker._workflows._journal import ClusterJournal
-from snakepit.worker._workflows._loop import ReplayLoop, running_loop
+from snakepit.worker._workflows._loop import ReplayLoop, RunningLoop
 from snakepit.worker._workflows._model import Abort, Verdict
 from snakepit.worker._workflows._outcomes import canonical
 from snakepit.worker._workflows._requests import arguments_of, plain
@@ -61,7 +61,7 @@ class Attempt:
         """
         self._check_job()
         try:
-            with running_loop(None):
+            with RunningLoop(None):
                 run = self._run_function(is_dry_run=False)
                 verdict = run.verdict
                 is_complete = verdict.state not in ("blocked", "interrupted")

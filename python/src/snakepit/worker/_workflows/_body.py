@@ -78,12 +78,14 @@ class Body:
             self.refuse(f"step {name} is a generator, whose items can't be recorded", _STREAM_HINT)
         self.last_step = name
         arguments = canonical(step.values.arguments(positional, named))
-        # Other tasks can change the originals before or while the step runs.
-        positional = tuple(map(_copy_data, positional))
-        named = {key: _copy_data(value) for key, value in named.items()}
+        may_change = step.values.may_change(positional, named)
+        if may_change:
+            # Other tasks can change the originals before or while the step runs.
+            positional = tuple(map(_copy_data, positional))
+            named = {key: _copy_data(value) for key, value in named.items()}
 
         def run() -> Any:
-            if canonical(step.values.arguments(positional, named)) != arguments:
+            if may_change and canonical(step.values.arguments(positional, named)) != arguments:
                 problem = f"an argument of step {name} has changed since its call; hint: pass it a copy"
                 raise Abort(Verdict("blocked", problem))
             return step.function(*positional, **named)
@@ -92,7 +94,7 @@ class Body:
             if isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value):
                 problem = f"the step {name} returned a {type(value).__name__}, which can't be stored"
                 raise mark_final(Invalid(problem, hint="read or await it inside the step"))
-            if canonical(step.values.arguments(positional, named)) != arguments:
+            if may_change and canonical(step.values.arguments(positional, named)) != arguments:
                 raise step.changed_argument()
             return Recorded(step.values.encode(value)[0])
 

@@ -20,7 +20,7 @@ from snakepit._values._encoding import URL_PREFIX
 from snakepit.errors import Conflict, DataLoss, Invalid, SnakepitError
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._workflows import _outcomes
-from snakepit.worker._workflows._loop import running_loop
+from snakepit.worker._workflows._loop import RunningLoop
 from snakepit.worker._workflows._model import (
     NEVER,
     Abort,
@@ -54,6 +54,8 @@ _STATE_FIELDS: Final = (
     "release",
     "origin",
 )
+_STATE_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
+_NO_VALUE: Final = Recorded()
 
 
 class Condition(NamedTuple):
@@ -68,7 +70,7 @@ def outside_body() -> Iterator[None]:
     """Run code on the workflow's thread that isn't part of its function, and so may do I/O."""
     token = workflow_body.set(None)
     try:
-        with running_loop(None):
+        with RunningLoop(None):
             yield
     finally:
         workflow_body.reset(token)
@@ -80,7 +82,7 @@ class ClusterJournal:
     def __init__(self, invocation: Invocation, release: str) -> None:
         self._invocation = invocation
         self._release = release
-        self._staged: list[JobEntryRecorded] = []
+        self._staged: list[tuple[Entry, bytes]] = []
         self._staged_bytes = 0
         self._set_clock(invocation.call.job.now_ms)
         self.transport = invocation.callbacks.transport(invocation)
@@ -140,9 +142,9 @@ class ClusterJournal:
     def stage(self, entry: Entry, operation: Operation | None) -> None:
         """Add an entry to the next commit."""
         message = self._prepare(entry, operation)
-        self._staged.append(message)
-        self._staged_bytes += message.ByteSize()
-        if entry.kind == "ask" and message.outcome == "timeout":
+        self._staged.append((entry, message))
+        self._staged_bytes += len(message)
+        if entry.kind == "ask" and entry.outcome is not None and entry.outcome.status == "timeout":
             # A last-moment answer rejects this entry, which must not look like a conflict of later changes.
             self.flush()
 
@@ -150,7 +152,7 @@ class ClusterJournal:
         """Commit the staged entries."""
         if not (entries := self._staged):
             return
-        with self._aborting():
+        try:
             try:
                 self._append(entries, None)
             except Invalid:
@@ -158,12 +160,14 @@ class ClusterJournal:
                 self._staged = []
                 for entry in entries:
                     self._append([entry], None)
+        except SnakepitError as error:
+            raise self._abort(error) from None
 
     def commit(self, entry: Entry, operation: Operation, changes: Changes) -> Entry:
         """Commit the staged entries and this one with its changes."""
         message = self._prepare(entry, operation)
         try:
-            return _decode(self._append([*self._staged, message], changes.request).last)
+            return _decode(self._append([*self._staged, (entry, message)], changes.request).last)
         except SnakepitError as error:
             if _outcomes.is_transient(error):
                 raise self.interruption(error) from None
@@ -181,7 +185,7 @@ class ClusterJournal:
         self.stage(Entry("restart", number=1, options=[self.round + 1, cursors], outcome=outcome), None)
         self.flush()
 
-    def _prepare(self, entry: Entry, operation: Operation | None) -> JobEntryRecorded:
+    def _prepare(self, entry: Entry, operation: Operation | None) -> bytes:
         """Encode an entry, and make room for it in the next request."""
         entries_max = self.settings.entries_max
         hint = "end each round of a long loop with `return current_job().restart(…)`"
@@ -196,18 +200,18 @@ class ClusterJournal:
             entry.origin = [invocation.callbacks.session(invocation).caller, invocation.call.job.due_ms]
         message = _encode(entry, operation)
         bytes_max = min(_BATCH_BYTES_MAX, self.settings.bytes_max)
-        if len(self._staged) == _BATCH_ENTRIES_MAX or self._staged_bytes + message.ByteSize() > bytes_max:
+        if len(self._staged) == _BATCH_ENTRIES_MAX or self._staged_bytes + len(message) > bytes_max:
             self.flush()
         return message
 
     def _append(
-        self, entries: list[JobEntryRecorded], commit: pb.CommitRequest | None
+        self, entries: list[tuple[Entry, bytes]], commit: pb.CommitRequest | None
     ) -> pb.AppendJournalResponse:
-        encoded = [entry.SerializeToString() for entry in entries]
+        encoded = [message for _, message in entries]
         request = pb.AppendJournalRequest(length=self._length, entries=encoded, commit=commit)
         with outside_body():
             response = self.transport.unary(_methods.APPEND_JOURNAL, request)
-        self._length += sum(entry.phase != "retry" for entry in entries)
+        self._length += sum(entry.phase != "retry" for entry, _ in entries)
         self._staged = []
         self._staged_bytes = 0
         return response
@@ -241,17 +245,16 @@ class ClusterJournal:
         return Abort(Verdict("interrupted", reason, seen=NEVER, wake_ms=self.now_ms() + _INTERRUPTION_MS))
 
     def _request(self, method: Method[Q, A], request: Q) -> A:
-        with self._aborting(), outside_body():
-            return self.transport.unary(method, request)
-
-    @contextlib.contextmanager
-    def _aborting(self) -> Iterator[None]:
         try:
-            yield
-        except (Invalid, DataLoss) as error:
-            raise Abort(Verdict("blocked", error.message)) from None
+            with outside_body():
+                return self.transport.unary(method, request)
         except SnakepitError as error:
-            raise self.interruption(error) from None
+            raise self._abort(error) from None
+
+    def _abort(self, error: SnakepitError) -> Abort:
+        if isinstance(error, Invalid | DataLoss):
+            return Abort(Verdict("blocked", error.message))
+        return self.interruption(error)
 
 
 def _outcome_of(event: pb.WaitEvent, wait: Operation) -> Outcome:
@@ -282,7 +285,7 @@ def _preview(arguments: str) -> pb.StepResult:
     return pb.StepResult(value=WireAny(type_url=f"{URL_PREFIX}map", value=text))
 
 
-def _encode(entry: Entry, operation: Operation | None) -> JobEntryRecorded:
+def _encode(entry: Entry, operation: Operation | None) -> bytes:
     message = JobEntryRecorded(
         phase=entry.phase,
         start=entry.start,
@@ -296,15 +299,15 @@ def _encode(entry: Entry, operation: Operation | None) -> JobEntryRecorded:
         message.arguments = (question or _preview(operation.arguments)).SerializeToString()
         if condition is not None:
             message.wait.CopyFrom(condition.wait)
-    recorded = Recorded()
+    recorded = _NO_VALUE
     if entry.outcome is not None:
         recorded = entry.outcome.value or recorded
         message.outcome = entry.outcome.status
         message.event = entry.outcome.position
         message.result = b"" if recorded.result is None else recorded.result.SerializeToString()
     state = {name: value for name in _STATE_FIELDS if (value := getattr(entry, name))}
-    message.state = b"%b\n%b" % (json.dumps(state, separators=(",", ":")).encode(), recorded.data)
-    return message
+    message.state = b"%b\n%b" % (_STATE_ENCODER.encode(state).encode(), recorded.data)
+    return message.SerializeToString()
 
 
 def _decode(stored: pb.JournalEntry) -> Entry:

@@ -9,7 +9,7 @@ import sys
 import threading
 import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from types import FrameType
 from typing import Any, Final, NoReturn
@@ -33,20 +33,23 @@ def timer(seconds: float) -> Operation:
     return Operation("timer", "sleep", f'{{"seconds":{duration_ms / 1000}}}', timeout_ms=duration_ms)
 
 
-@contextlib.contextmanager
-def running_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
-    """Replace this thread's running loop. The task that is running on the outer one pauses meanwhile."""
-    outer = asyncio._get_running_loop()
-    task = None if outer is None else asyncio.current_task(outer)
-    if task is not None:
-        asyncio._leave_task(task.get_loop(), task)
-    asyncio._set_running_loop(loop)
-    try:
-        yield
-    finally:
-        asyncio._set_running_loop(outer)
-        if task is not None:
-            asyncio._enter_task(task.get_loop(), task)
+class RunningLoop:
+    """Replaces this thread's running loop. The task that is running on the outer one pauses meanwhile."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        self._loop = loop
+
+    def __enter__(self) -> None:
+        self._outer = asyncio._get_running_loop()
+        self._task = None if self._outer is None else asyncio.current_task(self._outer)
+        if self._task is not None:
+            asyncio._leave_task(self._task.get_loop(), self._task)
+        asyncio._set_running_loop(self._loop)
+
+    def __exit__(self, *_: object) -> None:
+        asyncio._set_running_loop(self._outer)
+        if self._task is not None:
+            asyncio._enter_task(self._task.get_loop(), self._task)
 
 
 class _Task(asyncio.Task[Any]):
@@ -117,10 +120,12 @@ class ReplayLoop(asyncio.BaseEventLoop):
         self._engine.block("a task of the workflow is in a busy loop", "await what it is waiting for")
 
     def _run_turn(self) -> None:
+        if not self._callbacks:
+            return
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self._add_generator, self._drop_generator)
         try:
-            with running_loop(self):
+            with RunningLoop(self):
                 for _ in range(_ITERATIONS_PER_TURN):
                     if not self._callbacks:
                         break

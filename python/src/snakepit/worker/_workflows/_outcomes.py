@@ -18,6 +18,7 @@ from snakepit.worker._workflows._model import Operation, Outcome, Retry
 # The log shows this much of a value that it doesn't need for a replay.
 PREVIEW_BYTES_MAX: Final = 4 << 10
 _TRACEBACK_CHARS_MAX: Final = 8 << 10
+_CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +59,7 @@ class Plan(NamedTuple):
 
 def canonical(arguments: object) -> str:
     """The text of JSON arguments in a key."""
-    return json.dumps(arguments, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return _CANONICAL.encode(arguments)
 
 
 def encode(value: object, name: str = "value") -> pb.StepResult:

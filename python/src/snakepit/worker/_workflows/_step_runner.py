@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 import contextvars
 import functools
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
@@ -42,7 +42,7 @@ class StepRunner:
         self._invocation = invocation
         self._journal = journal
         self._tools = tools
-        self._finished: deque[tuple[Operation, Outcome | Abort]] = deque()
+        self._finished: SimpleQueue[tuple[Operation, Outcome | Abort]] = SimpleQueue()
         self._uncollected: set[Operation] = set()
         # Only the event loop uses these two.
         self._tasks: dict[Operation, asyncio.Task[Outcome | Abort]] = {}
@@ -57,12 +57,12 @@ class StepRunner:
         context = code.context.copy()
         context.run(workflow_body.set, None)
         context.run(workflow_step.set, session)
+        if code.is_async:
+            self._uncollected.add(step)
+            self._tools.post(self._start_task, step, session, context)
+            return
         with outside_body():
-            if code.is_async:
-                self._uncollected.add(step)
-                self._tools.post(self._start_task, step, session, context)
-            else:
-                self._finished.append((step, context.run(self._run, step, session)))
+            self._finished.put((step, context.run(self._run, step, session)))
 
     def cancel(self, step: Operation) -> None:
         """Cancel an async step's task."""
@@ -70,14 +70,11 @@ class StepRunner:
 
     def collect(self, timeout_ms: int) -> list[tuple[Operation, Outcome]]:
         """The tries that have ended, after waiting up to this long for one."""
-        if not self._finished:
-            with outside_body():
-                self._tools.run(self._wait(timeout_ms / 1000))
+        finished = self._take_finished(timeout_ms / 1000)
         # Whatever has ended the attempt may also have made its steps fail.
         self._check_attempt()
         collected = []
-        while self._finished:
-            step, outcome = self._finished.popleft()
+        for step, outcome in finished:
             self._uncollected.discard(step)
             if isinstance(outcome, Abort):
                 raise outcome
@@ -90,6 +87,18 @@ class StepRunner:
             self.cancel(step)
         if self._uncollected:
             self._tools.run(self._wait_for_all())
+
+    def _take_finished(self, timeout_s: float) -> list[tuple[Operation, Outcome | Abort]]:
+        finished = []
+        if not self._tools.needs_this_thread:
+            with contextlib.suppress(Empty):
+                finished.append(self._finished.get(timeout=timeout_s))
+        elif self._finished.empty():
+            with outside_body():
+                self._tools.run(self._wait(timeout_s))
+        while not self._finished.empty():
+            finished.append(self._finished.get())
+        return finished
 
     def _check_attempt(self) -> None:
         if self._invocation.stop_reason or self._invocation.requested_stop:
@@ -147,12 +156,12 @@ class StepRunner:
         except BaseException as error:
             # A cancellation from anywhere else, such as a shutdown, says nothing about the step.
             outcome = CANCELLED if step.is_cancelled else self._journal.interruption(error)
-        self._finished.append((step, outcome))
+        self._finished.put((step, outcome))
         self._has_finished.set()
 
     async def _wait(self, timeout_s: float) -> None:
         self._has_finished.clear()
-        if not self._finished:
+        if self._finished.empty():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await self._has_finished.wait()

@@ -29,7 +29,7 @@ class StepSession:
     def __init__(self, invocation: Invocation, journal: ClusterJournal, key: str) -> None:
         self._journal = journal
         self._key = key
-        self._scope = Scope(invocation.call.session_id)
+        self._invocation = invocation
         # The changes of each variable. Reads aren't validated, so these are merged on an empty session.
         self._drafts: dict[str, Draft] = {}
         self._deleted: set[str] = set()
@@ -37,6 +37,10 @@ class StepSession:
         self._replaced: set[str] = set()
         self._submits: list[sessions.Submit] = []
         self._is_closed = False
+
+    @property
+    def _scope(self) -> Scope:
+        return Scope(self._invocation.call.session_id)
 
     @property
     def idempotency_key(self) -> str:

@@ -151,7 +151,7 @@ def usage_of(*command):
     return subprocess.run([*command, "--help"], capture_output=True, text=True, check=True).stdout
 
 
-@pytest.mark.parametrize("name", ["compare", "operations"])
+@pytest.mark.parametrize("name", ["compare", "flood", "operations", "shared_sessions", "web"])
 def test_a_single_benchmark_starts_by_its_name_and_by_its_promised_file(name):
     usage = usage_of(sys.executable, SCRIPTS / "bench.py", name)
     assert usage.startswith(f"usage: scripts/bench {name} ")

@@ -15,12 +15,15 @@ MODULES = {
     "chat": "an LLM chat, steps and failover, beside Postgres, DBOS, LangGraph, Restate and etcd",
     "compare": "several builds or settings, in turn",
     "faults": "the pauses that hung disks, partitions and dead machines cause, beside etcd; needs root",
+    "flood": "a client beside a flood of requests",
     "growth": "disk, joins, restores and diffs with ten times the history, and calls beside uploads",
     "many_sessions": "the memory, disk and start time of a node with a million sessions",
     "operations": "changes of members, a new node with data, backups and restores",
     "deploy": "the time of a code-only deploy and of a rollback, on three nodes",
     "round_trips": "the network round trips of a job; needs root",
+    "shared_sessions": "an atomic tool beside a plain one, and a long chat",
     "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
+    "web": "calls over HTTP and MCP, and the pages of the console",
     "workflows": "the time of a workflow with ten times the steps or children",
 }
 STORAGE = ("--package=snakepit-storage", "--features=jemalloc")

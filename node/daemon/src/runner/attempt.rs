@@ -228,7 +228,10 @@ impl JobExecutor {
             cluster_version: self.replica.machine_version(),
             now_ms: self.replica.group.now_ms(),
             has_journal,
-            stored_steps: u32::try_from(stored_steps).ok(),
+            // The previous run of this attempt isn't fenced, so its last step may still commit.
+            stored_steps: u32::try_from(stored_steps)
+                .ok()
+                .filter(|_| attempt.runs == 0),
             session_is_copy: copy.is_some(),
             is_replay: copy.is_some_and(|copy| copy.metadata.contains_key(REPLAY_METADATA_KEY)),
         };

@@ -113,7 +113,7 @@ impl Workers for JobExecutor {
     }
 
     fn has_free_slot(&self, pool: &str) -> bool {
-        std::env::var_os("TMP_NO_EAGER").is_none() && self.pools.has_free_job_slot(pool)
+        self.pools.has_free_job_slot(pool)
     }
 
     fn reserve(&self, job: &ReadyJob) -> Option<Reservation> {

@@ -3,25 +3,18 @@
 //! `etcd_bench load --endpoints A,B,C [--op set,get] [--clients 1,64,256] [--value-bytes 256] [--duration 10]
 //! [--warmup 2] [--connections N] [--target any|leader|followers]`
 //!
-//! `etcd_bench failover --dir DIR --endpoints A,B,C [--rounds 7]`: the script `DIR/node-<i>/start` starts member i of
-//! the endpoints and writes its process id to `DIR/node-<i>/pid`.
-//!
 //! Times are in seconds. The output is JSON. `scripts/bench` uses this program.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use prost::Message;
 use rand::RngExt as _;
 use rand::distr::Alphanumeric;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value as Json, json};
 use snakepit_cli::load_generator::{
-    self, Connections, Operation, RepeatedCall, Row, Timing, measure_outage, median, run_load,
+    self, Connections, Operation, RepeatedCall, Row, Timing, run_load,
 };
 use snakepit_proto::transport::Security;
 use tokio::time::{Instant, sleep};
@@ -103,10 +96,6 @@ struct StatusResponse {
     header: Option<Header>,
     #[prost(uint64, tag = "4")]
     leader: u64,
-    #[prost(uint64, tag = "5")]
-    raft_index: u64,
-    #[prost(uint64, tag = "7")]
-    raft_applied_index: u64,
 }
 
 fn main() -> Result<(), AnyError> {
@@ -125,8 +114,7 @@ fn main() -> Result<(), AnyError> {
         .build()?;
     let results = match verb.as_str() {
         "load" => runtime.block_on(measure(&flags))?,
-        "failover" => runtime.block_on(failover(&flags))?,
-        _ => return Err("the first argument must be load or failover".into()),
+        _ => return Err("the first argument must be load".into()),
     };
     writeln!(std::io::stdout(), "{results:#}")?;
     Ok(())
@@ -262,42 +250,6 @@ async fn target_addresses(flags: &Flags) -> Result<Vec<String>, AnyError> {
     Ok(addresses)
 }
 
-async fn failover(flags: &Flags) -> Result<Json, AnyError> {
-    let addresses: Vec<String> = flags.list("--endpoints", "127.0.0.1:2379")?;
-    let dir = PathBuf::from(flags.text("--dir", "."));
-    let rounds: u32 = flags.text("--rounds", "7").parse()?;
-    let mut results = Vec::new();
-    let mut outages = Vec::new();
-    for _ in 0..rounds {
-        let leader = leader(&addresses).await?;
-        let member = dir.join(format!("node-{}", leader + 1));
-        let survivors: Vec<String> = (0..addresses.len())
-            .filter(|number| *number != leader)
-            .map(|number| addresses[number].clone())
-            .collect();
-        let connections = Connections::new(&survivors, survivors.len(), None, &Security::Plain)?;
-        // One client for each surviving member.
-        let mut clients: Vec<_> = (0..survivors.len())
-            .map(|n| Client::new(false, connections.for_client(n), 0, &[b'x'; 256]))
-            .collect();
-        let write = async |_, endpoint: usize| clients[endpoint].run().await;
-        let killing = async { kill(&member).await.map_err(|error| error.to_string()) };
-        let outage = measure_outage(survivors.len(), write, killing).await?;
-        let began = Instant::now();
-        start(&member)?;
-        catch_up(&addresses, leader).await?;
-        outages.push(outage.duration);
-        results.push(json!({
-            "killed": leader + 1,
-            "outage_ms": outage.duration.as_millis(),
-            "failed_attempts": outage.failed_attempts,
-            "caught_up_ms": began.elapsed().as_millis(),
-        }));
-    }
-    let median = median(&outages).map_or(0, |duration| duration.as_millis());
-    Ok(json!({ "op": "failover", "median_ms": median, "rounds": results }))
-}
-
 async fn status(address: &str) -> Option<StatusResponse> {
     let connections = Connections::new(&[address.to_owned()], 1, None, &Security::Plain).ok()?;
     let channel = connections.for_client(0);
@@ -332,56 +284,4 @@ async fn leader(addresses: &[String]) -> Result<usize, AnyError> {
         sleep(POLL_INTERVAL).await;
     }
     Err("the members do not agree on a leader".into())
-}
-
-async fn catch_up(addresses: &[String], member: usize) -> Result<(), AnyError> {
-    let requests = addresses.iter().map(|address| status(address));
-    let statuses = futures_util::future::join_all(requests).await;
-    let committed_index = statuses
-        .iter()
-        .flatten()
-        .map(|status| status.raft_index)
-        .max()
-        .unwrap_or(0);
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    while Instant::now() < deadline {
-        if status(&addresses[member])
-            .await
-            .is_some_and(|status| status.raft_applied_index >= committed_index)
-        {
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Err("the member does not catch up".into())
-}
-
-async fn kill(member: &Path) -> Result<(), AnyError> {
-    let pid: i32 = fs::read_to_string(member.join("pid"))?.trim().parse()?;
-    let pid = Pid::from_raw(pid).ok_or("no process")?;
-    kill_process(pid, Signal::KILL)?;
-    while test_kill_process(pid).is_ok() && !is_zombie(pid) {
-        sleep(Duration::from_millis(5)).await;
-    }
-    Ok(())
-}
-
-fn is_zombie(pid: Pid) -> bool {
-    let stat =
-        fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap_or_default();
-    let Some((_, fields)) = stat.rsplit_once(") ") else {
-        return true;
-    };
-    // The first thread may have ended before other threads, which still keep the ports open.
-    let threads = fields.split_ascii_whitespace().nth(17);
-    fields.starts_with('Z') && threads.is_none_or(|count| matches!(count, "0" | "1"))
-}
-
-fn start(member: &Path) -> Result<(), AnyError> {
-    Command::new(member.join("start"))
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    Ok(())
 }

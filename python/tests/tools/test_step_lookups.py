@@ -122,3 +122,26 @@ def test_a_pending_cancellation_precedes_the_step() -> None:
 
     result_of(run)
     assert runs == []
+
+
+def test_a_failed_sibling_cancels_a_step_before_it_runs() -> None:
+    runs: list[str] = []
+
+    @step
+    async def charge() -> None:
+        runs.append("charge")
+
+    async def fail() -> None:
+        raise ValueError
+
+    async def both() -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(charge())
+            tasks.create_task(fail())
+
+    async def run() -> None:
+        with pytest.raises(ExceptionGroup):
+            await both()
+
+    result_of(run)
+    assert runs == []

@@ -22,6 +22,7 @@ from grpc import StatusCode
 
 from snakepit._transport._http2 import failure
 from snakepit._transport._http2.call import decode_message, encode_message, failure_of
+from snakepit._transport._http2.channel import CONNECTIONS_MAX
 from snakepit._transport._http2.failure import Failure
 from snakepit._transport._methods import A, Headers, Method, Q
 
@@ -31,8 +32,6 @@ _FRAMES_SOCKET: Final = "/tools.sock"
 # Nodes close the connection after a larger request.
 HEAD_BYTES_MAX: Final = 8 * 1024
 BODY_BYTES_MAX: Final = 32 * 1024
-# One for each slot of a project's worker. Further requests use HTTP/2.
-CONNECTIONS_MAX: Final = 100
 _SIZES: Final = struct.Struct(">II")
 _READ_BYTES: Final = 64 * 1024
 # gRPC allows eight digits.

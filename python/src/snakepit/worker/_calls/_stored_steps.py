@@ -2,7 +2,7 @@
 
 A lookup also stops an attempt that has ended, or whose subject was erased, before its step has an effect.
 So it is skipped only if the node has just confirmed the attempt, by starting it or by accepting a request.
-That is no different from a lookup whose response took `FRESH_S` longer to arrive.
+So the window in which such a step can still begin grows by at most `FRESH_S`.
 """
 
 from __future__ import annotations

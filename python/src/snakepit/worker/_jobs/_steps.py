@@ -208,6 +208,8 @@ class _Call:
         with self._runs.inside(self._run):
             if self._runs.stored.knows_all_keys:
                 # Even without a lookup, a pending cancellation must arrive before the step has an effect.
+                # That of a task group or an expired timer takes two iterations of the loop.
+                await asyncio.sleep(0)
                 await asyncio.sleep(0)
             if (stored := await self._send_async(self._find(is_async=True))) is not None:
                 return self._replay(stored)

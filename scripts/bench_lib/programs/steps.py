@@ -55,7 +55,7 @@ class Load:
                 try:
                     await self.service.step(window.op, session, text)
                 except Exception as error:
-                    errors[f"{type(error).__name__}: {error!s:.200}"] += 1
+                    errors[type(error).__name__] += 1
                     self.failed[session] += 1
                 else:
                     window.done(started)

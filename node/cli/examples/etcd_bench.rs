@@ -12,7 +12,7 @@ use std::time::Duration;
 use prost::Message;
 use rand::RngExt as _;
 use rand::distr::Alphanumeric;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use snakepit_cli::load_generator::{
     self, Connections, Operation, RepeatedCall, Row, Timing, run_load,
 };

@@ -72,7 +72,7 @@ def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT, table: Path = EVENT
         ]
         if protoc.main(arguments) != 0:
             raise RuntimeError(f"protoc refused the schemas in {schemas}; its complaint is above")
-        table.write_text(_event_table(FileDescriptorSet.FromString(descriptors.read_bytes())))
+        _write_if_changed(table, _event_table(FileDescriptorSet.FromString(descriptors.read_bytes())))
         written = [table]
         for schema, stem in MODULES.items():
             source = Path(scratch) / schema.removesuffix(".proto")
@@ -82,9 +82,15 @@ def generate(schemas: Path = SCHEMAS, output: Path = OUTPUT, table: Path = EVENT
                     continue
                 target = output / f"{stem}{suffix}"
                 text = _repackage(generated.read_text())
-                target.write_text(_without_version_check(text) if suffix.endswith(".py") else text)
+                _write_if_changed(target, _without_version_check(text) if suffix.endswith(".py") else text)
                 written.append(target)
     return written
+
+
+def _write_if_changed(file: Path, text: str) -> None:
+    """Workers may be importing the file while a wheel is built from the same clone."""
+    if not file.exists() or file.read_text() != text:
+        file.write_text(text)
 
 
 def _event_table(descriptors: FileDescriptorSet) -> str:

@@ -10,6 +10,9 @@ use crate::error::rocksdb_error;
 use crate::priority::Priority;
 
 const BACKGROUND_JOBS: i32 = 2;
+/// Flushes and compactions start writeback after this many bytes. Otherwise, a whole table reaches the disk at once, and
+/// the Raft log's syncs queue behind it.
+const WRITEBACK_BYTES: u64 = 1 << 20;
 const INFO_LOGS_KEPT: usize = 2;
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 /// The MANIFEST is rewritten once it exceeds this size, and six times its live content. Each flush adds to it, and each
@@ -26,6 +29,7 @@ pub(crate) fn instance_options(wal_bytes_max: u64) -> Options {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_bytes_per_sync(WRITEBACK_BYTES);
     options.set_max_total_wal_size(wal_bytes_max);
     options.set_max_manifest_file_size(MANIFEST_BYTES_MIN);
     options.set_paranoid_checks(true);

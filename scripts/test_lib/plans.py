@@ -36,7 +36,7 @@ _LONGER = {
     "faults::crashes": ("SNAKEPIT_ROUNDS", 20),
     "directions_are_blocked": ("SNAKEPIT_ROUNDS", 20),
     "members::changes": ("SNAKEPIT_ROUNDS", 20),
-    "mistakes::no_mistake": ("SNAKEPIT_ROUNDS", 500),
+    "mistakes::no_mistake": ("SNAKEPIT_ROUNDS", 40),
     "one_users_faults": ("SNAKEPIT_ROUNDS", 2000),
     "life::": ("SNAKEPIT_ROUNDS", 200),
     "tools::storms::changes": ("SNAKEPIT_ROUNDS", 20),

@@ -24,6 +24,9 @@ PAGE = "docs/operations/remote.md"
 ENDPOINTS = "--endpoints 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 WAIT = "snakepit cluster status --wait 2m"
 
+# The first test also builds the images. Each command has its own timeout.
+pytestmark = pytest.mark.timeout(900)
+
 
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory: pytest.TempPathFactory, wheels: list[Path]) -> Iterator[Podman]:

@@ -7,9 +7,10 @@ import decimal
 import os
 import subprocess
 import sys
+import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -272,6 +273,33 @@ def test_a_bare_client_stays_in_memory_or_warns(
                 with pytest.warns(RuntimeWarning, match=f"real cluster at {cluster.endpoints[0]}"):
                     client.call(tool.__name__)
         assert real["deposits"] == 3
+
+
+@needs_nodes
+@pytest.mark.parametrize("tool", ["sync_items", "async_items"])
+def test_a_closed_client_with_an_unfinished_stream_leaves_bare_clients_alone(
+    project: Path, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, tool: str
+) -> None:
+    monkeypatch.setenv("SNAKEPIT_ENDPOINTS", cluster.endpoints[0])
+    released = threading.Event()
+
+    def sync_items() -> Iterator[int]:
+        yield 1
+        released.wait()
+
+    async def async_items() -> AsyncIterator[int]:
+        yield 1
+        await asyncio.to_thread(released.wait)
+
+    try:
+        with snakepit.connect() as bare:
+            real = bare.create_session(tool)
+            real["owner"] = "ada"
+            with testing.connect([sync_items, async_items], project=project) as client:
+                assert next(iter(client.stream(tool))) == 1
+            assert real["owner"] == "ada"
+    finally:
+        released.set()
 
 
 def slow() -> None:

@@ -8,6 +8,7 @@ client when they are imported. In a workflow's function, its requests go through
 from __future__ import annotations
 
 import contextlib
+import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final
@@ -23,25 +24,30 @@ Interceptor = Callable[[BaseEndpoints], BaseEndpoints | None]
 
 _current: Final[ContextVar[Interceptor | None]] = ContextVar("snakepit_interceptor", default=None)
 # For threads that a tool starts, which don't inherit context variables.
-_active: Final[list[Interceptor]] = []
+_active: Final[list[tuple[Interceptor, threading.Event]]] = []
 
 
 @contextlib.contextmanager
-def intercepting(interceptor: Interceptor) -> Iterator[None]:
-    """Intercept the requests of this block, of its tasks, and of other threads while it runs."""
+def intercepting(interceptor: Interceptor, closed: threading.Event) -> Iterator[None]:
+    """Intercept the requests of this block, of its tasks, and of other threads while it runs.
+
+    A tool can outlive its test's client, so other threads are left alone once `closed` is set.
+    """
     token = _current.set(interceptor)
-    _active.append(interceptor)
+    _active.append((interceptor, closed))
     try:
         yield
     finally:
-        _active.remove(interceptor)
+        _active.remove((interceptor, closed))
         _current.reset(token)
 
 
 def _replacement(endpoints: Any) -> Any:
     if workflow_body.get() is not None:
         return WorkflowTransport(endpoints, is_async=isinstance(endpoints, AsyncEndpoints))
-    interceptor = _current.get() or next(reversed(_active), None)
+    interceptor = _current.get() or next(
+        (it for it, closed in reversed(_active) if not closed.is_set()), None
+    )
     return None if interceptor is None else interceptor(endpoints)
 
 

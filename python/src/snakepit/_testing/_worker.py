@@ -55,10 +55,12 @@ class Worker:
         # The job that runs now. There is at most one.
         self._attempt: Invocation | None = None
         self._unsafe_replays: list[str] = []
+        self._closed = threading.Event()
 
     def start(self) -> None:
         """Load and initialize the adapter."""
-        with contextlib.ExitStack() as resources, intercepting(self._node.intercept):
+        with contextlib.ExitStack() as resources, intercepting(self._node.intercept, self._closed):
+            resources.callback(self._closed.set)
             resources.enter_context(self._pool.environment())
             resources.callback(self._loop.close)
             resources.callback(self._threads.shutdown, wait=False)
@@ -161,7 +163,7 @@ class Worker:
         """Clean up the adapter."""
         for stream in list(self._streams.values()):
             stream.cancel()
-        with intercepting(self._node.intercept):
+        with intercepting(self._node.intercept, self._closed):
             self._resources.close()
 
     def _run_with_output(self, invocation: Invocation) -> Result:
@@ -174,7 +176,7 @@ class Worker:
 
     def _run(self, invocation: Invocation) -> Result:
         """Run a call. The caller's thread stands in for a worker's main thread."""
-        with intercepting(self._node.intercept):
+        with intercepting(self._node.intercept, self._closed):
             context = self._new_context()
             if self._needs_slot_thread(invocation):
                 return self._threads.submit(context.run, self._runner.run, invocation).result()

@@ -2,7 +2,7 @@
 
 Turns arrive at random, whether or not earlier ones have finished, and each latency counts from the scheduled
 arrival. The model takes 20 ms per token. The run begins right after loading, so it includes the compactions
-that follow. With the defaults, it needs about 25 GB in /var/tmp.
+that follow. With the defaults, it needs about 30 GB in /var/tmp.
 """
 
 from __future__ import annotations

@@ -256,6 +256,7 @@ impl JobExecutor {
             now_ms: self.replica.group.now_ms(),
             has_journal,
             // The previous run of this attempt isn't fenced, so its last step may still commit.
+            may_wait_in_slot: false,
             stored_steps: u32::try_from(stored_steps)
                 .ok()
                 .filter(|_| attempt.runs == 0),

@@ -268,7 +268,7 @@ impl State {
                 unless_begun: true,
                 is_timeout: false,
                 is_stop: true,
-                stopped_workflows: Vec::new(),
+                ..Cancel::default()
             }));
             self.effects.wake.push(worker.connection.clone());
         } else if let Some(ticket) = self.remove_unsent(key) {

@@ -21,7 +21,7 @@ async def conversation(request: Request, chat: str) -> AsyncSession:
     user = await login(request)
     session_id = f"chat-{user.name}/{chat}"  # so nobody can open another user's chat
     if request.method == "POST":
-        await cluster.create_session(session_id)
+        await cluster.create_session(session_id, ttl_s=365 * 86400)
     return cluster.session(session_id).with_options(principal=user.principal)
 
 

@@ -1,4 +1,4 @@
-// Uses the functions of docs/guides/http.md, and kills its node in the middle of a stream, a watch and a job.
+// Uses the functions of python/examples/cluster.mts, and kills its node in the middle of a stream, a watch and a job.
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import type { components } from "./api.js";

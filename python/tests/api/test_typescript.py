@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from tests.api.client import Api
-from tests.manual.examples import examples_of, read
+from tests.manual.examples import ROOT, examples_of, read
 from tests.mcp.clients import packages
 from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
@@ -27,7 +27,7 @@ PACKAGES = (
 @needs_nodes
 @examples_of(PAGE, "TypeScript client")
 def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
-    commands, *programs = examples
+    commands, main = examples
     install, *steps = commands.text.splitlines()
     assert all(map(str.startswith, PACKAGES, install.split()[2:]))
     (tmp_path / "node_modules").symlink_to(packages.npm(*PACKAGES) / "node_modules")
@@ -55,8 +55,8 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
         wait_until(
             lambda: any(t["name"] == "halves" and len(t["nodes"]) == 3 for t in Api.of(cluster).all("tools"))
         )
-        for program in programs:
-            (tmp_path / program.text.split()[1]).write_text(with_ports(program.text))
+        (tmp_path / "main.mts").write_text(main.text)
+        (tmp_path / "cluster.mts").write_text(with_ports((ROOT / "python/examples/cluster.mts").read_text()))
         outputs = [run(with_ports(step).replace("main.mts", "main.mts failover.mts")) for step in steps]
         assert outputs[-1].split() == ["0.7", "1", "2", "3"]
         run(f"node failover.mjs {cluster.pids[0]} {tmp_path / 'go'}")

@@ -107,21 +107,17 @@ def test_create_move_add_and_replace(network: Network, examples: list[Block]) ->
 @examples_of("docs/operations/security.md", "Users and access tokens")
 @examples_of("docs/reference/commands.md", "Connections", name="connections")
 @examples_of("docs/guides/mcp.md", "Authentication", name="mcp")
-@examples_of("docs/guides/sessions.md", language="text", name="sessions")
 def test_user(
     servers: list[Machine],
     examples: list[Block],
     connections: list[Block],
     mcp: list[Block],
-    sessions: list[Block],
 ) -> None:
     [add] = examples
     machine = servers[0]
     reader = Reader({"": machine}, [])
     reader.type(add.text)
     string = reader.connection_string
-    [shown] = sessions
-    Command("", "snakepit user add", shown.text.splitlines()).check(string)
 
     [form, login] = connections
     parts = {

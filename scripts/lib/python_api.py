@@ -44,7 +44,7 @@ This is the reference for the public API of the `snakepit` package. For examples
 [sessions](../guides/sessions.md), [tools](../guides/tools.md) and [jobs](../guides/jobs.md).
 
 Each asyncio class or function follows its synchronous counterpart, and its entry lists only the differences.
-A default of `...` marks an optional argument.
+A default of `...` marks an optional argument. The methods of integrations have their framework's signatures.
 
 | Topic | Names |
 |---|---|"""
@@ -94,8 +94,11 @@ def _entry(module: str, name: str, prefix: str) -> Iterator[str]:
     if isinstance(found.node, ast.ClassDef):
         yield _code([_class(found)])
         yield _text(name, found.node)
-        for method, forms in _public_methods(found).items():
-            yield from _function(f"{prefix}{name}.{method}", forms)
+        if module.startswith("snakepit.integrations."):
+            yield from _framework_methods(f"{prefix}{name}", found)
+        else:
+            for method, forms in _public_methods(found).items():
+                yield from _function(f"{prefix}{name}.{method}", forms)
     elif isinstance(found.node, ast.Subscript):
         line = f"{name} = {source.annotation(found.module, found.node)}"
         yield _code(textwrap.wrap(line, WIDTH, subsequent_indent="    "))
@@ -108,6 +111,19 @@ def _entry(module: str, name: str, prefix: str) -> Iterator[str]:
     if twin is not None:
         yield f"### `{prefix}{_twin(name)}`"
         yield from _differences(name, found, twin)
+
+
+def _framework_methods(path: str, kind: Definition) -> Iterator[str]:
+    """A list of an integration's methods. The framework defines and documents their signatures."""
+    texts = {name: _text(f"{path}.{name}", forms[-1].node) for name, forms in _public_methods(kind).items()}
+    twins = {f"a{name}" for name in texts if texts.get(f"a{name}") == f"See `{name}`."}
+    items = []
+    for name, text in texts.items():
+        if name not in twins:
+            names = [name, f"a{name}"] if f"a{name}" in twins else [name]
+            items.append(f"- {_list(names)}: {' '.join(text.split())}")
+    if items:
+        yield "\n".join(items)
 
 
 def _differences(name: str, found: Definition, twin: Definition) -> Iterator[str]:

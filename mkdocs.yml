@@ -80,7 +80,7 @@ nav:
       - Backup and restore: docs/operations/backup.md
       - Continuous backup: docs/operations/backup-continuous.md
       - Upgrades: docs/operations/upgrade.md
-      - Upgrades from older releases: docs/operations/upgrade-older.md
+      - Upgrades from older versions: docs/operations/upgrade-older.md
       - Capacity planning: docs/operations/capacity.md
       - Runbooks: docs/operations/operating.md
       - Auditing: docs/operations/evidence.md
@@ -104,6 +104,7 @@ nav:
           - Tools in detail: docs/reference/tool-details.md
           - Jobs in detail: docs/reference/job-details.md
           - Workflows in detail: docs/reference/workflow-details.md
+          - Releases in detail: docs/reference/releases.md
           - Workers and scheduling: docs/reference/workers.md
           - Failure handling: docs/reference/failures.md
           - Backup reference: docs/reference/backups.md

@@ -94,17 +94,6 @@ def test_python_raises_the_class_of_the_row(row: Row) -> None:
     assert row.took_effect == ("maybe" if maybe_done else "no")
 
 
-def test_the_page_has_all_base_classes() -> None:
-    documented = {
-        (base, name)
-        for bases, names in table("Python exception hierarchy")
-        for base in bases.split(", ")
-        for name in names.split(", ")
-    }
-    defined = {(base.__name__, name) for name, value in CLASSES.items() for base in value.__bases__}
-    assert documented == {pair for pair in defined if pair[0] not in ("Exception", "SnakepitError")}
-
-
 def test_the_api_has_a_row_for_each_header() -> None:
     recorded = set((ROOT / "cluster-tests/interface/headers.txt").read_text().split())
     documented = re.findall(

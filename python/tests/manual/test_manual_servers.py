@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 from tests.manual.examples import Block, examples_of
-from tests.manual.manual import Command, Reader, commands
+from tests.manual.manual import Reader, commands
 from tests.support.machines import Machine, Network
 from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import eventually

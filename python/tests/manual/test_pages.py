@@ -25,7 +25,7 @@ from tests.support.machines import own_loopback
 ROOT = Path(__file__).parents[3]
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 ASSUMED = ("pip", "numpy", "cryptography")
-INSTALLED_BY_PAGES = ("fastapi", "python-multipart", "uvicorn", "httpx", "pytest")
+INSTALLED_BY_PAGES = ("fastapi", "uvicorn", "httpx", "pytest")
 # Prerequisites of the pages that don't create a project.
 MY_TOOLS = """
 from snakepit import tool

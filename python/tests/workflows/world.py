@@ -55,6 +55,7 @@ class World:
         self.crashes = crashes
         self.boundaries = 0
         self.may_stop = seed % 3 == 0
+        self.chance_to_stay = self.dice.choice((0, 0.7, 1))
         self.observed = Observed(release="1")
         self.clock_ms = 0
         self.position = 0
@@ -253,6 +254,16 @@ class World:
             return []
         ended = self.dice.sample(list(self.tries), self.dice.randint(1, len(self.tries)))
         return [(step, self.tries.pop(step) or self.run_step(step)) for step in ended]
+
+    def pause(self, duration_ms):
+        """The slot may be needed at any moment."""
+        if self.staged:
+            self.emit("effect", call="the engine pauses before it has committed")
+        may_stay = self.dice.random() < self.chance_to_stay
+        self.clock_ms += duration_ms if may_stay else 0
+        if self.dice.random() < 0.3:
+            self.act()
+        return may_stay
 
     def run_step(self, step):
         call = call_of(step)

@@ -74,6 +74,7 @@ class Invocation:
         "steps",
         "stop_reason",
         "stop_request",
+        "suspend_request",
         "task",
         "telemetry",
         "thread",
@@ -102,6 +103,8 @@ class Invocation:
         self.stop_request = StopRequest() if call.HasField("job") else None
         if self.stop_request is not None:
             self.steps = StepRuns(call.job, now)
+        # Only for a workflow that may keep its slot through short waits. Once it is set, it no longer may.
+        self.suspend_request: threading.Event | None = None
         # The value from `set_result`, if there is one.
         self.stated_result: tuple[object, ...] = ()
         # The id of the thread that runs it; 0 before and after that.

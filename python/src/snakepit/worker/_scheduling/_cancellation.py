@@ -44,6 +44,8 @@ class Cancellation:
             invocation = self._table.unanswered.get(sequence)
             if invocation is not None and invocation.stop_request is not None:
                 invocation.stop_request.set()
+        for sequence in (*cancel.suspend_at_wait, *cancel.stopped_workflows):
+            self._table.suspend_at_wait(sequence)
 
     def enforce_deadline(self, invocation: Invocation) -> None:
         """Stop an async call at its deadline, if it has one."""
@@ -76,6 +78,7 @@ class Cancellation:
             invocation.credits.stop()
         else:
             invocation.requested_stop = (kind, reason)
+        self._table.suspend_at_wait(sequence)
 
     def _send_report(self, report: Chunk) -> None:
         self._outbox.send(FromWorker(results=Results(chunks=[report])))

@@ -133,6 +133,7 @@ class Dispatcher:
             return
         with self._table.lock:
             self._table.is_draining = True
+            self._table.suspend_all_at_wait()
             if self._inline is not None:
                 self._inline.take_back()
         if deadline_ms and self._on_overdue is not None:
@@ -150,6 +151,7 @@ class Dispatcher:
             invocation = self._table.unanswered.pop(sequence, None)
             if invocation is None:
                 return
+            self._table.suspend_at_wait(sequence)
             if invocation.timer is not None:
                 invocation.timer.cancel()
             if self._placement.release(invocation):

@@ -151,8 +151,13 @@ class Placement:
 
     def _admit(self, call: Call, now: float) -> Invocation | None:
         invocation = self._table.admit(call, now)
-        if invocation is not None and self._all_sensitive:
+        if invocation is None:
+            return None
+        if self._all_sensitive:
             invocation.thread_sensitive = True
+        # The calls of another node could be waiting for a shared slot.
+        if invocation.entry.is_workflow and call.job.may_wait_in_slot and self._shared_slots is None:
+            self._table.allow_waits(invocation)
         return invocation
 
     def _enqueue(self, invocation: Invocation) -> None:
@@ -208,6 +213,8 @@ class Placement:
                 self._sensitive_slot().put(invocation)
             else:
                 self._put_on_slots(invocation)
+        if self._waiting or self._on_slots > self._threads or self._on_sensitive_thread > 1:
+            self._table.suspend_all_at_wait()
 
     def _may_start(self, invocation: Invocation, *, sensitive: bool) -> bool:
         """Whether a slot is free, or the executor of the call limits the number of calls itself."""

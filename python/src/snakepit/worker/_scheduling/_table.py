@@ -34,6 +34,8 @@ class CallTable:
         self.unanswered: dict[int, Invocation] = {}
         # Whoever removes a call from here owns it: the thread that starts it, or a cancellation.
         self.unstarted: dict[int, Invocation] = {}
+        # The `suspend_request` of each call, until it is set.
+        self._suspend_requests: dict[int, threading.Event] = {}
         self.is_draining = False
 
     def admit(self, call: Call, now: float) -> Invocation | None:
@@ -62,6 +64,20 @@ class CallTable:
                 else SyncCredits(self.chunk_credits)
             )
         return invocation
+
+    def allow_waits(self, invocation: Invocation) -> None:
+        """Let a workflow keep its slot through short waits."""
+        invocation.suspend_request = self._suspend_requests[invocation.sequence] = threading.Event()
+
+    def suspend_at_wait(self, sequence: int) -> None:
+        """Undo `allow_waits`, and interrupt the current wait."""
+        if (request := self._suspend_requests.pop(sequence, None)) is not None:
+            request.set()
+
+    def suspend_all_at_wait(self) -> None:
+        """The same for all calls."""
+        for sequence in list(self._suspend_requests):
+            self.suspend_at_wait(sequence)
 
     def claim(self, invocation: Invocation) -> bool:
         """Take a call that is about to start. Returns False if it was cancelled. For any thread."""

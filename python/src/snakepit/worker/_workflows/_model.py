@@ -341,6 +341,10 @@ class StepExecutor(Protocol):
         """The tries that have ended, after waiting up to this long for one."""
         ...
 
+    def pause(self, duration_ms: int) -> bool:
+        """Keep the slot for this long, although no step runs. False as soon as the job should suspend."""
+        ...
+
 
 def describe(operation: Operation | Entry) -> str:
     """Names of variables and sessions often come from a job's arguments, which not everybody may see."""

@@ -31,9 +31,11 @@ from snakepit.worker._workflows._model import (
 )
 from snakepit.worker._workflows._pending import Pending, select
 
-# How often waits are polled while steps run. A suspended job is woken instead.
+# How often waits are polled during an attempt. A suspended job is woken instead.
 POLL_INTERVAL_MS: Final = 200
 _WAIT_MS_MIN: Final = 5
+# After a longer sleep or backoff, the cost of a replay hardly matters.
+_SHORT_WAIT_MS_MAX: Final = 1000
 _BACKOFF_MS_MAX: Final = 600_000
 
 
@@ -234,7 +236,7 @@ class Recorder:
                 self._steps.launch(step)
 
     def _wait(self, blocker: Operation | None) -> None:
-        """Wait for a step to end or for a deadline. If no step is running, suspend the job."""
+        """Wait for a step to end or for a deadline. Suspend the job if it would be idle for long."""
         self._journal.flush()
         waits = list(select(self._pending.waits, blocker))
         # A later poll could cover an event that `_record_event` hasn't seen, and the job would miss its wake.
@@ -243,10 +245,12 @@ class Recorder:
             waits = [wait for wait in waits if wait.kind == "timer"]
         awaited: list[Wait | StepCall] = [*waits, *select(self._pending.idle_steps, blocker)]
         due_ms = min((operation.due_ms for operation in awaited), default=NEVER)
-        if not self._has_active_steps():
+        now_ms = self._journal.now_ms()
+        timeout_ms = max(0, min(POLL_INTERVAL_MS, due_ms - now_ms))
+        if self._has_active_steps():
+            self._collect(max(_WAIT_MS_MIN, timeout_ms))
+        elif not any(_ends_soon(it, now_ms) for it in awaited) or not self._steps.pause(timeout_ms):
             self._suspend(awaited, poll or self._fresh_poll([]), due_ms)
-        timeout_ms = max(_WAIT_MS_MIN, min(POLL_INTERVAL_MS, due_ms - self._journal.now_ms()))
-        self._collect(timeout_ms)
 
     def _collect(self, timeout_ms: int) -> None:
         for step, outcome in self._steps.collect(timeout_ms):
@@ -290,6 +294,12 @@ class Recorder:
             self._resumed_ms = 0
             self._length = entry.number
         return entry
+
+
+def _ends_soon(awaited: Wait | StepCall, now_ms: int) -> bool:
+    """Whether it is a short sleep or backoff. Timeouts don't count, because a wake is quicker than a poll."""
+    is_pause = isinstance(awaited, StepCall) or (awaited.kind == "timer" and not awaited.limits_work)
+    return is_pause and awaited.due_ms <= now_ms + _SHORT_WAIT_MS_MAX
 
 
 def _ending(wait: Wait, poll: Poll) -> Event | None:

@@ -10,6 +10,7 @@ import contextlib
 import contextvars
 import dataclasses
 import functools
+import time
 from collections.abc import Mapping
 from concurrent.futures import Future
 from queue import Empty, SimpleQueue
@@ -41,6 +42,10 @@ from snakepit.worker._workflows._step_session import StepSession
 _POLLING_DELAY_MS_MAX: Final = 86_400_000
 # How many sync steps of one job run at once.
 _THREADS_MAX: Final = 32
+# An attempt waits in its slot only up to this age, and up to this share of its timeout. The code after a wait
+# may count on having the whole timeout to itself.
+_PAUSE_AGE_S_MAX: Final = 60.0
+_PAUSE_TIMEOUT_SHARE: Final = 0.01
 
 
 class RequestScope(Protocol):
@@ -108,6 +113,15 @@ class StepRunner:
                 outcome = dataclasses.replace(outcome, saw_stop=True)  # noqa: PLW2901
             collected.append((step, self._journal.limit_size(outcome, step)))
         return collected
+
+    def pause(self, duration_ms: int) -> bool:
+        """Keep the slot for this long, although no step runs. False as soon as the job should suspend."""
+        invocation = self._invocation
+        duration_s = duration_ms / 1000
+        age_s = time.monotonic() + duration_s - invocation.received
+        if age_s > _PAUSE_AGE_S_MAX or 0 < invocation.timeout_ms / 1000 * _PAUSE_TIMEOUT_SHARE < age_s:
+            return False
+        return invocation.suspend_request is not None and not invocation.suspend_request.wait(duration_s)
 
     def close(self) -> None:
         """Cancel the steps that still run, and wait for them, so that they don't overlap the next attempt."""

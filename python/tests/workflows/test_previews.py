@@ -3,13 +3,15 @@
 import dataclasses
 import json
 from typing import Annotated
+from unittest import mock
 
 import pydantic
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from snakepit import sleep, step
+from snakepit.errors import Invalid
 from snakepit.worker._jobs._step_values import StepValues
 from snakepit.worker._workflows._arguments import Arguments
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, canonical
@@ -106,3 +108,34 @@ def test_a_preview_is_bounded_json_and_keeps_small_values(value):
     assert len(shown) < 1.5 * PREVIEW_BYTES_MAX
     is_small = len(canonical({"a": value}).encode()) <= PREVIEW_BYTES_MAX
     assert json.loads(shown) == {"a": value} or not is_small
+
+
+WORDS = st.sampled_from(
+    [
+        *("a", "é", "\ud800", "name", "value", "__snakepit_float__", "me:pw", "-u", "--user", "x" * 4090),
+        *("JWT", "Credentials", "pwd", "Cookie", "db_pass", "Auth", "bearer", "x-a-key", "Secret", "token"),
+    ]
+)
+NEARLY_JSON = st.recursive(
+    WORDS | st.none() | st.booleans() | st.integers() | st.floats() | st.binary(max_size=1),
+    lambda values: st.dictionaries(WORDS | st.just(1), values) | st.lists(values) | st.tuples(values),
+    max_leaves=4,
+)
+
+
+@given(NEARLY_JSON)
+@example(["-u", "me:pw"])
+@example({"JWT": "a"})
+@example({"Credentials": "a"})
+def test_the_fast_path_for_plain_data_records_the_same(value):
+    def record():
+        try:
+            given = arguments(value).copy()
+        except Invalid as error:
+            return str(error)
+        assert given.text == canonical(given.forms)
+        return given.text, given.preview(), given.digests(), given.have_changed()
+
+    with mock.patch("snakepit.worker._workflows._arguments.is_json", return_value=False):
+        expected = record()
+    assert record() == expected

@@ -69,7 +69,11 @@ def _constant_headers(*parts: Metadata) -> Headers:
 
 def random_uuid() -> str:
     """A UUID of version 4. The module `uuid` takes three times as long."""
-    digits = os.urandom(16).hex()
+    return as_uuid(os.urandom(16).hex())
+
+
+def as_uuid(digits: str) -> str:
+    """The UUID for 32 random hexadecimal digits."""
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
 
 

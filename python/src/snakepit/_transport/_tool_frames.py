@@ -37,7 +37,9 @@ _READ_BYTES: Final = 64 * 1024
 # gRPC allows eight digits.
 _TIMEOUT_MAX_S: Final = 99_999.0
 # A program may have restored the default action of SIGPIPE, which ends it.
-_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0) | getattr(socket, "MSG_DONTWAIT", 0)
+# How long a read blocks. A `poll` before each read would cost a further thread switch.
+_READ_TIMEOUT_S: Final = 1
 
 _CHANNELS: Final[weakref.WeakSet[FrameChannel]] = weakref.WeakSet()
 
@@ -51,11 +53,13 @@ def beside(target: str, message_bytes_max: int) -> FrameChannel | None:
 
 
 class _Link:
-    """A socket that never blocks, for one thread at a time."""
+    """A socket for one thread at a time. Only its reads block."""
 
     __slots__ = ("closing", "poll", "socket")
 
     def __init__(self, stream: socket.socket) -> None:
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", _READ_TIMEOUT_S, 0))
+        stream.setblocking(True)
         self.socket = stream
         self.poll = select.poll()
         self.poll.register(stream.fileno(), select.POLLIN)
@@ -188,7 +192,9 @@ class FrameChannel:
         return data[_SIZES.size : body_start], data[body_start:]
 
     def _receive(self, link: _Link, deadline: float) -> bytes:
-        while link.poll.poll(math.ceil(min(max(0.0, deadline - time.monotonic()), _TIMEOUT_MAX_S) * 1000)):
+        while (left_s := deadline - time.monotonic()) > _READ_TIMEOUT_S or link.poll.poll(
+            math.ceil(max(0.0, left_s) * 1000)
+        ):
             try:
                 if data := link.socket.recv(_READ_BYTES):
                     return data

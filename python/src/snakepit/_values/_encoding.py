@@ -24,6 +24,7 @@ import binascii
 import contextlib
 import json
 import math
+import sys
 from collections.abc import Callable, Sequence
 from json.encoder import encode_basestring
 from typing import Any as Value
@@ -117,6 +118,35 @@ def encode_item(item: object) -> Any:
     """Encode an item of a list. It has no payload, so bytes are marked, as they are in the whole list."""
     encoded, payload = encode(item)
     return encoded if payload is None else Any(type_url=URL_PREFIX + "map", value=encode_json(payload))
+
+
+def is_json(value: Value, depth: int = DEPTH_MAX) -> bool:
+    """Whether `json.loads(encode_json(value))` would certainly give the same data, with the same types."""
+    kind = type(value)
+    if kind is str:
+        return bool(value.isascii()) or _is_utf8(value)
+    if kind is dict and depth:
+        for key, item in value.items():
+            if (
+                type(key) is not str
+                or key.startswith(_PREFIX)
+                or not (is_json(key) and is_json(item, depth - 1))
+            ):
+                return False
+        return True
+    if kind is list and depth:
+        return all(is_json(item, depth - 1) for item in value)
+    if kind is float:
+        return math.isfinite(value)
+    return value is None or kind is bool or (kind is int and abs(value) <= sys.maxsize)
+
+
+def _is_utf8(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def _encode_top_level(value: object, hook: Hook = None) -> tuple[str, str]:

@@ -80,6 +80,8 @@ _MAYBE: Final = re.compile(
     r"bearer|auth|key|token|sec(?:ret|_)|pass|cookie|sk-|k_live|k_test|hf_|gh[oprsu]_|_pat_|xox|aiza|eyj|://"
     r"|appid=|sig=|signature=|pwd|/bot"
 )
+# The names that `redact_value` knows besides those.
+_MAYBE_NAME: Final = re.compile(r'credent|jwt|"-u"|"--user"')
 
 
 def redact(text: str) -> str:
@@ -117,6 +119,12 @@ def redact_value(value: Any) -> Any:
         is_option = isinstance(item, str) and item.startswith("-")
         name = item if is_option or len(value) == 2 else None
     return items if isinstance(value, list) else tuple(items)
+
+
+def may_redact(json_text: str) -> bool:
+    """False if `redact_value` would certainly leave this JSON's data unchanged. It is much faster."""
+    folded = json_text.casefold()
+    return bool(_MAYBE.search(folded) or _MAYBE_NAME.search(folded))
 
 
 def _redact(text: str, *, is_strict: bool, spares_remarks: bool = False) -> str:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
+import itertools
+import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
@@ -9,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from snakepit._client._session import Session
 from snakepit._proto.worker_v1_pb2 import Call
 from snakepit._transport import _tool_frames, _trace_context
-from snakepit._transport._attempts import TIMEOUT_S
+from snakepit._transport._attempts import TIMEOUT_S, as_uuid
 from snakepit._transport._channels import Tls
 from snakepit._transport._endpoints import Endpoints
 from snakepit._transport._methods import CALL_TOKEN, A, Metadata, Method, Q, Transport
@@ -20,6 +23,8 @@ if TYPE_CHECKING:
 
 CORRELATION_HEADER: Final = "x-snakepit-correlation-id"
 _CORRELATION_CHARS_MAX: Final = 256
+_ID_SEED: Final = os.urandom(16)
+_id_counter: Final = itertools.count()
 
 
 class Caller(Protocol):
@@ -91,7 +96,9 @@ class _CallTransport:
         limit_s = _remaining_s(self._invocation, timeout_s)
         metadata = self._metadata = self._metadata or _metadata(self._invocation)
         more = _more_time(self._invocation, timeout_s)
-        return self._endpoints.unary(method, request, timeout_s=limit_s, metadata=metadata, more_time_s=more)
+        return self._endpoints.unary(
+            method, request, timeout_s=limit_s, metadata=metadata, request_id=_request_id(), more_time_s=more
+        )
 
     def stream(self, method: Method[Q, A], request: Q, *, timeout_s: float | None = None) -> Iterator[A]:
         """Send a request and return its responses."""
@@ -120,6 +127,12 @@ class _AsyncCallTransport:
         """Send a request and return its responses."""
         limit_s, metadata = _remaining_s(self._invocation, timeout_s), _metadata(self._invocation)
         return self._endpoints.stream(method, request, timeout_s=limit_s, metadata=metadata)
+
+
+def _request_id() -> str:
+    """Unlike `os.urandom`, this causes no thread switch. The process id and the time tell forks apart."""
+    unique = b"%b %d %d %d" % (_ID_SEED, next(_id_counter), os.getpid(), time.monotonic_ns())
+    return as_uuid(hashlib.blake2s(unique, digest_size=16).hexdigest())
 
 
 def _metadata(invocation: Caller) -> Metadata:

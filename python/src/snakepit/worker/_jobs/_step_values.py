@@ -37,7 +37,7 @@ SNAPSHOT, STREAM, ASYNC_STREAM = (_encoding.URL_PREFIX + it for it in ("snapshot
 _UNCOMPRESSED_BYTES_MAX: Final = 16 << 10
 # Each combination of omitted parameters can cost a lookup. These are all combinations of four.
 _COMBINATIONS_MAX: Final = 15
-_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
+SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 # These fields of a new message differ in each attempt.
 _UNSTABLE_FIELDS: Final = {
     "langchain_core.messages": {"id"},
@@ -62,7 +62,7 @@ class StepValues:
         is_simple = all(it.kind is it.POSITIONAL_OR_KEYWORD for it in parameters)
         self._positional_names = [it.name for it in parameters] if is_simple else None
         self._has_scalar_defaults = all(
-            it.default is it.empty or type(it.default) in _SCALARS for it in parameters
+            it.default is it.empty or type(it.default) in SCALARS for it in parameters
         )
         # The return type, once `_reader` has found that it can be checked.
         self._type: Type | None = None
@@ -95,7 +95,7 @@ class StepValues:
     def may_change(self, positional: tuple[Any, ...], named: dict[str, Any]) -> bool:
         """Whether a call may have a mutable argument."""
         kinds = map(type, (*positional, *named.values()))
-        return not (self._has_scalar_defaults and _SCALARS.issuperset(kinds))
+        return not (self._has_scalar_defaults and SCALARS.issuperset(kinds))
 
     def earlier_digests(self, positional: tuple[Any, ...], named: dict[str, Any]) -> set[bytes]:
         """The keys that 0.4.0 and 0.5.0 gave a call. They differ only if it has objects of an SDK."""
@@ -172,11 +172,14 @@ class StepValues:
         try:
             with self.final_errors:
                 plain = _plain(value)
-            converted = self.read(plain)
+                # A scalar would be decoded as itself.
+                converted = self._reader(value) if type(value) in SCALARS else self.read(plain)
         except Invalid:
             if self._converts:
                 self._check_misfit(value)
         else:
+            if converted is value or (self._converts and _encoding.is_json(converted)):
+                return plain, converted
             with contextlib.suppress(Invalid):
                 if self._may_replace(value, converted, plain):
                     return plain, converted
@@ -184,7 +187,7 @@ class StepValues:
 
     def _may_replace(self, value: Any, converted: Any, plain: StepResult) -> bool:
         """Whether the caller may get `converted`, which was read from `plain`, in place of `value`."""
-        if self._converts and type(converted) in _SCALARS:
+        if self._converts and type(converted) in SCALARS:
             return True
         classes: set[type] = set()
         own_classes: set[type] = set()

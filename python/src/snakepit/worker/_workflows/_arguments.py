@@ -11,13 +11,14 @@ from collections.abc import Callable, Collection, Mapping, Sequence, Set, Values
 from typing import Any, Final, NamedTuple
 
 from snakepit._values import _forms
-from snakepit._values._known_secrets import is_secret
+from snakepit._values._encoding import is_json
+from snakepit._values._known_secrets import is_secret, remember
 from snakepit._values._redaction import HIDDEN
 from snakepit.errors import Invalid
-from snakepit.worker._jobs._step_values import StepValues
+from snakepit.worker._jobs._step_values import SCALARS, StepValues
 from snakepit.worker._workflows._model import Entry, digest
 from snakepit.worker._workflows._outcomes import canonical
-from snakepit.worker._workflows._previews import Preview, preview
+from snakepit.worker._workflows._previews import Preview, is_own_preview, preview
 
 # In place of an argument's digest. A secret could be guessed from its own, so it gets the whole call's.
 _IGNORED: Final = ""
@@ -27,7 +28,7 @@ _OMITTED: Final = object()
 
 
 class Arguments:
-    """The `Inputs` of one call. `forms` has the JSON of those that identify it."""
+    """The `Inputs` of one call. `forms` has the JSON of those that identify it, and `text` encodes that."""
 
     def __init__(
         self,
@@ -43,7 +44,19 @@ class Arguments:
         self.positional = positional
         self.named = named
         self._passed = values.passed(positional, named)
-        self.forms = {name: values.form(name, it) for name, it in self._passed.items() if name not in ignored}
+        self.forms: dict[str, Any] = {}
+        self._texts: dict[str, str] = {}
+        # Those that are JSON already. They hide no fields or secrets, and are encoded only once.
+        self._plain: set[str] = set()
+        for name, value in self._passed.items():
+            if is_json(value):
+                self._plain.add(name)
+            else:
+                remember(value)
+            if name not in ignored:
+                self.forms[name] = _copy_data(value) if name in self._plain else values.form(name, value)
+                self._texts[name] = canonical(self.forms[name])
+        self.text = "{" + ",".join([f'"{name}":{text}' for name, text in sorted(self._texts.items())]) + "}"
 
     def copy(self) -> Arguments:
         """The same call with copies of the containers and records."""
@@ -60,9 +73,13 @@ class Arguments:
         if not self._may_change:
             return False
         try:
-            return any(self._values.form(name, self._passed[name]) != it for name, it in self.forms.items())
+            return not all(map(self._has_its_form, self.forms))
         except Invalid:
             return True
+
+    def _has_its_form(self, name: str) -> bool:
+        form, value = self.forms[name], self._passed[name]
+        return (name in self._plain and _is_plain(form, value)) or self._values.form(name, value) == form
 
     def shown(self) -> dict[str, Any]:
         """Their JSON, without the fields that their classes hide."""
@@ -70,6 +87,8 @@ class Arguments:
 
     def preview(self) -> Preview:
         """What the log shows of them."""
+        if self._preview is None and self._plain.issuperset(self.forms) and is_own_preview(self.text):
+            self._preview = Preview(self.text.encode(), set())
         if self._preview is None:
             shown = self.shown()
             self._preview = preview(shown)
@@ -115,11 +134,13 @@ class Arguments:
     def _digest(self, names: Collection[str]) -> str:
         """Empty if one of the arguments is missing, or is ignored and has no form."""
         try:
-            return digest([f"{name}={canonical(self._trimmed(name))}" for name in sorted(names)])[
-                :_DIGEST_CHARS
-            ]
+            return digest([f"{name}={self._trimmed_text(name)}" for name in sorted(names)])[:_DIGEST_CHARS]
         except (KeyError, Invalid):
             return ""
+
+    def _trimmed_text(self, name: str) -> str:
+        is_encoded = name in self._plain and name in self._texts
+        return self._texts[name] if is_encoded else canonical(self._trimmed(name))
 
     def _trimmed(self, name: str) -> Any:
         value = self._passed[name]
@@ -204,11 +225,23 @@ def _extends(larger: Any, smaller: Any) -> bool:
 
 def _copy_data(value: Any) -> Any:
     """A copy of a container or a record. Sessions, clients and whatever can't be copied stay shared."""
-    if (
+    if type(value) not in SCALARS and (
         isinstance(value, list | dict | set | tuple)
         or dataclasses.is_dataclass(value)
         or hasattr(value, "model_dump")
     ):
         with contextlib.suppress(Exception):
-            return copy.deepcopy(value)
+            return _deep_copy(value, {})
     return value
+
+
+def _deep_copy(value: Any, copies: dict[int, Any]) -> Any:
+    """Like `copy.deepcopy`, but several times faster for lists and dicts."""
+    kind = type(value)
+    if (kind is not list and kind is not dict) or id(value) in copies:
+        return copy.deepcopy(value, copies)
+    copied = copies[id(value)] = value.copy()
+    for key, item in enumerate(value) if kind is list else value.items():
+        if type(item) not in SCALARS:
+            copied[key] = _deep_copy(item, copies)
+    return copied

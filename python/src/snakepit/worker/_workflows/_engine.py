@@ -145,7 +145,8 @@ class Engine:
 
     def issue(self, operation: Operation) -> None:
         """Add an operation."""
-        _collector.refuse(describe(operation))
+        if _collector.is_collecting():
+            _collector.refuse(describe(operation))
         self.check_open()
         if threading.get_ident() != self.thread:
             self.block(f"{describe(operation)} was called from another thread", "use asyncio.gather")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
+import itertools
 import json
+import operator
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
 
 from google.protobuf.any_pb2 import Any as WireAny
 
@@ -41,7 +44,9 @@ from snakepit.worker._workflows._model import (
     Wait,
 )
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX
-from snakepit.worker._workflows._previews import preview
+from snakepit.worker._workflows._previews import is_own_preview, preview
+
+T = TypeVar("T")
 
 # Limits for one request. An entry that is larger than that is sent alone.
 _BATCH_ENTRIES_MAX: Final = 64
@@ -66,17 +71,20 @@ _STATE_FIELDS: Final = (
     "saw_stop",
     "resumed_ms",
 )
+_state_of: Final = operator.attrgetter(*_STATE_FIELDS)
 _STATE_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
 _NO_VALUE: Final = Recorded()
 
 
-@contextlib.contextmanager
-def outside_body() -> Iterator[None]:
-    """Run code on the workflow's thread that isn't part of its function, and so may do I/O."""
+@_mistakes.unwatched
+def outside_body(function: Callable[..., T], /, *arguments: Any) -> T:
+    """Call code on the workflow's thread that isn't part of its function, and so may do I/O."""
     token = workflow_body.set(None)
     try:
-        with RunningLoop(None), _mistakes.paused():
-            yield
+        if asyncio._get_running_loop() is None:
+            return function(*arguments)
+        with RunningLoop(None):
+            return function(*arguments)
     finally:
         workflow_body.reset(token)
 
@@ -244,8 +252,7 @@ class ClusterJournal:
         encoded = [message for _, message in entries]
         request = pb.AppendJournalRequest(length=self._length, entries=encoded, commit=commit)
         try:
-            with outside_body():
-                response = self.transport.unary(_methods.APPEND_JOURNAL, request)
+            response = outside_body(self.transport.unary, _methods.APPEND_JOURNAL, request)
         except SnakepitError as error:
             if _outcomes.is_transient(error):
                 self._failure = self._abort(error).verdict
@@ -285,8 +292,7 @@ class ClusterJournal:
 
     def _request(self, method: Method[Q, A], request: Q) -> A:
         try:
-            with outside_body():
-                return self.transport.unary(method, request)
+            return outside_body(self.transport.unary, method, request)
         except SnakepitError as error:
             raise self._abort(error) from None
 
@@ -326,6 +332,8 @@ def _shown_arguments(operation: Operation) -> pb.StepResult:
         return operation.condition.question
     if operation.preview is not None:
         return _as_map(operation.preview())
+    if is_own_preview(operation.arguments):
+        return _as_map(operation.arguments.encode())
     return _as_map(preview(json.loads(operation.arguments)).text)
 
 
@@ -347,7 +355,8 @@ def _encode(entry: Entry, operation: Operation | None) -> bytes:
         message.outcome = entry.outcome.status
         message.event = entry.outcome.position
         message.result = b"" if recorded.result is None else recorded.result.SerializeToString()
-    state = {name: value for name in _STATE_FIELDS if (value := getattr(entry, name))}
+    values = _state_of(entry)
+    state = dict(itertools.compress(zip(_STATE_FIELDS, values, strict=True), values))
     message.state = b"%b\n%b" % (_STATE_ENCODER.encode(state).encode(), recorded.data)
     return message.SerializeToString()
 

@@ -89,23 +89,8 @@ def warn(*, is_test: bool) -> contextlib.AbstractContextManager[None]:
     return watch(functools.cache(lambda mistake: contextvars.Context().run(show, mistake)))
 
 
-def paused() -> contextlib.AbstractContextManager[None]:
-    """Run code that isn't part of the workflow's function at full speed."""
-    hook = sys.getprofile()
-    return _without(hook) if getattr(hook, "func", None) is _on_event else contextlib.nullcontext()
-
-
-@contextlib.contextmanager
-def _without(hook: Any) -> Iterator[None]:
-    sys.setprofile(None)
-    try:
-        yield
-    finally:
-        sys.setprofile(hook)
-
-
 def unwatched(function: Callable[P, T]) -> Callable[P, T]:
-    """Like `paused`, for the runtime's hot paths. The hook would also slow down a context manager."""
+    """Run code that isn't part of the workflow's function at full speed."""
 
     @functools.wraps(function)
     def call(*positional: P.args, **named: P.kwargs) -> T:

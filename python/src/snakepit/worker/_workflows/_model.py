@@ -66,7 +66,7 @@ class Retry:
     is_polling: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Recorded:
     """The value of an outcome. Readers of the log see `result`, while `data` is only for replays."""
 
@@ -94,7 +94,7 @@ class Changes(NamedTuple):
     attempts: Attempts | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Outcome:
     """How an operation, or one try of it, has ended. The engine doesn't look at `value` or `changes`."""
 
@@ -120,7 +120,7 @@ class Condition(NamedTuple):
     question: pb.StepResult | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class StepCode:
     """A step's function, and how to store what that returns. `is_threaded` gives it a thread of its own."""
 

@@ -80,3 +80,8 @@ def select(operations: Mapping[T, object], blocker: Operation | None) -> Iterato
     if blocker is None:
         return iter(operations)
     return iter([cast("T", blocker)] if blocker in operations else [])
+
+
+def first(operations: Mapping[T, object], blocker: Operation | None) -> T | None:
+    """The first of them, if there is one."""
+    return next(select(operations, blocker), None) if operations else None

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from snakepit._values._known_secrets import hide
-from snakepit._values._redaction import redact_value
+from snakepit._values._redaction import may_redact, redact_value
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, canonical
 
 _MORE: Final = "…"
@@ -33,6 +33,12 @@ def preview(arguments: dict[str, Any]) -> Preview:
         return Preview(text.encode(), set())
     shown = clean if excerpt is arguments else _shorten(clean, PREVIEW_BYTES_MAX, 0)
     return Preview(canonical(shown).encode(), {name for name in excerpt if clean.get(name) != excerpt[name]})
+
+
+def is_own_preview(text: str) -> bool:
+    """Whether `preview` would certainly just repeat this canonical JSON."""
+    is_short = len(text) <= PREVIEW_BYTES_MAX and len(text.encode()) <= PREVIEW_BYTES_MAX
+    return is_short and not may_redact(text) and hide(text) == text
 
 
 def _hide_known(value: Any) -> Any:
@@ -81,7 +87,7 @@ def _fair_share(items: list[Any], budget: int) -> tuple[int, int]:
 def _size(value: Any) -> int:
     """About the size of its JSON. Counting stops once it is too large for a preview."""
     if isinstance(value, str):
-        return len(value[:PREVIEW_BYTES_MAX].encode()) + 2
+        return len(value if value.isascii() else value[:PREVIEW_BYTES_MAX].encode()) + 2
     if not isinstance(value, dict | list):
         return len(str(value))
     size = 1

@@ -29,7 +29,7 @@ from snakepit.worker._workflows._model import (
     Wait,
     describe,
 )
-from snakepit.worker._workflows._pending import Pending, select
+from snakepit.worker._workflows._pending import Pending, first, select
 
 # How often waits are polled during an attempt. A suspended job is woken instead.
 POLL_INTERVAL_MS: Final = 200
@@ -93,7 +93,7 @@ class Recorder:
             self._wait(blocker)
 
     def _record_change(self, blocker: Operation | None) -> Entry | None:
-        while (operation := next(select(self._pending.changed, blocker), None)) is not None:
+        while (operation := first(self._pending.changed, blocker)) is not None:
             del self._pending.changed[operation]
             if operation.start is None and not isinstance(operation, Request):
                 return self._record_start(operation)
@@ -130,7 +130,7 @@ class Recorder:
                 return self._record_end(request, request.run())
 
     def _record_finished_step(self, blocker: Operation | None) -> Entry | None:
-        while (step := next(select(self._finished_steps, blocker), None)) is not None:
+        while (step := first(self._finished_steps, blocker)) is not None:
             outcome = self._finished_steps.pop(step)
             retry = self._plan_retry(step, outcome)
             if retry is None:
@@ -175,6 +175,8 @@ class Recorder:
 
     def _record_event(self, blocker: Operation | None) -> Entry | None:
         """End the wait whose event or deadline came first, or deliver a stop."""
+        if isinstance(blocker, StepCall) and blocker.retry is None:
+            return None
         now_ms = self._journal.now_ms()
         waits = list(select(self._pending.waits, blocker))
         is_busy = self._has_active_steps() or not all(
@@ -238,6 +240,9 @@ class Recorder:
     def _wait(self, blocker: Operation | None) -> None:
         """Wait for a step to end or for a deadline. Suspend the job if it would be idle for long."""
         self._journal.flush()
+        if self._running_steps and not (self._pending.waits or self._pending.idle_steps):
+            self._collect(POLL_INTERVAL_MS)
+            return
         waits = list(select(self._pending.waits, blocker))
         # A later poll could cover an event that `_record_event` hasn't seen, and the job would miss its wake.
         poll = self._poll

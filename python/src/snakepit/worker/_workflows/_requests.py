@@ -135,15 +135,14 @@ class Requests:
         """An operation that stores the result of `run`, or its definite failure."""
 
         def action() -> Outcome:
-            with outside_body():
-                try:
-                    with self._unless_transient():
-                        outcome = run()
-                except Exception as error:
-                    outcome = _outcomes.failure(error)
+            try:
+                with self._unless_transient():
+                    outcome = run()
+            except Exception as error:
+                outcome = _outcomes.failure(error)
             return self._journal.limit_size(outcome, operation)
 
-        operation = Request("session", name, canonical(arguments), run=action)
+        operation = Request("session", name, canonical(arguments), run=lambda: outside_body(action))
         return operation
 
     def _read(self, method: Method[Any, Any], request: Any) -> Plan:

@@ -7,11 +7,10 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from snakepit._running import warn_once
-from snakepit._values import _known_secrets
+from snakepit.worker._jobs._step_values import SCALARS
 from snakepit.worker._jobs._steps import Step
 from snakepit.worker._workflows._arguments import Arguments
 from snakepit.worker._workflows._model import Abort, Recorded, StepCall, StepCode, Unstorable, Verdict
-from snakepit.worker._workflows._outcomes import canonical
 
 
 def step_call(
@@ -43,16 +42,15 @@ def step_call(
             )
         return _store(step, value)
 
-    _known_secrets.remember((arguments.positional, arguments.named))
     is_threaded = not step.is_async and (is_threaded or step.timeout_s is not None)
     code = StepCode(run, record, step.is_async, is_threaded, step.timeout_s)
-    return StepCall(
-        "step", name, canonical(arguments.forms), arguments, lambda: arguments.preview().text, code=code
-    )
+    return StepCall("step", name, arguments.text, arguments, lambda: arguments.preview().text, code=code)
 
 
 def _store(step: Step, value: object) -> Recorded:
-    if isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value):
+    if type(value) not in SCALARS and (
+        isinstance(value, Iterator | AsyncIterator) or inspect.isawaitable(value)
+    ):
         raise Unstorable(f"it returned a {type(value).__name__}; hint: read or await that inside the step")
     try:
         return Recorded(step.values.encode(value)[0])

@@ -92,8 +92,7 @@ class StepRunner:
             self._uncollected.add(step)
             self._tools.post(self._start_task, step, session, context)
             return
-        with outside_body():
-            self._finished.put((step, context.run(self._run, step, session)))
+        self._finished.put((step, outside_body(context.run, self._run, step, session)))
 
     def cancel(self, step: StepCall) -> None:
         """Cancel an async step's task."""
@@ -132,12 +131,12 @@ class StepRunner:
 
     def _take_finished(self, timeout_s: float) -> list[tuple[StepCall, Outcome | Abort]]:
         finished = []
-        if not self._tools.needs_this_thread:
-            with contextlib.suppress(Empty):
-                finished.append(self._finished.get(timeout=timeout_s))
-        elif self._finished.empty():
-            with outside_body():
-                self._tools.run(self._wait(timeout_s))
+        if self._finished.empty():
+            if self._tools.needs_this_thread:
+                outside_body(self._tools.run, self._wait(timeout_s))
+            else:
+                with contextlib.suppress(Empty):
+                    finished.append(self._finished.get(timeout=timeout_s))
         while not self._finished.empty():
             finished.append(self._finished.get())
         return finished

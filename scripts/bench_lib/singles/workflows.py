@@ -1,15 +1,20 @@
-"""Measure how a workflow's time grows with its steps and its children. Small and large runs take turns."""
+"""Measure how a workflow's time grows with its steps, children and sleeps. Small and large runs alternate."""
 
 from __future__ import annotations
 
 import argparse
+import asyncio
+import sys
 import time
 import uuid
+from collections.abc import Awaitable, Callable
 from statistics import median
 
 from snakepit import Client, LocalCluster, Session, step, tool, workflow
 
 from bench_lib.singles import add_binary
+from bench_lib.systems.snakepit import PROJECT, wait_until
+from bench_lib.systems.talk import SCRIPTS
 from bench_lib.tables.ratios import in_turn
 
 
@@ -39,35 +44,86 @@ def children(session: Session, count: int) -> int:
     return sum(job.result() for job in jobs)
 
 
-def run_s(client: Client, name: str, count: int) -> float:
-    """Return the time from a submit to its result."""
+async def reply(messages: list[str]) -> str:
+    """Return 4 KB."""
+    return f"Reply {len(messages)}. ".ljust(4096, ".")
+
+
+ask = step(reply)
+ask_ignoring = step(reply, ignore=["messages"])
+
+
+@workflow
+async def paced(count: int) -> int:
+    """Sleep for a millisecond after each step."""
+    total = 0
+    for number in range(count):
+        total += echo(number)
+        await asyncio.sleep(0.001)
+    return total
+
+
+async def converse(model: Callable[[list[str]], Awaitable[str]], count: int) -> int:
+    """Pass all earlier replies to each step, and sleep for a millisecond after it."""
+    messages: list[str] = []
+    for _ in range(count):
+        messages.append(await model(messages))
+        await asyncio.sleep(0.001)
+    return sum(int(message.split()[1].rstrip(".")) for message in messages)
+
+
+@workflow
+async def agent(count: int) -> int:
+    """Hold a conversation that identifies each step."""
+    return await converse(ask, count)
+
+
+@workflow
+async def agent_ignoring(count: int) -> int:
+    """Hold a conversation that the steps ignore."""
+    return await converse(ask_ignoring, count)
+
+
+# The size of each smaller workflow.
+COUNTS = {"steps": 100, "children": 100, "paced": 60, "agent": 20, "agent_ignoring": 20}
+
+
+def run(client: Client, name: str, count: int) -> tuple[float, int]:
+    """Return the time from a submit to its result, and the number of attempts."""
     session = client.create_session(uuid.uuid4().hex)
     began = time.perf_counter()
-    if session.submit(name, count=count).result() != sum(range(count)):
+    job = session.submit(name, count=count)
+    if job.result() != sum(range(count)):
         raise SystemExit(f"{name} has a wrong result")
-    return time.perf_counter() - began
+    return time.perf_counter() - began, job.status().attempt
 
 
 def main(parser: argparse.ArgumentParser) -> None:
     """Compare each workflow with one that is ten times as large."""
     add_binary(parser)
-    parser.add_argument("--count", type=int, default=100, help="the size of the smaller workflow (100)")
+    parser.add_argument("--count", type=int, help="the size of the smaller workflows (20 to 100)")
     parser.add_argument("--nodes", type=int, default=3, help="the number of nodes (3)")
     parser.add_argument("--rounds", type=int, default=5, help="the number of rounds (5)")
     options = parser.parse_args()
-    counts = {"small": options.count, "large": 10 * options.count}
     with (
-        LocalCluster(options.nodes, binary=options.binary, adapter=__name__, workers=1) as cluster,
+        LocalCluster(options.nodes, binary=options.binary) as cluster,
         cluster.connect(timeout_s=120) as client,
     ):
-        for name in ("steps", "children"):
-            run_s(client, name, options.count)
+        pool = {"adapter": __name__, "size": 2, "cwd": str(SCRIPTS), "python": sys.executable}
+        client.put_pool("bench", PROJECT | pool)
+        wait_until(lambda: bool(client.tools()))
+        for name, default in COUNTS.items():
+            small = options.count or default
+            counts = {"small": small, "large": 10 * small}
+            run(client, name, small)
             rounds = [
-                {size: run_s(client, name, counts[size]) for size in in_turn(list(counts), turn)}
+                {size: run(client, name, counts[size]) for size in in_turn(list(counts), turn)}
                 for turn in range(options.rounds)
             ]
-            ratios = [times["large"] / times["small"] for times in rounds]
+            ratios = [runs["large"][0] / runs["small"][0] for runs in rounds]
+            times_s, attempts = zip(*(runs["large"] for runs in rounds), strict=True)
             print(
-                f"{counts['large']:,} {name}: {median(times['large'] for times in rounds):.2f} s, "
-                f"{median(ratios):.1f} times as long as a tenth ({min(ratios):.1f} to {max(ratios):.1f})"
+                f"{counts['large']:,} {name}: {median(times_s):.2f} s, "
+                f"{median(ratios):.1f} times as long as a tenth ({min(ratios):.1f} to {max(ratios):.1f}); "
+                f"attempts: {max(attempts)}"
             )

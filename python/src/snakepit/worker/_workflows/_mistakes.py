@@ -50,6 +50,8 @@ _DEADLINES: Final = {f"{name}.__call__": name for name in ("stop_after_delay", "
 # These drivers do their I/O in C, where audit hooks don't see it.
 _DRIVERS: Final = frozenset(("sqlite3", "psycopg", "psycopg2", "MySQLdb"))
 _QUERIES: Final = frozenset(("execute", "executemany", "executescript", "callproc", "commit"))
+# Most calls go to these packages, which have nothing to look for.
+_RUNTIME: Final = ("snakepit.worker.", "snakepit._client.", "snakepit._values.")
 _EXEMPTION: Final = ("default", re.compile("the workflow at "), RuntimeWarning, None, 0)
 # Python forgets these warnings whenever its filters change, as they do for each test.
 _shown: Final[dict[Any, Any]] = {}
@@ -123,25 +125,12 @@ def _warn_in_test(mistake: Mistake) -> None:
 
 
 def _on_event(report: Callable[[Mistake], None], frame: FrameType, event: str, builtin: Any) -> None:
-    if event == "c_call" and builtin.__name__ in _FUNCTIONS:
+    if event == "call":
+        mistake = None if _module(frame).startswith(_RUNTIME) else _check_frame(frame)
+    elif event == "c_call" and builtin.__name__ in _FUNCTIONS:
         mistake = _check(builtin.__name__, builtin.__module__, getattr(builtin, "__self__", None), frame)
     elif event == "c_call" and builtin.__name__ in _QUERIES:
         mistake = _check_query(builtin.__name__, getattr(builtin, "__self__", None), frame)
-    elif event != "call":
-        return
-    elif id(frame.f_code) in tool_codes:
-        caller = _own_caller(frame)
-        line = frame.f_code.co_firstlineno if caller is None else caller.f_lineno
-        mistake = _describe("tool", frame.f_code.co_name, (caller or frame).f_code.co_filename, line)
-    elif frame.f_code.co_qualname in _DEADLINES:
-        caller = _own_caller(frame) or frame
-        name = _DEADLINES[frame.f_code.co_qualname]
-        mistake = _describe("deadline", name, caller.f_code.co_filename, caller.f_lineno)
-    elif frame.f_code.co_name in _QUERIES:
-        mistake = _check_query(frame.f_code.co_name, frame.f_locals.get("self"), frame)
-    elif frame.f_code.co_name in _FUNCTIONS:
-        owner = frame.f_locals.get("self") if _module(frame) == "random" else None
-        mistake = _check(frame.f_code.co_name, _module(frame), owner, frame.f_back)
     else:
         return
     if mistake is not None and workflow_body.get() is not None:
@@ -150,6 +139,24 @@ def _on_event(report: Callable[[Mistake], None], frame: FrameType, event: str, b
         except BaseException:
             _resume_at_next_call()
             raise
+
+
+def _check_frame(frame: FrameType) -> Mistake | None:
+    # Each read of this attribute runs the audit hooks.
+    code = frame.f_code
+    if id(code) in tool_codes:
+        caller = _own_caller(frame)
+        line = code.co_firstlineno if caller is None else caller.f_lineno
+        return _describe("tool", code.co_name, (caller or frame).f_code.co_filename, line)
+    if code.co_qualname in _DEADLINES:
+        caller = _own_caller(frame) or frame
+        return _describe("deadline", _DEADLINES[code.co_qualname], caller.f_code.co_filename, caller.f_lineno)
+    if code.co_name in _QUERIES:
+        return _check_query(code.co_name, frame.f_locals.get("self"), frame)
+    if code.co_name in _FUNCTIONS:
+        owner = frame.f_locals.get("self") if _module(frame) == "random" else None
+        return _check(code.co_name, _module(frame), owner, frame.f_back)
+    return None
 
 
 def _check(name: str, module: str | None, owner: object, caller: FrameType | None) -> Mistake | None:

@@ -48,6 +48,16 @@ pub struct JobCapacity {
     pub quick_tools: BTreeMap<String, u32>,
 }
 
+/// What the rest of the cluster wants from the pools of this node.
+pub struct Demand<'a> {
+    /// Whether a tool has ready jobs. Called with the lock of a pool, so it must not block.
+    pub has_ready_jobs: &'a dyn Fn(&str) -> bool,
+    /// The pools in which calls are queued on other nodes.
+    pub pools_with_queues: Vec<String>,
+    /// Whether jobs are paused on this node.
+    pub is_paused: bool,
+}
+
 /// Receives the items that one run of a job yields.
 pub trait ItemSink: std::fmt::Debug + Send + Sync {
     /// Called with the lock of the pool, so it must not block.

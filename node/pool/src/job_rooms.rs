@@ -7,7 +7,7 @@ use snakepit_proto::worker;
 use tokio::sync::oneshot;
 
 use crate::call::ToolCall;
-use crate::job::{JobAttempt, JobCapacity, JobTerms};
+use crate::job::{Demand, JobAttempt, JobCapacity, JobTerms};
 use crate::pool::Pool;
 use crate::pools::Pools;
 use crate::settings::Affinity;
@@ -58,6 +58,11 @@ impl Reservation {
             self.pool.update(|state| state.stop_workflow(self.key));
             tokio::time::sleep(WORKFLOW_STOP_INTERVAL).await;
         }
+    }
+
+    /// Whether other work waits for anything that this job of `tool` holds.
+    pub fn is_slot_needed(&self, tool: &str, demand: &Demand<'_>) -> bool {
+        self.pool.state().needs_slots_of(tool, demand)
     }
 
     /// An attempt that runs in this reservation when it is passed to [`Pools::call`]. Its tool gets `description`.
@@ -158,6 +163,13 @@ impl Pools {
             job,
             granted,
         })
+    }
+
+    /// Ask the workflows whose slots are needed to suspend when they wait.
+    pub fn reclaim_slots(&self, demand: &Demand<'_>) {
+        for pool in self.all().iter() {
+            pool.update(|state| state.reclaim_slots(demand));
+        }
     }
 
     /// The ids of the jobs that this node may have claimed, but whose tools have not started.

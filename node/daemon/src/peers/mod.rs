@@ -312,6 +312,11 @@ impl Peers {
         self.read_pools(|_, _, pool| (!pool.offer).then(|| (pool.name.clone(), pool.slots > 0)))
     }
 
+    /// The pools in which calls are queued on other nodes.
+    pub fn pools_with_queues(&self) -> Vec<String> {
+        self.read_pools(|_, _, pool| (pool.queued > 0).then(|| pool.name.clone()))
+    }
+
     /// Waits until no other node is draining. Each check waits for fresh reports, because several nodes may be stopped
     /// at once.
     pub async fn wait_until_none_draining(&self) {

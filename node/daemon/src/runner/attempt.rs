@@ -18,11 +18,11 @@ use snakepit_proto::worker;
 use snakepit_raft::{Attempt, Stop};
 use snakepit_storage::StateStore;
 
-use super::JobExecutor;
 use super::items::{ITEM_COUNT_KEY, LAST_ITEM_KEY, RUN_KEY};
 use super::metrics::record_wait;
 use super::outcome::{AttemptOutcome, result_bytes};
 use super::retry::{QUICK_REQUEUES_MAX, lost_attempt};
+use super::{JobExecutor, is_workflow};
 use crate::failure::{Failure, invalid_data};
 use crate::jobs::{REPLAY_METADATA_KEY, STREAMED_KEY};
 use crate::replica::events::{cached_event_at, event_at};
@@ -63,7 +63,10 @@ impl JobExecutor {
         attempt: &Attempt,
         reservation: &Reservation,
     ) -> Result<AttemptOutcome, Stop> {
-        let call = self.build_call(attempt, reservation).await;
+        let slot_waits = self.permit_slot_waits(&attempt.job, reservation);
+        let call = self
+            .build_call(attempt, reservation, slot_waits.is_some())
+            .await;
         let (mut call, uses_prefetch, yields) =
             call.map_err(|failure| stop_for_unreadable_arguments(self.replica.id(), failure))?;
         let _items = self.items.begin(&call, attempt.runs, yields);
@@ -207,6 +210,7 @@ impl JobExecutor {
         &self,
         attempt: &Attempt,
         reservation: &Reservation,
+        may_wait_in_slot: bool,
     ) -> Result<(ToolCall, bool, bool), Failure> {
         let (row, pool) = (&attempt.job.row, &attempt.job.pool);
         if attempt.runs == 0
@@ -255,8 +259,8 @@ impl JobExecutor {
             cluster_version: self.replica.machine_version(),
             now_ms: self.replica.group.now_ms(),
             has_journal,
+            may_wait_in_slot,
             // The previous run of this attempt isn't fenced, so its last step may still commit.
-            may_wait_in_slot: false,
             stored_steps: u32::try_from(stored_steps)
                 .ok()
                 .filter(|_| attempt.runs == 0),
@@ -302,10 +306,6 @@ impl JobExecutor {
             .job_request(&row.session_id, &row.name, &submitted)
             .await
     }
-}
-
-fn is_workflow(tool: Provider<'_>) -> bool {
-    tool.mark("snakepit.workflow") == Some("true")
 }
 
 /// Decides what happens to an attempt whose arguments this node can't load.

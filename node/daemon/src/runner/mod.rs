@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `claim` | Decides which jobs this node takes, with which timeout and how many retries |
 //! | `attempt` | Runs the tool once |
+//! | `slot_waits` | Lets a workflow keep its slot through short waits |
 //! | `items` | Buffers the values that a tool yields, for streaming clients |
 //! | `outcome` | Holds what a run produced |
 //! | `retry` | Decides whether and when a job runs again |
@@ -27,13 +28,15 @@ mod metrics;
 mod outcome;
 mod provisional_serial;
 mod retry;
+mod slot_waits;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_pool::Pools;
+use snakepit_pool::{Pools, Provider};
 use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::claim::KnownTools;
@@ -56,6 +59,8 @@ struct JobExecutor {
     /// The tools that have jobs, or recently had some. They are offered on behalf of wildcard adapters, which list no tools.
     wanted_tools: Mutex<BTreeSet<String>>,
     known_tools: KnownTools,
+    /// Each attempt that may wait in its slot holds a clone, and notifies it when it begins.
+    slot_waits: Arc<Notify>,
 }
 
 /// Runs jobs on this node until the returned runner is stopped. The background tasks run until `stop`.
@@ -69,6 +74,7 @@ pub(crate) fn start(
     let executor = Arc::new(JobExecutor {
         known_tools: KnownTools::start(&replica.settings.node.data_dir, &pools, stop),
         wanted_tools: Mutex::default(),
+        slot_waits: Arc::default(),
         dispatcher: transactions.dispatcher.clone(),
         replica: replica.clone(),
         pools,
@@ -78,12 +84,17 @@ pub(crate) fn start(
     });
     let metrics = executor.clone().run_metrics();
     tasks::spawn_until(stop, metrics);
+    tasks::spawn_until(stop, executor.clone().run_slot_reclaimer());
     tasks::spawn_until(stop, blocked::run_sweeper(catalog.replica.clone()));
     let sweeper = provisional_serial::run_sweeper(catalog);
     tasks::spawn_until(stop, sweeper);
     tasks::spawn_until(stop, items.run_expiry());
     let node_timeout = Duration::from_millis(replica.settings.jobs.node_timeout_ms);
     replica.group.run_jobs(executor, node_timeout)
+}
+
+fn is_workflow(tool: Provider<'_>) -> bool {
+    tool.mark("snakepit.workflow") == Some("true")
 }
 
 struct Reservation(snakepit_pool::Reservation);

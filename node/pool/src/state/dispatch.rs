@@ -209,6 +209,7 @@ impl State {
         worker.calls_assigned += 1;
         let held = HeldCall {
             single_thread: worker.is_single_thread(ticket.call.tool()),
+            may_wait: ticket.may_wait_in_slot(),
             ticket,
             order: worker.calls_assigned,
             assigned: now,

@@ -10,6 +10,7 @@
 //! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
 //! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
+//! | `slot_waits` | Takes back the slots of workflows that only wait |
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
 //! | `circuit` | The circuit breakers of calls |
 //! | `workers`, `results` | Workers join and leave, and send messages |
@@ -22,6 +23,7 @@ mod jobs;
 pub(crate) mod model;
 mod quarantine;
 mod results;
+mod slot_waits;
 mod starvation;
 mod ticket;
 mod worker;

@@ -138,6 +138,11 @@ impl Ticket {
         self.call.job.is_some()
     }
 
+    pub(super) fn may_wait_in_slot(&self) -> bool {
+        self.job()
+            .is_some_and(|job| job.description.may_wait_in_slot)
+    }
+
     pub(super) fn is_reservation(&self) -> bool {
         matches!(self.reply, ResultSender::Slot(_))
     }

@@ -37,6 +37,8 @@ pub(super) struct HeldCall {
     pub(super) overdue: bool,
     /// The node asked for the call back, in case it has not begun.
     pub(super) recalled: bool,
+    /// It is a workflow that may wait in its slot, and wasn't asked to suspend yet.
+    pub(super) may_wait: bool,
     /// Number of chunks that the worker may still send.
     pub(super) chunk_credits: u32,
 }

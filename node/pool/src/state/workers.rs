@@ -133,10 +133,10 @@ impl State {
         worker.last_message = now;
         // Messages to the worker may have been lost.
         (worker.all.stalled, worker.thread.stalled) = (false, false);
-        worker
-            .running
-            .values_mut()
-            .for_each(|it| it.recalled = false);
+        for held in worker.running.values_mut() {
+            held.recalled = false;
+            held.may_wait = held.ticket.may_wait_in_slot();
+        }
         if worker.draining {
             worker.control.push_back(Message::Drain(Drain::default()));
         }

@@ -63,6 +63,12 @@ impl Runner {
 }
 
 impl Group {
+    /// Whether a tool, or with `None` any tool, has ready jobs in the entries that this node has applied.
+    pub fn has_ready_jobs(&self, tool: Option<&str>) -> bool {
+        let index = &self.inner.job_index;
+        tool.map_or_else(|| index.has_ready_jobs(), |it| index.has_ready_jobs_of(it))
+    }
+
     /// Run jobs on the workers of this node. A process calls this once. The leader gives up its attempts if it does not
     /// hear from the node for `node_timeout`.
     pub fn run_jobs<W: Workers>(&self, workers: Arc<W>, node_timeout: Duration) -> Runner {

@@ -5,6 +5,7 @@ mod circuits;
 mod ends;
 mod jobs;
 mod settings;
+mod slot_waits;
 mod waiting;
 mod workers;
 

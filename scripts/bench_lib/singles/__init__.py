@@ -12,6 +12,7 @@ import sys
 MODULES = {
     "arrivals": "the time to the first token at a fixed arrival rate, with 2 GB of chats",
     "audit": "a receipt with ten times the history, and an export with and without decoded values",
+    "backlog": "a bystander's latency beside a batch of slow jobs, and while many timers fire",
     "chat": "an LLM chat, steps and failover, beside Postgres, DBOS, LangGraph, Restate and etcd",
     "compare": "several builds or settings, in turn",
     "faults": "the pauses that hung disks, partitions and dead machines cause, beside etcd; needs root",

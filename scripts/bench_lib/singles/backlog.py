@@ -1,0 +1,144 @@
+"""Measure what a bystander waits for beside somebody else's backlog, on three nodes with a project's pool.
+
+Every 100 ms, the bystander starts a set and a one-token chat turn. Each latency counts from the planned
+start. The backlogs are slow jobs that use no CPU, and workflows whose timers fire together before five steps.
+To compare their durations, run this with an older binary too.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import random
+import signal
+import tempfile
+import time
+from collections.abc import Awaitable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from snakepit import AsyncClient, AsyncSession, Client, connect
+from snakepit._local import _ports
+
+from bench_lib.cells import NODES
+from bench_lib.programs.driver import quantile_us
+from bench_lib.singles import add_project
+from bench_lib.systems.postgres import TEMPORARY
+from bench_lib.systems.snakepit import Cluster, Project
+from bench_lib.systems.system import running
+from bench_lib.tables.report import markdown
+
+INTERVAL_S = 0.1
+POLL_INTERVAL_S = 0.25
+TIMEOUT_S = 300
+JOBS_PER_SESSION = 50
+# Enough that a turn doesn't wait for the previous one of its own chat.
+CHATS = 300
+COLUMNS = (
+    "Beside | Set p50, p99 (ms) | p50 / idle | First token p50, p99 (ms) | p50 / idle | Time (s) | Entries"
+)
+
+
+def submit(client: Client, tool: str, arguments: Sequence[dict[str, Any]]) -> None:
+    """Submit one job for each set of arguments."""
+    for first in range(0, len(arguments), JOBS_PER_SESSION):
+        with client.create_session(f"{tool}-{first}").transaction() as transaction:
+            for keywords in arguments[first : first + JOBS_PER_SESSION]:
+                transaction.submit(tool, **keywords)
+
+
+def wait_for_jobs(client: Client, tool: str, states: Sequence[str] = ("open",)) -> None:
+    """Return when no job of a tool is in these states."""
+    while next(client.jobs(tool=tool, state=states, page_size=1), None):
+        time.sleep(POLL_INTERVAL_S)
+
+
+async def observe(
+    client: AsyncClient, chats: Sequence[AsyncSession], work: Awaitable[None]
+) -> tuple[list[float], list[float], float]:
+    """Return the latencies of sets and of first tokens during some work, and its duration, in seconds."""
+    sets: list[float] = []
+    tokens: list[float] = []
+
+    async def write(chat: AsyncSession, due: float) -> None:
+        await chat.set("x", due)
+        sets.append(time.perf_counter() - due)
+
+    async def turn(chat: AsyncSession, due: float) -> None:
+        arrivals = [time.perf_counter() async for _ in client.stream("answer", chat.id, text="hello")]
+        tokens.append(arrivals[0] - due)
+
+    task = asyncio.ensure_future(work)
+    began = due = time.perf_counter()
+    rotation = itertools.cycle(chats)
+    async with asyncio.TaskGroup() as requests:
+        while not task.done():
+            requests.create_task(write(next(rotation), due))
+            requests.create_task(turn(next(rotation), due))
+            due += INTERVAL_S
+            await asyncio.sleep(due - time.perf_counter())
+    await task
+    return sorted(sets), sorted(tokens), due - began
+
+
+async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) -> None:
+    """Print one row for the idle cluster, and one for each backlog."""
+    rows: list[list[object]] = []
+    idle_s: dict[int, float] = {}
+
+    async def add_row(name: str, work: Awaitable[None]) -> None:
+        entries = cluster.counters()["entries"]
+        sets, tokens, duration_s = await observe(client, chats, work)
+        row: list[object] = [name]
+        for column, times in enumerate((sets, tokens)):
+            row.append(", ".join(f"{quantile_us(times, it) / 1000:.0f}" for it in (0.5, 0.99)))
+            row.append(f"{median(times) / idle_s.setdefault(column, median(times)):.1f}")
+        rows.append([*row, f"{duration_s:.1f}", cluster.counters()["entries"] - entries])
+
+    def run_slow_jobs() -> None:
+        generator = random.Random(0)  # noqa: S311
+        times = [flags.job_seconds * generator.uniform(0.75, 1.25) for _ in range(flags.jobs)]
+        submit(batch, "slow", [{"seconds": seconds} for seconds in times])
+        wait_for_jobs(batch, "slow")
+
+    async with AsyncClient(cluster.endpoints, principal="bystander", timeout_s=TIMEOUT_S) as client:
+        chats = await asyncio.gather(*(client.create_session(f"chat-{it}") for it in range(2 * CHATS)))
+        await observe(client, chats, asyncio.sleep(2))
+        await add_row("Nothing", asyncio.sleep(flags.idle))
+        if flags.jobs:
+            await add_row(f"{flags.jobs:,} slow jobs", asyncio.to_thread(run_slow_jobs))
+        if flags.timers:
+            due = time.time() + flags.timer_seconds
+            await asyncio.to_thread(submit, batch, "timer", [{"due": due}] * flags.timers)
+            await asyncio.to_thread(wait_for_jobs, batch, "timer", ("ready", "running"))
+            if time.time() > due:
+                raise SystemExit("error: the timers fired before all were set; hint: raise --timer-seconds")
+            await asyncio.sleep(due - time.time())
+            await add_row(f"{flags.timers:,} timers", asyncio.to_thread(wait_for_jobs, batch, "timer"))
+    print(*markdown(COLUMNS, rows), sep="\n")
+    if failed := next(batch.jobs(state="failed"), None):
+        raise SystemExit(f"error: a job has failed: {failed}")
+
+
+def main(parser: argparse.ArgumentParser) -> None:
+    """Start a cluster, and measure it."""
+    add_project(parser)
+    add = parser.add_argument
+    add("--idle", type=float, default=5.0, help="seconds without a backlog (5)")
+    add("--jobs", type=int, default=1200, help="slow jobs; 0 skips them (1200)")
+    add("--job-seconds", type=float, default=20.0, help="their mean duration (20)")
+    add("--timers", type=int, default=5000, help="workflows with a timer; 0 skips them (5000)")
+    add("--timer-seconds", type=float, default=40.0, help="the time to start them all (40)")
+    flags = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=TEMPORARY)))
+        port = _ports.reserve_base(NODES, stack)
+        binary = Path(flags.binary).resolve()
+        cluster = Project(binary, port, flags.workers, dict(flags.env), module="backlog_tools")
+        stack.enter_context(running(cluster, folder, keep=False))
+        batch = stack.enter_context(connect(cluster.endpoints, timeout_s=TIMEOUT_S))
+        asyncio.run(measure(cluster, batch, flags))

@@ -46,6 +46,12 @@ pub struct JobCapacity {
     pub shares: u32,
     /// The shares of one job, for tools whose jobs need less than a slot.
     pub quick_tools: BTreeMap<String, u32>,
+    /// The free capacity for each tool that must leave a part of it to others.
+    pub large_tools: BTreeMap<String, u32>,
+    /// The shares that a tool's backlog may always hold. None if backlogs aren't paced.
+    pub pacing_floor: Option<u32>,
+    /// How long jobs have recently waited inside the workers.
+    pub worker_lag: Duration,
 }
 
 /// What the rest of the cluster wants from the pools of this node.

@@ -22,6 +22,7 @@ const WORKFLOW_STOP_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Reservation {
     pool: Arc<Pool>,
     key: CallKey,
+    tool: String,
     job: Arc<JobAttempt>,
     granted: oneshot::Receiver<()>,
 }
@@ -37,7 +38,7 @@ impl Reservation {
     pub fn free_slot(&self) {
         let id = &self.job.description.id;
         self.pool
-            .update(|state| state.free_slot(self.key, id, Instant::now()));
+            .update(|state| state.free_slot(self.key, id, &self.tool, Instant::now()));
     }
 
     /// Ask the attempt in this reservation to finish early, until the pool's grace period is over. Returns that period.
@@ -60,9 +61,11 @@ impl Reservation {
         }
     }
 
-    /// Whether other work waits for anything that this job of `tool` holds.
-    pub fn is_slot_needed(&self, tool: &str, demand: &Demand<'_>) -> bool {
-        self.pool.state().needs_slots_of(tool, demand)
+    /// Whether other work waits for anything that this job holds.
+    pub fn is_slot_needed(&self, demand: &Demand<'_>) -> bool {
+        self.pool
+            .state()
+            .needs_slots_of(&self.tool, demand, Instant::now())
     }
 
     /// An attempt that runs in this reservation when it is passed to [`Pools::call`]. Its tool gets `description`.
@@ -160,6 +163,7 @@ impl Pools {
         Some(Reservation {
             pool,
             key,
+            tool: tool.to_owned(),
             job,
             granted,
         })
@@ -168,7 +172,7 @@ impl Pools {
     /// Ask the workflows whose slots are needed to suspend when they wait.
     pub fn reclaim_slots(&self, demand: &Demand<'_>) {
         for pool in self.all().iter() {
-            pool.update(|state| state.reclaim_slots(demand));
+            pool.update(|state| state.reclaim_slots(demand, Instant::now()));
         }
     }
 

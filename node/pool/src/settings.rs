@@ -17,6 +17,8 @@ pub const CREDITS_MAX: u32 = 65_536;
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Reserved in a worker's message for the fields around the request.
 const MESSAGE_OVERHEAD_BYTES: usize = 1024;
+/// A backlog leaves one in this many slots free.
+const BACKLOG_RESERVE_RATIO: u32 = 20;
 /// Maximum of most durations.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// How long running calls and jobs may continue when their node stops, unless their pool sets `drain_timeout_ms`.
@@ -132,28 +134,28 @@ snakepit_machine::text_enum! {
     }
 }
 
-/// A number of milliseconds that remembers whether it was set. Otherwise, it converts to `DEFAULT`.
+/// A number that remembers whether it was set. Otherwise, it converts to `DEFAULT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u64", into = "u64")]
-pub struct OptionalMs<const DEFAULT: u64>(Option<u64>);
+pub struct Defaulted<const DEFAULT: u64>(Option<u64>);
 
-impl<const DEFAULT: u64> From<u64> for OptionalMs<DEFAULT> {
-    fn from(ms: u64) -> Self {
-        Self(Some(ms))
+impl<const DEFAULT: u64> From<u64> for Defaulted<DEFAULT> {
+    fn from(number: u64) -> Self {
+        Self(Some(number))
     }
 }
 
-impl<const DEFAULT: u64> From<OptionalMs<DEFAULT>> for u64 {
-    fn from(ms: OptionalMs<DEFAULT>) -> Self {
-        ms.0.unwrap_or(DEFAULT)
+impl<const DEFAULT: u64> From<Defaulted<DEFAULT>> for u64 {
+    fn from(number: Defaulted<DEFAULT>) -> Self {
+        number.0.unwrap_or(DEFAULT)
     }
 }
 
 /// The value of `cancel_grace_ms`, which remembers whether it was set.
-pub type CancelGrace = OptionalMs<500>;
+pub type CancelGrace = Defaulted<500>;
 
 /// The value of `drain_timeout_ms`, which remembers whether it was set.
-pub type DrainTimeout = OptionalMs<6_000>;
+pub type DrainTimeout = Defaulted<6_000>;
 
 impl DrainTimeout {
     /// How long running calls and jobs may continue when their node stops.
@@ -277,8 +279,8 @@ pool_settings! {
         /// Replace a worker when its resident memory (RSS) reaches this size; 0 disables this.
         recycle_rss_bytes: u64 = 0, 0..=1 << 50;
         /// Number of slots per node reserved for direct calls, so that jobs cannot starve them. Jobs can always use at least
-        /// one slot.
-        slots_for_calls: u32 = 1, 0..=1_000_000;
+        /// one slot. Setting it turns off the limits on backlogs. See docs/operations/pools.md#backlogs.
+        slots_for_calls: Defaulted<1> = Defaulted::default(), 0..=1_000_000;
         /// Maximum number of queued calls.
         queue_max: usize = 1_000, 0..=1_000_000;
         /// How long a call may wait in the queue for a worker.
@@ -404,6 +406,14 @@ impl PoolSettings {
             self.python.clone()
         } else {
             format!("{}/bin/python", self.venv.trim_end_matches('/'))
+        }
+    }
+
+    /// How many of these slots one tool's jobs must leave to other work, besides `slots_for_calls`.
+    pub fn backlog_reserve(&self, slots: u32) -> u32 {
+        match self.slots_for_calls.0 {
+            Some(_) => 0,
+            None => slots / BACKLOG_RESERVE_RATIO,
         }
     }
 

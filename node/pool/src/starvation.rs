@@ -60,7 +60,10 @@ impl Pool {
             return false;
         };
         let (id, python) = (worker.id.clone(), worker.hello.pid);
-        let (calls_wait, job_tools) = (state.calls_lack_slots(), state.tools_without_job_slots());
+        let (calls_wait, job_tools) = (
+            state.calls_lack_slots(),
+            state.tools_without_job_slots(Instant::now()),
+        );
         drop(state);
         if !calls_wait && !job_tools.iter().any(|(tool, max)| jobs_wait(tool, *max)) {
             return false;

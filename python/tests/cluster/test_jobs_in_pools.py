@@ -78,6 +78,22 @@ def test_jobs_can_have_all_slots(client: Client, gate: Gate) -> None:
         assert all(job.result(WAIT_S) for job in jobs)
 
 
+def test_a_backlog_fills_a_large_pool_but_leaves_room_for_other_tools(client: Client, gate: Gate) -> None:
+    with pool(client, "large", slots=40, concurrency="thread"):
+        wait_for_workers(client, "large", 1)
+        session = client.create_session("backlog")
+        batch = []
+        for _ in range(3):
+            with session.transaction() as transaction:
+                batch += [transaction.submit("hold", pool="large", gate=gate.path) for _ in range(50)]
+        wait_for_busy(client, "large", 37)
+        assert session.submit("count", pool="large").result(WAIT_S) == 1
+        assert states(batch).count("running") == 37
+        assert "a backlog leaves to other work" in batch[-1].status().reason
+        gate.open()
+        assert all(job.result(WAIT_S) for job in batch)
+
+
 def test_a_job_waits_behind_calls_without_their_time_limits(client: Client, gate: Gate) -> None:
     options = CallOptions(pool="single", timeout_s=FOREVER_S, wait=False)
     with pool(client, "single", queue_timeout_ms=50), ThreadPoolExecutor() as threads:

@@ -50,7 +50,8 @@ pub use error::{ProposeError, Proposed, ReadError, StartError, TransferError};
 pub use group::{Group, Stores};
 pub use jobs::runner::Runner;
 pub use jobs::workers::{
-    Attempt, Capacity, Ending, PoolOffer, ReadyJob, Reservation, Start, Stop, ToolOffer, Workers,
+    Attempt, Capacity, Ending, Pacing, PoolOffer, ReadyJob, Reservation, Start, Stop, ToolOffer,
+    Workers,
 };
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};

@@ -35,7 +35,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use snakepit_pool::{Pools, Provider};
-use snakepit_raft::{Attempt, Capacity, Ending, PoolOffer, ReadyJob, Runner, Start, Stop, Workers};
+use snakepit_raft::{
+    Attempt, Capacity, Ending, Pacing, PoolOffer, ReadyJob, Runner, Start, Stop, Workers,
+};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -122,6 +124,11 @@ impl Workers for JobExecutor {
         Capacity {
             shares: capacity.shares,
             quick_tools: capacity.quick_tools,
+            large_tools: capacity.large_tools,
+            pacing: capacity.pacing_floor.map(|floor| Pacing {
+                floor,
+                worker_lag: capacity.worker_lag,
+            }),
         }
     }
 

@@ -29,7 +29,7 @@ impl JobExecutor {
         // A rate limit counts attempts, so it also paces the rounds of a loop.
         if job.rate.is_some()
             || self.pools.providers(tool, &job.pool, is_eligible).pop() != Some(true)
-            || self.with_demand(|demand| reservation.is_slot_needed(tool, demand))
+            || self.with_demand(|demand| reservation.is_slot_needed(demand))
         {
             return None;
         }

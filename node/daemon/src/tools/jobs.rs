@@ -341,9 +341,19 @@ impl Catalog {
         let first = &loads[0];
         // Use this node's settings. Those of other nodes aren't known here, and rarely differ.
         let settings = self.pools.settings_for(tool, &first.pool);
-        let reserved_slots = settings.unwrap_or_default().slots_for_calls;
+        let settings = settings.unwrap_or_default();
+        let reserved_slots = u64::from(settings.slots_for_calls) as u32;
         let is_usable = |load: &Load| load.free > reserved_slots.min(load.slots - 1);
-        if loads.iter().any(is_usable) {
+        let is_nearly_full = |load: &Load| {
+            let reserve = settings.backlog_reserve(load.slots);
+            !load.offer && reserve > 0 && (1..=reserved_slots + reserve).contains(&load.free)
+        };
+        if loads.iter().all(is_nearly_full) {
+            format!(
+                "the workers of pool {} are busy, except for the slots that a backlog leaves to other work; hint: add slots, or set slots_for_calls",
+                first.pool
+            )
+        } else if loads.iter().any(is_usable) {
             "it is waiting for a node to start it".into()
         } else if loads.iter().any(|load| load.free > 0) {
             format!(

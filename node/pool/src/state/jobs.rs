@@ -3,6 +3,7 @@
 //! A reservation waits in the queue for a real slot, so the job can start as soon as it is claimed. A claim takes longer than
 //! a quick tool, so quick, retryable jobs get a credit instead, and wait in the queue after their claim.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,7 @@ const QUICK_JOB_US: f32 = 8_000.0;
 /// Capacity that a job takes without holding a slot.
 pub(super) struct Credit {
     job_id: String,
+    tool: String,
     shares: u32,
 }
 
@@ -49,7 +51,7 @@ impl State {
             return 0;
         }
         let slots: usize = self.ready().map(|worker| worker.slots).sum();
-        let left = slots.saturating_sub(self.settings.slots_for_calls as usize);
+        let left = slots.saturating_sub(u64::from(self.settings.slots_for_calls) as usize);
         left.max(slots.min(1))
     }
 
@@ -105,13 +107,11 @@ impl State {
         tools
     }
 
-    /// If jobs have all the slots that they may use: the tools, each with its `running_max`.
-    pub(crate) fn tools_without_job_slots(&self) -> Vec<(String, u32)> {
-        if self.has_slot_for_job() {
-            return Vec::new();
-        }
+    /// The tools whose jobs have all the slots that they may use, each with its `running_max`.
+    pub(crate) fn tools_without_job_slots(&self, now: Instant) -> Vec<(String, u32)> {
         let limit = |spec: &ToolSpec| spec.durable.unwrap_or_default().running_max;
         self.specs()
+            .filter(|spec| !self.has_slot_for_job() || self.is_at_reserve(&spec.name, now))
             .map(|spec| (spec.name.clone(), limit(spec)))
             .collect()
     }
@@ -125,32 +125,40 @@ impl State {
 
     /// How many more jobs the pool can take. None if it is nearly full, so that jobs are fetched in batches.
     pub(crate) fn job_capacity(&self, now: Instant) -> Option<JobCapacity> {
-        let credits = self.credits.values().map(|credit| credit.shares);
+        let mut taken: BTreeMap<&str, u32> = BTreeMap::new();
+        for credit in self.credits.values() {
+            *taken.entry(credit.tool.as_str()).or_default() += credit.shares;
+        }
         let waiting = self.waiting.values().filter(|ticket| ticket.is_job());
-        let waiting = waiting
-            .take(self.waiting_jobs)
-            .map(|ticket| self.shares_of(ticket));
-        let mut taken: u32 = credits.chain(waiting).sum();
+        for ticket in waiting.take(self.waiting_jobs) {
+            *taken.entry(ticket.call.tool()).or_default() += self.shares_of(ticket);
+        }
         for worker in self
             .workers
             .iter()
             .filter(|it| it.is_ready() && it.jobs > 0)
         {
-            let jobs = worker.running.values().filter(|held| held.ticket.is_job());
-            let shares = jobs.map(|held| match held.ticket.is_reservation() {
-                false if now < held.assigned + STALL => self.shares_of(&held.ticket),
-                _ => SLOT_SHARES,
-            });
-            taken += shares.sum::<u32>();
+            for held in worker.running.values().filter(|held| held.ticket.is_job()) {
+                let shares = match held.ticket.is_reservation() {
+                    false if now < held.assigned + STALL => self.shares_of(&held.ticket),
+                    _ => SLOT_SHARES,
+                };
+                *taken.entry(held.ticket.call.tool()).or_default() += shares;
+            }
         }
         let slots = u32::try_from(self.offered_job_slots(now)).unwrap_or(u32::MAX);
-        let shares = slots.saturating_mul(SLOT_SHARES).saturating_sub(taken);
+        let shares = slots
+            .saturating_mul(SLOT_SHARES)
+            .saturating_sub(taken.values().sum());
         let quick = self
             .tools
             .iter()
             .filter(|(_, tool)| tool.shares() < SLOT_SHARES);
         (shares >= SLOT_SHARES / 2).then(|| JobCapacity {
             shares,
+            large_tools: self.large_tools(&taken, shares),
+            pacing_floor: self.pacing_floor(),
+            worker_lag: self.worker_lag.get(now),
             quick_tools: quick
                 .map(|(name, tool)| (name.clone(), tool.shares()))
                 .collect(),
@@ -197,21 +205,37 @@ impl State {
             return;
         }
         if shares == SLOT_SHARES {
+            // An eager start, or a request from before the pool filled up.
+            if self.is_at_reserve(ticket.call.tool(), now) {
+                return;
+            }
             self.enqueue(key, ticket);
             self.dispatch_waiting(now);
         } else if let (ResultSender::Slot(granted), Some(job)) = (ticket.reply, &ticket.call.job) {
             let job_id = job.description.id.clone();
-            self.credits.insert(key, Credit { job_id, shares });
+            let tool = ticket.call.tool().to_owned();
+            self.credits.insert(
+                key,
+                Credit {
+                    job_id,
+                    tool,
+                    shares,
+                },
+            );
             self.effects.granted.extend(granted);
         }
     }
 
     /// Turn a reservation into a credit: the job frees its slot, but the node takes no other job in its place.
-    pub(crate) fn free_slot(&mut self, key: CallKey, job_id: &str, now: Instant) {
-        let (job_id, shares) = (job_id.to_owned(), SLOT_SHARES);
+    pub(crate) fn free_slot(&mut self, key: CallKey, job_id: &str, tool: &str, now: Instant) {
+        let credit = Credit {
+            job_id: job_id.to_owned(),
+            tool: tool.to_owned(),
+            shares: SLOT_SHARES,
+        };
         if !self.credits.contains_key(&key) {
             self.release(key, now);
-            self.credits.insert(key, Credit { job_id, shares });
+            self.credits.insert(key, credit);
         }
     }
 

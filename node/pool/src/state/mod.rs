@@ -10,12 +10,14 @@
 //! | `admission` | Accepts or rejects a call, and ends it on a timeout or a cancellation |
 //! | `dispatch` | The queue, the choice of a worker, prefetch, and recalls |
 //! | `jobs` | Reservations for jobs, and how many jobs the pool can take |
+//! | `backlogs` | The slots that a tool leaves to others, and the lag of the workers |
 //! | `slot_waits` | Takes back the slots of workflows that only wait |
 //! | `quarantine` | Finds the job that keeps crashing a shared worker |
 //! | `circuit` | The circuit breakers of calls |
 //! | `workers`, `results` | Workers join and leave, and send messages |
 
 mod admission;
+mod backlogs;
 pub(crate) mod circuit;
 mod dispatch;
 mod jobs;
@@ -37,6 +39,7 @@ use snakepit_proto::bridge::ToolSpec;
 use tokio::sync::oneshot;
 
 pub(crate) use self::admission::Timer;
+use self::backlogs::WorkerLag;
 use self::circuit::{Circuit, Circuits};
 use self::jobs::Credit;
 use self::quarantine::Quarantine;
@@ -98,6 +101,7 @@ pub(crate) struct State {
     credits: HashMap<CallKey, Credit>,
     /// Whether a job has timed out behind calls, and none has got a slot since.
     jobs_are_starved: bool,
+    worker_lag: WorkerLag,
     quarantine: Quarantine,
     pub(crate) workers: Vec<Worker>,
     tools: HashMap<String, Tool>,

@@ -78,6 +78,8 @@ impl State {
             let error = lost(&worker_id, RETURNED, false);
             return self.requeue(result.sequence, running, error, now);
         }
+        let ran = Duration::from_micros(result.execution_time_us);
+        self.worker_lag.record(&running, ran, now);
         let ticket = running.ticket;
         let tool = ticket.call.tool();
         if let Some(tool) = self.tools.get_mut(tool) {

@@ -1,6 +1,7 @@
 //! A workflow may keep its slot through short waits, which saves a replay, but only while nothing else needs that slot.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use snakepit_proto::worker::Cancel;
 use snakepit_proto::worker::to_worker::Message;
@@ -10,12 +11,12 @@ use crate::state::State;
 
 impl State {
     /// Whether other work waits for anything that an attempt of this tool holds.
-    pub(crate) fn needs_slots_of(&self, tool: &str, demand: &Demand<'_>) -> bool {
+    pub(crate) fn needs_slots_of(&self, tool: &str, demand: &Demand<'_>, now: Instant) -> bool {
         let is_full = self.free_for(tool) == 0;
         // Without a queue, a call would be rejected before it could ask for the slot.
         let calls_wait =
             self.settings.queue_max == 0 || demand.pools_with_queues.contains(&self.settings.name);
-        let jobs_wait = || self.tools.keys().any(|it| (demand.has_ready_jobs)(it));
+        let mut ready_tools = self.tools.keys().filter(|it| (demand.has_ready_jobs)(it));
         let durable = self.spec(tool).and_then(|spec| spec.durable);
         let is_limited = durable.is_some_and(|it| it.running_max > 0);
         self.draining
@@ -23,12 +24,13 @@ impl State {
             || !self.waiting.is_empty()
             || self.has_prefetched()
             || (is_full && calls_wait)
-            || ((is_full || !self.has_slot_for_job()) && jobs_wait())
+            || ready_tools
+                .any(|it| is_full || !self.has_slot_for_job() || self.is_at_reserve(it, now))
             || (is_limited && (demand.has_ready_jobs)(tool))
     }
 
     /// Ask the workflows whose slots are needed to suspend at their current or next wait. Each is asked once.
-    pub(crate) fn reclaim_slots(&mut self, demand: &Demand<'_>) {
+    pub(crate) fn reclaim_slots(&mut self, demand: &Demand<'_>, now: Instant) {
         for index in 0..self.workers.len() {
             let worker = &self.workers[index];
             let is_leaving = worker.draining || worker.connection.retire_reason.initialized();
@@ -43,7 +45,7 @@ impl State {
                 let tool = held.ticket.call.tool();
                 let is_needed = needed_by_tool
                     .entry(tool)
-                    .or_insert_with(|| self.needs_slots_of(tool, demand));
+                    .or_insert_with(|| self.needs_slots_of(tool, demand, now));
                 // A suspect keeps other suspects out of its worker.
                 if *is_needed || is_leaving || held.ticket.group_max.is_some() {
                     keys.push(*key);

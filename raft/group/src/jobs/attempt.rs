@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::commands::{self, loss_reason, stop_job};
 use super::liveness::{Liveness, NOT_BEGUN};
+use super::load::JobLoad;
 use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
 use crate::runtime::{self, Instant, planted};
 use crate::store::job_index::{Hold, open_job};
@@ -62,14 +63,20 @@ type Stopping = (StopOutcome, String);
 
 impl<W: Workers> Attempts<W> {
     /// Do everything for a job that the leader has suggested.
-    pub(super) async fn take(&self, job: ReadyJob, mut reservation: W::Reservation) {
+    pub(super) async fn take(&self, job: ReadyJob, mut reservation: W::Reservation, load: JobLoad) {
         let prepared = self.prepare(&job, &mut reservation);
         let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
             return;
         };
         let (attempt, hold) = self.new_attempt(job, rules);
-        self.drive(attempt, hold, reservation, Claim::Separate { next_ms })
-            .await;
+        self.drive(
+            attempt,
+            hold,
+            reservation,
+            Claim::Separate { next_ms },
+            load,
+        )
+        .await;
     }
 
     /// An attempt that is about to be claimed. Its lease starts now.
@@ -98,7 +105,13 @@ impl<W: Workers> Attempts<W> {
         hold: Hold,
         mut reservation: W::Reservation,
         claim: Claim,
+        load: JobLoad,
     ) {
+        // An eager claim is under way before this task starts, so it would seem too fast.
+        let proposed = match claim {
+            Claim::Separate { .. } => Instant::now(),
+            Claim::Eager(_) => load.began,
+        };
         let begun = {
             let mut begin = std::pin::pin!(self.begin(&mut attempt, claim, &hold));
             match runtime::timeout(CLAIM_PATIENCE, &mut begin).await {
@@ -111,6 +124,7 @@ impl<W: Workers> Attempts<W> {
         };
         let stopping = match begun {
             Ok(()) => {
+                load.record_claim(proposed.elapsed());
                 self.run_and_end(&mut attempt, &hold, &mut reservation)
                     .await
             }

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `sweeper` | The leader | Wakes jobs whose time has come, and gives up the attempts of silent nodes |
 //! | `runner` | Each node | Asks for as many jobs as its pools can run |
+//! | `requests`, `pacer`, `load` | Each node | How many jobs of each tool it asks for |
 //! | `eager` | Each node | Claims a job in the log entry that submits it |
 //! | `attempt` | Each node | Claims one job, runs it, and ends it |
 //! | `liveness` | Each node | Tells the leader that the attempts still run, and ends those of an earlier process |
@@ -16,6 +17,9 @@ mod attempt;
 mod commands;
 mod eager;
 mod liveness;
+mod load;
+mod pacer;
+mod requests;
 pub(crate) mod runner;
 mod sweeper;
 pub(crate) mod workers;

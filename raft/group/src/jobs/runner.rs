@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use snakepit_machine::{Command, JobPlace, JobRow, Rate};
-use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, OfferedTool, Suggestion};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use snakepit_machine::{Command, JobPlace, JobRow, Rate, Row, RowKey};
+use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
 use snakepit_storage::StateStorage;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -14,10 +15,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::attempt::{Attempts, Claim};
 use super::eager;
 use super::liveness::Liveness;
-use super::workers::{Capacity, PoolOffer, ReadyJob, ToolOffer, Workers};
+use super::load::{JobLoad, PoolLoad};
+use super::requests::{RequestKey, Requests};
+use super::workers::{PoolOffer, ReadyJob, Workers};
 use crate::job_leader::{SLOT_SHARES, finder};
 use crate::propose::eager_claim::ClaimReply;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Instant, lock};
 use crate::store::job_index::open_job;
 use crate::{Consistency, Group};
 
@@ -87,6 +90,7 @@ impl Group {
                 closing: runner.closing.clone(),
                 interrupt: runner.interrupt.clone(),
             },
+            loads: Mutex::default(),
             is_awake: watch::Sender::new(false),
             permits: runner.permits.clone(),
             halt: runner.halt.clone(),
@@ -105,6 +109,8 @@ impl Group {
 /// Looks for jobs, with one task for each pool.
 struct Search<W> {
     attempts: Attempts<W>,
+    /// By the name of the pool.
+    loads: Mutex<BTreeMap<String, Arc<PoolLoad>>>,
     is_awake: watch::Sender<bool>,
     permits: Arc<Semaphore>,
     halt: CancellationToken,
@@ -143,7 +149,9 @@ impl<W: Workers> Search<W> {
             false => Vec::new(),
         };
         offers.retain(|offer| !offer.tools.is_empty());
-        pools.retain(|name, _| offers.iter().any(|offer| offer.name == *name));
+        let is_offered = |name: &String| offers.iter().any(|offer| offer.name == *name);
+        pools.retain(|name, _| is_offered(name));
+        lock(&self.loads).retain(|name, load| is_offered(name) || Arc::strong_count(load) > 1);
         for offer in offers {
             let (current, _) = pools.entry(offer.name.clone()).or_insert_with(|| {
                 let (current, changes) = watch::channel(offer.clone());
@@ -160,37 +168,94 @@ impl<W: Workers> Search<W> {
         }
     }
 
+    fn load_of(&self, pool: &str) -> Arc<PoolLoad> {
+        lock(&self.loads)
+            .entry(pool.to_owned())
+            .or_default()
+            .clone()
+    }
+
     /// Keep a pool busy.
     async fn fill(self: Arc<Self>, mut offer: watch::Receiver<PoolOffer>) {
-        let (group, mut is_awake) = (&self.attempts.group, self.is_awake.subscribe());
+        let (node, mut is_awake) = (self.attempts.group.local().id(), self.is_awake.subscribe());
         let pool = offer.borrow().name.clone();
+        let load = self.load_of(&pool);
+        let (mut requests, mut pending) = (Requests::default(), FuturesUnordered::new());
+        // Set while the tools without a request have no room: when to look at them again.
+        let mut retry_at: Option<Instant> = None;
         loop {
-            drop(is_awake.wait_for(|is_awake| *is_awake).await);
+            let is_covered = requests.cover(&offer.borrow());
+            let pause = retry_at.take();
+            let capacity = async {
+                if let Some(time) = pause {
+                    let _ = runtime::timeout_at(time, load.job_ended.notified()).await;
+                }
+                drop(is_awake.wait_for(|is_awake| *is_awake).await);
+                runtime::timeout(OFFERS_INTERVAL, self.attempts.workers.capacity(&pool))
+                    .await
+                    .ok()
+            };
             let capacity = tokio::select! {
                 biased;
-                capacity = self.attempts.workers.capacity(&pool) => capacity,
-                () = runtime::sleep(OFFERS_INTERVAL) => continue,
+                Some(key) = pending.next() => {
+                    requests.close(key);
+                    continue;
+                }
+                capacity = capacity, if !is_covered => capacity,
             };
-            // The request has all changes so far. If it were dropped for one of them, its jobs would stay reserved.
-            let request = request(group.local().id(), &offer.borrow_and_update(), &capacity);
-            let found = group.inner.job_leader.find_jobs(request.clone());
-            let found = tokio::select! {
-                biased;
-                found = runtime::timeout(FIND_TIMEOUT, found) => found,
-                Ok(()) = offer.changed() => continue,
+            let Some(capacity) = capacity else { continue };
+            let now = Instant::now();
+            let paced_room = |tool: &str| {
+                let pacing = capacity.pacing?;
+                let ready = self.ready_count(tool);
+                lock(&load.pacer).room(tool, ready, pacing, now)
             };
-            let rows = match found {
-                Ok(Some(found)) => self.ready_rows(found).await,
-                _ => None,
-            };
-            let Some(rows) = rows else {
-                runtime::sleep(RETRY_PAUSE).await;
-                continue;
-            };
-            for row in rows {
-                self.start(row, &request).await;
+            // The requests have all changes so far. If one were dropped for such a change, its jobs would stay reserved.
+            let opened = requests.open(node, &offer.borrow_and_update(), &capacity, paced_room);
+            for (key, request) in opened {
+                pending.push(self.clone().ask(key, request, offer.clone()));
             }
+            let latest = now + OFFERS_INTERVAL;
+            let opening = lock(&load.pacer).next_opening(now);
+            retry_at = Some(opening.map_or(latest, |time| time.min(latest)));
         }
+    }
+
+    fn ready_count(&self, tool: &str) -> u64 {
+        let inner = &self.attempts.group.inner;
+        // The row changes with every job, so it is in memory.
+        let read = || inner.store.row(&RowKey::ToolJobs(tool.to_owned()));
+        match inner.job_index.has_ready_jobs_of(tool).then(read) {
+            Some(Ok(Some(Row::ToolJobs(jobs)))) => jobs.ready,
+            _ => 0,
+        }
+    }
+
+    /// Send one request and start its jobs, unless the offer changes first. Returns `key`.
+    async fn ask(
+        self: Arc<Self>,
+        key: RequestKey,
+        request: FindJobsRequest,
+        mut offer: watch::Receiver<PoolOffer>,
+    ) -> RequestKey {
+        let leader = &self.attempts.group.inner.job_leader;
+        let found = tokio::select! {
+            biased;
+            found = runtime::timeout(FIND_TIMEOUT, leader.find_jobs(request.clone())) => found,
+            Ok(()) = offer.changed() => return key,
+        };
+        let rows = match found {
+            Ok(Some(found)) => self.ready_rows(found).await,
+            _ => None,
+        };
+        let Some(rows) = rows else {
+            runtime::sleep(RETRY_PAUSE).await;
+            return key;
+        };
+        for row in rows {
+            self.start(row, &request).await;
+        }
+        key
     }
 
     /// The rows of the suggested jobs that are still ready; `None` if this node cannot read them now.
@@ -224,10 +289,12 @@ impl<W: Workers> Search<W> {
         let (attempt, hold, reservation) = self.attempts.reserve_for_submit(command)?;
         let permit = self.permits.clone().try_acquire_owned().ok()?;
         let claim = Command::from_node(self.attempts.group.local().id(), eager::claim(&attempt));
+        let job = &attempt.job;
+        let load = JobLoad::new(self.load_of(&job.pool), job.row.tool.clone(), SLOT_SHARES);
         let (reply, outcome) = oneshot::channel();
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
             self.attempts
-                .drive(attempt, hold, reservation, Claim::Eager(outcome))
+                .drive(attempt, hold, reservation, Claim::Eager(outcome), load)
                 .await;
             drop(permit);
         }));
@@ -255,28 +322,12 @@ impl<W: Workers> Search<W> {
         let Some(reservation) = self.attempts.workers.reserve(&job) else {
             return;
         };
+        let load = JobLoad::new(self.load_of(&job.pool), tool.name.clone(), tool.shares);
         let search = self.clone();
         runtime::spawn(self.halt.clone().run_until_cancelled_owned(async move {
-            search.attempts.take(job, reservation).await;
+            search.attempts.take(job, reservation, load).await;
             drop(permit);
         }));
-    }
-}
-
-fn request(node_id: u64, offer: &PoolOffer, capacity: &Capacity) -> FindJobsRequest {
-    let offered = |tool: &ToolOffer| OfferedTool {
-        name: tool.name.clone(),
-        is_default: tool.is_default,
-        running_max: tool.running_max,
-        rate_runs: tool.rate.map_or(0, |rate| rate.runs),
-        rate_window_ms: tool.rate.map_or(0, |rate| rate.window_ms),
-        shares: *capacity.quick_tools.get(&tool.name).unwrap_or(&SLOT_SHARES),
-    };
-    FindJobsRequest {
-        node_id,
-        pool: offer.name.clone(),
-        tools: offer.tools.iter().map(offered).collect(),
-        room: capacity.shares,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use snakepit_machine::{JobRow, JobRules, Rate};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +61,19 @@ pub struct Capacity {
     pub shares: u32,
     /// The shares of one job, for tools whose jobs need less than a slot.
     pub quick_tools: BTreeMap<String, u32>,
+    /// The free capacity for each tool that must leave a part of it to others.
+    pub large_tools: BTreeMap<String, u32>,
+    /// `None` if the pool's backlogs aren't paced.
+    pub pacing: Option<Pacing>,
+}
+
+/// What the runner must know to claim a backlog no faster than a pool keeps up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pacing {
+    /// The shares that each tool may always hold.
+    pub floor: u32,
+    /// How long jobs have recently waited inside the workers.
+    pub worker_lag: Duration,
 }
 
 /// A pool of this node that takes jobs.

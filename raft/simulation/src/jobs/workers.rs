@@ -94,6 +94,7 @@ impl Workers for NodeWorkers {
         Capacity {
             shares: self.shares.available_permits() as u32 / SHARES * SHARES,
             quick_tools: [(Tool::Count.name().into(), SHARES / 4)].into(),
+            ..Capacity::default()
         }
     }
 

@@ -1,8 +1,10 @@
 //! A model test of the whole scheduler: the real placement, pools, job runner and job log of three nodes, with fake workers.
 //!
 //! Ann's calls time out or are cancelled, and her jobs hang or crash their worker. Bob's work is healthy. Every call must be
-//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout.
+//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Two seeds in
+//! eight run a `backlog` instead.
 
+mod backlog;
 mod calls;
 mod checks;
 mod node;
@@ -58,7 +60,13 @@ enum Action {
 
 /// Run one seed to its end.
 pub async fn run(seed: u64) -> Result<Report, String> {
-    let cluster = Cluster::start(seed).await?;
+    let pools = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)];
+    let Some(pool) = pools.get(seed as usize % 8) else {
+        let cluster = Cluster::start(seed, backlog::POOL).await?;
+        backlog::run(&cluster, seed % 8 == 7).await?;
+        return Ok(report(&cluster, 0));
+    };
+    let cluster = Cluster::start(seed, *pool).await?;
     let actions = workload(&mut StdRng::seed_from_u64(seed));
     let operations = actions.len() as u64;
     let perform = |(number, (time, action))| cluster.perform(number, time, action);
@@ -69,13 +77,17 @@ pub async fn run(seed: u64) -> Result<Report, String> {
         () = sleep(RUN_TIME_MAX) => Err("work starves".to_owned()),
         result = all => result,
     }?;
+    Ok(report(&cluster, operations))
+}
+
+fn report(cluster: &Cluster, operations: u64) -> Report {
     let head = cluster.world.machines()[&1].state.head();
-    Ok(Report {
+    Report {
         operations,
         jobs: lock(&cluster.jobs).len() as u64,
         faults: 0,
         end: (head.chain_head, cluster.nodes[0].clock.elapsed()),
-    })
+    }
 }
 
 /// Bursts of Bob's work, most of them next to a fault of Ann's.
@@ -145,14 +157,13 @@ fn workload(random: &mut StdRng) -> Vec<(Duration, Action)> {
 }
 
 impl Cluster {
-    async fn start(seed: u64) -> Result<Self, String> {
+    async fn start(seed: u64, (size, slots): (usize, u32)) -> Result<Self, String> {
         let world = world::start_cluster(seed, false).await?;
         world.network.cancel_dropped_requests();
         for user in ["ann", "bob"] {
             let created = propose(&world, user, create(user)).await;
             created.ok_or("a session was not created")??;
         }
-        let (size, slots) = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)][seed as usize % 6];
         let (clock, jobs) = (Clock::start(), Jobs::default());
         let pool = |id| model::Node::new(3 * seed + id, size, slots, clock.now());
         let nodes: Arc<[_]> = (1..=3).map(|id| Node::start(id, clock, pool(id))).collect();
@@ -211,11 +222,10 @@ impl Cluster {
         perform.boxed()
     }
 
-    /// Submit a job, and check its outcome.
-    async fn run_job(&self, job: Job, delay_ms: u64) -> Result<(), String> {
-        let id = format!("{}@{}", job.name, job.user);
-        lock(&self.jobs).insert(id.clone(), job.clone());
-        let submit = SubmitJob {
+    /// Submit jobs of one user in one command.
+    async fn submit(&self, jobs: &[Job], delay_ms: u64) -> Result<(), String> {
+        lock(&self.jobs).extend(jobs.iter().map(|job| (job.id(), job.clone())));
+        let submit = |job: &Job| SubmitJob {
             name: job.name.clone(),
             key: job.name.clone(),
             tool: format!("{:?}", job.work.tool),
@@ -225,15 +235,22 @@ impl Cluster {
         };
         let body = Body::CommitJobs(CommitJobs {
             commit: Commit {
-                session_id: job.user.into(),
+                session_id: jobs[0].user.into(),
                 ..Commit::default()
             },
-            submit: vec![submit],
+            submit: jobs.iter().map(submit).collect(),
             end: None,
         });
-        propose(&self.world, &id, body)
+        propose(&self.world, &jobs[0].id(), body)
             .await
             .ok_or("a submit is lost")??;
+        Ok(())
+    }
+
+    /// Submit a job, and check its outcome.
+    async fn run_job(&self, job: Job, delay_ms: u64) -> Result<(), String> {
+        let id = job.id();
+        self.submit(std::slice::from_ref(&job), delay_ms).await?;
         let state = self.world.machines()[&1].state.clone();
         loop {
             sleep(ms(100)).await;

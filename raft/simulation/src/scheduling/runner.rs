@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use simulated_raft::simulation::timeout;
 use simulated_raft::{
-    Attempt, Capacity, Ending, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers,
+    Attempt, Capacity, Ending, Pacing, PoolOffer, ReadyJob, Start, Stop, ToolOffer, Workers,
 };
 use snakepit_machine::{Body, Commit, CommitJobs, EndAttempt, JobRules};
 use snakepit_pool::model::{RESERVATION_TIMEOUT, Tool, Work};
@@ -30,6 +30,12 @@ pub(super) struct Job {
     pub attempt: Option<(Arc<Node>, u64)>,
 }
 
+impl Job {
+    pub(super) fn id(&self) -> String {
+        format!("{}@{}", self.name, self.user)
+    }
+}
+
 /// The submitted jobs, by id.
 pub(super) type Jobs = Arc<Mutex<BTreeMap<String, Job>>>;
 
@@ -43,6 +49,7 @@ pub(super) struct Reservation {
     node: Arc<Node>,
     key: u64,
     id: String,
+    tool: String,
     granted: oneshot::Receiver<()>,
 }
 
@@ -53,7 +60,8 @@ impl simulated_raft::Reservation for Reservation {
     }
 
     fn free_slot(&mut self) {
-        self.node.update(|pool| pool.free_slot(self.key, &self.id));
+        self.node
+            .update(|pool| pool.free_slot(self.key, &self.id, &self.tool));
     }
 }
 
@@ -102,6 +110,11 @@ impl Workers for NodeWorkers {
                 return Capacity {
                     shares: capacity.shares,
                     quick_tools: capacity.quick_tools,
+                    large_tools: capacity.large_tools,
+                    pacing: capacity.pacing_floor.map(|floor| Pacing {
+                        floor,
+                        worker_lag: capacity.worker_lag,
+                    }),
                 };
             }
             self.node.job_left.notified().await;
@@ -120,6 +133,7 @@ impl Workers for NodeWorkers {
             node,
             key,
             id,
+            tool: ready.row.tool.clone(),
             granted,
         })
     }

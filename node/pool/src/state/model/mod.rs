@@ -118,6 +118,7 @@ struct World {
     next_key: u64,
     import_time: Duration,
     is_asyncio: bool,
+    shares_cpu: bool,
     processes: BTreeMap<WorkerKey, Process>,
     crashes: usize,
     /// What each admitted call or attempt does.
@@ -155,6 +156,7 @@ impl World {
             events: BTreeMap::new(),
             next_key: FIRST_KEY,
             is_asyncio,
+            shares_cpu: false,
             processes: BTreeMap::new(),
             crashes: 0,
             work: BTreeMap::new(),

@@ -44,6 +44,11 @@ impl Node {
         self.0.begun.get(&key).copied()
     }
 
+    /// From now on, the calls of [`Tool::Slow`] in a worker share one CPU, and delay all its results.
+    pub fn share_cpu(&mut self) {
+        self.0.shares_cpu = true;
+    }
+
     pub fn restart_workers(&mut self) {
         self.0.restart_workers();
     }
@@ -114,8 +119,8 @@ impl Node {
         (key, granted)
     }
 
-    pub fn free_slot(&mut self, key: u64, id: &str) {
-        self.0.state.free_slot(key, id, self.0.now);
+    pub fn free_slot(&mut self, key: u64, id: &str, tool: &str) {
+        self.0.state.free_slot(key, id, tool, self.0.now);
     }
 
     pub fn release(&mut self, key: u64) {

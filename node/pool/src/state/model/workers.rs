@@ -8,6 +8,8 @@ use super::*;
 const LATENCY: Duration = Duration::from_micros(100);
 /// How long work may wait inside a worker. By then, the pool must have recalled it.
 const PREFETCH_MAX: Duration = ms(100);
+/// How long a computing thread keeps the GIL from the others.
+const SWITCH_INTERVAL: Duration = ms(5);
 
 #[derive(Default)]
 pub(super) struct Process {
@@ -165,9 +167,18 @@ impl World {
             execution_time_us: ran.unwrap_or_default().as_micros() as u64,
             ..Default::default()
         };
-        self.after(LATENCY, move |world| {
+        let lag = SWITCH_INTERVAL * self.computing(worker);
+        self.after(LATENCY + lag, move |world| {
             world.state.handle_results(worker, vec![result], world.now)
         });
+    }
+
+    /// How many calls compete for the CPU of a worker.
+    fn computing(&self, worker: WorkerKey) -> u32 {
+        let running = self.processes[&worker].running.iter();
+        running
+            .filter(|key| self.shares_cpu && self.work[*key].tool == Tool::Slow)
+            .count() as u32
     }
 
     fn start_calls(&mut self, worker: WorkerKey) {
@@ -196,9 +207,8 @@ impl World {
                 "a call runs twice"
             );
             self.check_exclusive(key);
-            self.after(self.work[&key].duration, move |world| {
-                world.finish(worker, key)
-            });
+            let duration = self.work[&key].duration * self.computing(worker).max(1);
+            self.after(duration, move |world| world.finish(worker, key));
         }
     }
 

@@ -83,7 +83,7 @@ fn a_reservation_waits_for_a_slot_and_keeps_it_for_its_job() {
 fn a_job_that_frees_its_slot_keeps_its_capacity() {
     let mut bench = Bench::new(1, 1, 4);
     let (key, _) = bench.reserve(terms(false));
-    bench.update(|state, now| state.free_slot(key, "job", now));
+    bench.update(|state, now| state.free_slot(key, "job", "echo", now));
     assert_eq!((bench.state.free(), bench.free_shares()), (1, 0));
     bench.update(|state, now| state.release(key, now));
     assert_eq!(bench.free_shares(), 32);
@@ -99,7 +99,7 @@ fn jobs_leave_a_slot_to_calls_however_many_wait() {
     assert_eq!(bench.next_calls(2), Some(vec![call]));
     bench.send_result(2, call, 50_000, None);
     assert_eq!(bench.next_calls(2), None);
-    bench.change_settings(|settings| settings.slots_for_calls = 0);
+    bench.change_settings(|settings| settings.slots_for_calls = 0.into());
     bench.update(|state, now| state.dispatch_waiting(now));
     assert_eq!(bench.next_calls(2), Some(vec![jobs[1].0]));
 }
@@ -320,4 +320,29 @@ fn a_durable_tool_runs_only_as_a_job() {
     assert_eq!(refusal, Some(CallError::NeedsJob { tool }));
     let (key, _answer, _) = bench.job(false);
     assert_eq!(bench.next_calls(1), Some(vec![key]));
+}
+
+#[test]
+fn a_tool_leaves_a_twentieth_of_a_large_pool_unless_the_reserve_is_explicit() {
+    for (slots, explicit, expected) in [
+        (19, None, 18),
+        (20, None, 18),
+        (21, None, 19),
+        (200, None, 189),
+        (200, Some(1_u64), 199),
+        (200, Some(0), 200),
+    ] {
+        let mut bench = Bench::new(0, 0, 0);
+        bench.change_settings(|settings| {
+            settings.slots = slots;
+            settings.slots_for_calls = explicit.map(Into::into).unwrap_or_default();
+        });
+        bench.join_with(1, slots, slots, &["echo", "chat"]);
+        let is_limited = slots >= 20 && explicit.is_none();
+        assert_eq!(bench.state.pacing_floor().is_some(), is_limited);
+        let granted = (0..slots).filter(|_| bench.reserve(terms(false)).1.try_recv().is_ok());
+        assert_eq!(granted.count(), expected, "{slots} slots");
+        let starved = bench.state.tools_without_job_slots(bench.now);
+        assert_eq!(starved == [("echo".to_owned(), 0)], is_limited);
+    }
 }

@@ -26,7 +26,7 @@ fn is_reclaimed(slots: u32, change: fn(&mut Bench, &mut Demand<'static>)) -> boo
     };
     change(&mut bench, &mut demand);
     let asked = [(); 3].map(|()| {
-        bench.update(|state, _| state.reclaim_slots(&demand));
+        bench.update(|state, now| state.reclaim_slots(&demand, now));
         match bench.state.next_message(1, bench.now, &mut Vec::new()) {
             Some(Message::Cancel(cancel)) => cancel.suspend_at_wait == [key],
             _ => false,

@@ -1,0 +1,64 @@
+//! Ann submits far more jobs than the cluster has slots, while Bob runs one short job after another.
+//!
+//! If her jobs only wait, they must fill nearly all slots. If they compete for CPU, most must stay in the log, but no worker
+//! may run dry. Either way, Bob's jobs must not wait for hers.
+
+use std::time::Duration;
+
+use simulated_raft::simulation::sleep;
+use snakepit_pool::model::{FOREVER, Tool, Work};
+
+use super::runner::Job;
+use super::{Cluster, ms};
+
+/// The workers of each node, and the slots of each.
+pub(super) const POOL: (usize, u32) = (2, 40);
+const BACKLOG: usize = 900;
+
+pub(super) async fn run(cluster: &Cluster, uses_cpu: bool) -> Result<(), String> {
+    let clock = cluster.nodes[0].clock;
+    let job = |user: &'static str, number: usize, tool: Tool, duration: Duration| Job {
+        user,
+        name: number.to_string(),
+        work: Work {
+            tool,
+            duration,
+            crashes: false,
+        },
+        timeout: FOREVER,
+        due: clock.now(),
+        attempt: None,
+    };
+    let (tool, duration, expected) = match uses_cpu {
+        true => (Tool::Slow, ms(40), 6..=36),
+        false => (Tool::Wait, ms(60_000), 75..=76),
+    };
+    for node in cluster.nodes.iter() {
+        node.update(|pool| pool.share_cpu());
+    }
+    let backlog = Vec::from_iter((0..BACKLOG).map(|it| job("ann", it, tool, duration)));
+    for jobs in backlog.chunks(50) {
+        cluster.submit(jobs, 1_000).await?;
+    }
+    sleep(ms(3_000)).await;
+    for number in 0..10 {
+        for node in cluster.nodes.iter() {
+            let held = node.read(|pool| pool.job_count());
+            if !expected.contains(&held) {
+                return Err(format!(
+                    "node {} holds {held} jobs of {tool:?}, instead of {expected:?}",
+                    node.id
+                ));
+            }
+        }
+        let began = clock.now();
+        cluster
+            .run_job(job("bob", number, Tool::Quick, ms(1)), 0)
+            .await?;
+        let time = clock.now() - began;
+        if time > ms(300) {
+            return Err(format!("a job takes {time:?} beside a backlog of {tool:?}"));
+        }
+    }
+    Ok(())
+}

@@ -52,6 +52,7 @@ nav:
       - Tutorial: docs/start/tutorial.md
       - Concepts: docs/start/concepts.md
       - When to use Snakepit: docs/start/choosing.md
+      - Coming from Celery, Temporal or DBOS: docs/start/coming-from.md
   - Guides:
       - Python package: python/README.md
       - Projects: docs/guides/projects.md

@@ -19,7 +19,7 @@ FIRST_PAGES = README, INSTALL, TUTORIAL = ("README.md", "docs/start/install.md",
 # It has a test of its own, because it needs the network.
 MODELS = "docs/guides/models.md"
 _SHELLS = ("sh", "bash")
-_FILE = re.compile(r"# ([\w.-]+\.\w+)\n")
+_FILE = re.compile(r"# ((?:tests/)?[\w.-]+\.\w+)\n")
 _DEV_DOWN = "snakepit cluster down --dir .snakepit"
 _DEV = re.compile(r"^snakepit dev\b", re.MULTILINE)
 _END = page_interpreter.END
@@ -43,15 +43,24 @@ def creates_project(page: str) -> bool:
 
 
 def _is_runnable(block: examples.Block) -> bool:
-    return block.language in (*_SHELLS, "python")
+    return block.language in (*_SHELLS, "python", "diff")
+
+
+def _patched(text: str, diff: str) -> str:
+    """Apply a `diff` block, which has a file name and then one hunk without a header."""
+    lines = diff.splitlines(keepends=True)[1:]
+    old = "".join(line[1:] for line in lines if not line.startswith("+"))
+    new = "".join(line[1:] for line in lines if not line.startswith("-"))
+    assert text.count(old) == 1, f"this diff must fit in exactly one place:\n{diff}"
+    return text.replace(old, new)
 
 
 class Page:
     """One page. All `sh` blocks share a shell, all `python` blocks an interpreter.
 
-    A block whose first line is a comment with a file name is written to this file, and not run. A block with
-    `snakepit dev` keeps running, as in a second terminal. `enter` is the beginning of the commands that start
-    the shell and the interpreter.
+    A block whose first line is a comment with a file name is written to this file, or patches it if it is a
+    `diff`. A block with `snakepit dev` keeps running, as in a second terminal. `enter` is the beginning of
+    the commands that start the shell and the interpreter.
     """
 
     def __init__(
@@ -106,8 +115,10 @@ class Page:
             block, line = example.text, example.line
             file = _FILE.match(block)
             if file is not None:
+                path = self._shell_folder / file[1]
+                text = _patched(path.read_text(), block) if example.language == "diff" else block
                 with self._until_served():
-                    (self._shell_folder / file[1]).write_text(block)
+                    path.write_text(text)
             elif example.language in _SHELLS and _DEV.search(block):
                 self._dev_output = self._folder / "second-terminal"
                 self._dev_output.touch()

@@ -165,11 +165,6 @@ def shows(page: Page, *bubbles: str, states: tuple[str, ...] = ()) -> None:
     expect(page.locator("main p:visible")).to_have_text(list(bubbles))
 
 
-def test_the_readme_shows_this_tool() -> None:
-    tool = (FOLDER / "chat_tools.py").read_text().rpartition("\n\n\n")[2]
-    assert tool in (ROOT / "README.md").read_text()
-
-
 @examples_of(GUIDE, "Run it", count=3)
 def test_dev_serves_the_project(tmp_path: Path, model: Model, examples: list[Block]) -> None:
     # The tests have the packages of the first block, and `deployed` runs the backend.

@@ -79,10 +79,9 @@ def test_console(laptop: Machine, examples: list[Block]) -> None:
     assert "<html" in (laptop.home / "page").read_text()
 
 
-@examples_of("docs/start/tutorial.md", language="json", name="tutorial")
 @examples_of("docs/guides/mcp.md", "Connect a client", "json")
-def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block], tutorial: list[Block]) -> None:
-    for block in (*examples, *tutorial):
+def test_settings_for_mcp_clients(laptop: Machine, examples: list[Block]) -> None:
+    for block in examples:
         assert block.text in (laptop.home / "up").read_text()
 
 

@@ -113,8 +113,11 @@ def test_readme(user: User, tmp_path: Path) -> None:
     write_script(tmp_path / "scripts/test")
     output = user.follow(README, Path(sys.executable))
     assert "all checks passed" in output
-    assert "['Your order:', ' pizza', ' salad']" in output
-    assert '"result":"Your order: pizza salad tea"' in output
+    # The killed node was running the first attempt.
+    killed = re.findall(r"^killed node (\d)", output, re.MULTILINE)[-1]
+    assert re.search(rf"^ +1 +{killed} .* lost ", output, re.MULTILINE)
+    assert re.findall(r" step +(\w+) .* ok ", output) == ["pay", "pack"]
+    assert "\nshipped\n" in output
     assert len(re.findall(r" ok$", output.rpartition("VERDICT")[2], re.MULTILINE)) == 3
 
 
@@ -130,13 +133,17 @@ def test_tutorial(user: User, tmp_path: Path, wheels: list[Path]) -> None:
     [wheel] = wheels[0].parent.glob("from-source/*.whl")
     user.environment["CLONE"] = str(wheel)
     output = user.follow(TUTORIAL, tmp_path / "snakepit-env/bin/python")
-    assert "3 passed" in output
-    assert "hello ada" in output
-    assert '"best": 0.3' in output
-    assert "'best': 0.4" in output
-    assert re.search(r"^best .* bob .*rate.*99", output, re.MULTILINE)
-    assert "with the value of version 3: 0.4" in output
-    assert re.search(r"my-tools runs release [0-9a-f]{12} on 3 nodes", output)
+    assert '"paid"\n40\n' in output
+    assert "1 passed" in output
+    assert re.search(r'^checkout@order-17 .* "Ship this order\?"', output, re.MULTILINE)
+    refused, accepted = output.split("exit code 1\n")
+    assert "recorded step pay as entry 1, but the code now reaches step email" in refused
+    assert "1 open job passed the check" in accepted
+    old, new = re.findall(r"shop runs release (\w+) on ", output)
+    assert re.findall(r"step pay succeeded.*\[code (\w+)", output) == [old]
+    assert f'checkout returned "shipped"  [code {new}]' in output
+    assert "staff-eve (unverified)  job checkout: answered question" in output
+    assert "Thank you" not in accepted
     assert output.split()[-1] == "verified"
 
 

@@ -50,8 +50,8 @@ def test_a_tool_with_a_rate_suspends(session):
 
 
 @pytest.mark.parametrize("way", ["call", "submit"])
-def test_other_work_gets_the_only_slot(session, staying, way):
-    getattr(session, way)("ping")
+def test_other_work_gets_the_only_slot(nodes, staying, way):
+    getattr(nodes.client, way)("ping")
     assert staying.result(timeout_s=WAIT_S) > 1
 
 

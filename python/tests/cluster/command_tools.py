@@ -8,10 +8,15 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any
 
-from snakepit import Session, tool
+from snakepit import Session, tool, workflow
 
 # It clears the line, begins a new one, and has a control character that JSON does not escape.
 FORGERY = "x\r\x1b[2K\x9b2J\nforged"
+
+
+@workflow
+def parent(session: Session) -> None:
+    session.submit("trial", score=1, delay_s=3600).result()
 
 
 @tool

@@ -174,7 +174,9 @@ def test_files_may_have_a_byte_order_mark(cli: Commands, session: Session, tmp_p
 
 def test_broken_json_in_a_file_gets_a_warning(cli: Commands, session: Session, tmp_path: Path) -> None:
     write = ("var", "set", "x", "--file", "-", "-s", session.id)
-    assert "does not parse, so it is stored as text" in cli.run(*write, input=b'{"rate": NaN}')[1]
+    warning, hint = cli.run(*write, input=b'{"rate": NaN}')[1].splitlines()
+    assert "does not parse, so it is stored as text" in warning
+    assert hint.startswith("hint: fix the file")
     assert session["x"] == '{"rate": NaN}'
     for text in (b"// order\n{}", b"/* two\nlines */ # more\r\n[1]", b"```json\n{}\n```"):
         assert "stored as text" in cli.run(*write, input=text)[1], text
@@ -249,3 +251,30 @@ def test_a_restart_fails_for_a_dead_node_and_names_it_once() -> None:
     assert f"the workers on node {dead} were not restarted" in messages
     assert messages.count("no answer from") == 1, messages
     assert "the new workers are ready" in messages
+
+
+def test_a_new_session_says_when_it_expires(cli: Commands) -> None:
+    note = "session brief expires after 1h without use; choose another TTL with --ttl\n"
+    assert cli.run("session", "create", "brief") == ("brief\n", note)
+    for ttl in ("30d", "2h"):
+        assert cli.run("session", "create", "lasting", "--ttl", ttl)[1].endswith("after 30d without use\n")
+
+
+def test_a_deleted_session_points_to_its_history(cli: Commands, session: Session) -> None:
+    job = session.submit("trial", score=1)
+    job.result()
+    cli.run("session", "rm", session.id)
+    for words in (("session", "show"), ("job", "ls", "--session")):
+        error = cli.run(*words, session.id, code=1)[1]
+        log, show = re.findall(r"`snakepit (.*?)`", error.replace("NAME", job.name))
+        assert "trial" in cli.run(*log.split())[0]
+        assert "succeeded" in cli.run(*show.split())[0]
+
+
+def test_a_wait_without_a_deadline_has_no_due_time(cli: Commands, session: Session) -> None:
+    job = session.submit("parent")
+    wait_until(lambda: job.status().state == "waiting")
+    never = job.status().due_at
+    assert never is not None
+    for words in (("ls", "--wide", "--session", session.id), ("show", job.id)):
+        assert f" {never.year}-" not in cli.run("job", *words)[0]

@@ -10,6 +10,7 @@ use snakepit_machine::json;
 use snakepit_report::format::without_byte_order_mark;
 
 use super::arguments;
+use crate::output::warn;
 use crate::{Error, Result, note};
 
 const JSON_EXTENSIONS: [&str; 3] = ["json", "jsonc", "json5"];
@@ -50,7 +51,7 @@ impl ValueArg {
             && matches!(type_name, None | Some("any"))
             && let Some(warning) = json_warning(&bytes, self.file.as_deref())
         {
-            note!("warning: {warning}");
+            warn(&Error::failed(warning));
         }
         Ok(value)
     }
@@ -73,12 +74,12 @@ fn json_warning(bytes: &[u8], path: Option<&Path>) -> Option<String> {
     if std::str::from_utf8(bytes).is_err() {
         let is_json = has_json_name || (looks_like_json(&text) && json::read(&text).is_ok());
         return is_json.then(|| {
-            "the value looks like JSON but is not UTF-8, so it is stored as bytes\nhint: save the file as UTF-8".into()
+            "the value looks like JSON but is not UTF-8, so it is stored as bytes; hint: save the file as UTF-8".into()
         });
     }
     let error = json_error(bytes).filter(|_| has_json_name || looks_like_json(&text))?;
     Some(format!(
-        "the value looks like JSON but does not parse, so it is stored as text: {error}\nhint: fix the file; JSON does not allow NaN, comments, code fences, trailing commas or single quotes"
+        "the value looks like JSON but does not parse, so it is stored as text: {error}; hint: fix the file; JSON does not allow NaN, comments, code fences, trailing commas or single quotes"
     ))
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod blame;
 pub(crate) mod bulk;
 pub(crate) mod local_cluster;
+pub(crate) mod missing_session;
 mod reads;
 pub(crate) mod rollout;
 pub(crate) mod tool_results;

@@ -14,6 +14,8 @@ use crate::json::any_to_json;
 use crate::{CallAnswer, ClientError};
 
 const RETRY: &str = "resubmit it with `snakepit job retry`";
+/// A wait without a deadline is stored as due after `limits.ttl_max_ms`, which is 100 years by default.
+const NEVER_MS: u64 = 99 * 365 * 24 * 3_600_000;
 
 /// A job. It has the fields of its message, such as `state`, `reason` and `attempt`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -93,6 +95,11 @@ impl Job {
             Some(JobState::Waiting | JobState::Ready) => None,
             _ => self.ended_ms.checked_sub(first_due_ms),
         }
+    }
+
+    /// Whether it is due at a real time, unlike a job that waits without a deadline.
+    pub fn has_due_time(&self) -> bool {
+        self.due_ms.saturating_sub(self.submitted_ms) < NEVER_MS
     }
 
     /// The time since it was due or last started, by the clock of this machine.

@@ -141,7 +141,7 @@ fn details(job: &Job) -> Vec<(&'static str, Text)> {
         ("Runs as", who(&job.principal, job.principal_verified)),
         ("Submitted", Text::time(job.submitted_ms) + ", " + submitted),
     ];
-    if job.is_open() && job.due_ms > job.submitted_ms {
+    if job.is_open() && job.has_due_time() && job.due_ms > job.submitted_ms {
         facts.push(("Due", Text::time(job.due_ms)));
     }
     if !job.is_open() {

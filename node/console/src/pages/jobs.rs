@@ -173,7 +173,7 @@ fn table(label: &'static str, jobs: &[Job]) -> Table {
 fn row(job: &Job) -> Vec<Text> {
     let (session, name) = (&job.session_id, &job.name);
     let mut reason = Text::or_none(without_hint(&job.reason));
-    if job.is(JobState::Waiting) && job.due_ms > job.submitted_ms {
+    if job.is(JobState::Waiting) && job.has_due_time() && job.due_ms > job.submitted_ms {
         reason = reason + ", due " + Text::time(job.due_ms);
     }
     vec![

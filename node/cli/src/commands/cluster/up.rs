@@ -18,7 +18,7 @@ use super::workers::PoolArgs;
 use super::{monitor, workers};
 use crate::input::signals::{stop_requested, stop_signals};
 use crate::input::{MomentArg, duration};
-use crate::output::objects;
+use crate::output::{objects, print_note};
 use crate::shared::local_cluster::{ClusterDir, note_addresses, stop_nodes};
 use crate::{Context, Result, note};
 
@@ -101,7 +101,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     // The cluster is ready even if its workers do not start.
     let pools = tokio::select! {
         pools = workers::wait(&client) => pools.unwrap_or_else(|error| {
-            note!("{error}");
+            error.tell("error", print_note);
             Vec::new()
         }),
         () = stop_requested(stop.clone(), 1) => Vec::new(),
@@ -114,7 +114,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
         return broken.or(unready).map_or(Ok(()), Err);
     }
     for error in [broken, unready].into_iter().flatten() {
-        note!("{error}");
+        error.tell("error", print_note);
     }
     run_until_stopped(context, &layout, &client, stop).await
 }

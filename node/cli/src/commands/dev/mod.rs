@@ -14,6 +14,7 @@ use snakepit_local::{Layout, Record};
 
 use self::reloading::Reloader;
 use crate::input::signals::{stop_requested, stop_signals};
+use crate::output::print_note;
 use crate::shared::local_cluster::{note_addresses, stop_nodes};
 use crate::{Context, Error, Result, failed, note};
 
@@ -59,7 +60,7 @@ pub(crate) async fn run(context: &Context, args: Args) -> Result {
     let stopped = || stop_requested(stop.clone(), 1);
     let unready = members.start_cluster(&layout, &record, &client, false, stopped());
     if let Some(error) = unready.await? {
-        note!("{error}");
+        error.tell("error", print_note);
     }
     // This has the processes, in case the user deletes the directory.
     let record = Record::load(&layout)?;

@@ -15,7 +15,7 @@ use snakepit_client::{BulkAction, Client, ClientError, Job, JobId, Pauses};
 use self::selection::{Filters, Selection};
 use crate::input::{self, duration, or_unlimited};
 use crate::output::warn_of_pauses;
-use crate::shared::tool_results;
+use crate::shared::{missing_session, tool_results};
 use crate::{Context, Error, Result, failed, note};
 
 /// Nodes list jobs by name. To sort them by time, `ls` reads this many, unless its limit is higher.
@@ -204,7 +204,9 @@ async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
     let query = args.filters.query(args.session.as_deref());
     let limit = or_unlimited(args.limit);
     let read_max = limit.max(SORTED_MAX);
-    let mut jobs = client.list_jobs(&query, read_max.saturating_add(1)).await?;
+    let jobs = client.list_jobs(&query, read_max.saturating_add(1)).await;
+    let session = args.session.as_deref().unwrap_or_default();
+    let mut jobs = jobs.map_err(|error| missing_session::explain(error, session))?;
     if jobs.len() > read_max {
         note!(
             "warning: more than {read_max} jobs match, so the newest ones may be missing from this list\nhint: filter with --state, --tool or --session, or list all with --limit 0"

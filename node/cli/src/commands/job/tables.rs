@@ -13,6 +13,8 @@ use crate::{Context, Result};
 
 /// Maximum length of a reason in a list that is not wide.
 const REASON_CHARS: usize = 70;
+/// The metadata in which a typed Python call names its function. It is no option of the user's.
+const ORIGIN_KEY: &str = "dtypes:*";
 
 const COLUMNS: &[Column<Job>] = &[
     ("job", "id", |j| Cell::text(j.id().to_string())),
@@ -34,7 +36,7 @@ const COLUMNS: &[Column<Job>] = &[
         elapsed.with_json(j.duration_ms())
     }),
     ("time", "", |j| match j.state() {
-        Some(JobState::Waiting) => Cell::time(j.due_ms.max(j.submitted_ms)),
+        Some(JobState::Waiting) if j.has_due_time() => Cell::time(j.due_ms.max(j.submitted_ms)),
         _ => Cell::time(time_ms(j)),
     }),
     ("who", "principal", |j| {
@@ -46,7 +48,10 @@ const COLUMNS: &[Column<Job>] = &[
     ("submitted", "submitted_ms", |j| {
         Cell::time_ms(j.submitted_ms)
     }),
-    ("due", "due_ms", |j| Cell::time_ms(j.due_ms)),
+    ("due", "due_ms", |j| match j.has_due_time() {
+        true => Cell::time_ms(j.due_ms),
+        false => Cell::none().with_json(j.due_ms),
+    }),
     ("started", "started_ms", |j| Cell::time_ms(j.started_ms)),
     ("ended", "ended_ms", |j| Cell::time_ms(j.ended_ms)),
     ("node", "node", |j| Cell::node(j.node)),
@@ -286,7 +291,8 @@ pub(super) fn show(context: &Context, job: &Job, retried: Option<u64>) -> Result
         .map(Json::from);
     let output = job.result.as_ref().map(|it| (&*it.stdout, &*it.stderr));
     let (stdout, stderr) = output.unwrap_or_default();
-    let submit = job.submit.clone().unwrap_or_default();
+    let mut submit = job.submit.clone().unwrap_or_default();
+    submit.metadata.remove(ORIGIN_KEY);
     let (arguments, progress) = (job.arguments()?.map(Json::from), job.progress()?);
     let (result, error) = match job.answer()? {
         Some(answer) => (answer.outcome.clone().ok(), answer.outcome.err()),

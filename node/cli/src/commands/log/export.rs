@@ -16,10 +16,11 @@ use snakepit_report::format::counted;
 use super::events::EventOptions;
 use super::printing;
 use crate::input::files;
+use crate::output::warn;
 use crate::{Context, Error, Result, note};
 
-const WHOLE_BATCHES: &str = "warning: exports keep whole events, so some batches include calls that don't match, which \
-    may name other callers and sessions\nhint: `snakepit log replay -o json` prints only the matching calls";
+const WHOLE_BATCHES: &str = "exports keep whole events, so some batches include calls that don't match, which \
+    may name other callers and sessions; hint: `snakepit log replay -o json` prints only the matching calls";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -81,7 +82,7 @@ pub(super) async fn run(context: &Context, args: Args) -> Result {
             stored,
         })?;
         if filter::narrow(&query.session, &query.filter, &mut event) > 0 {
-            warning.call_once(|| note!("{WHOLE_BATCHES}"));
+            warning.call_once(|| warn(&Error::failed(WHOLE_BATCHES)));
         }
         Ok(())
     })

@@ -13,11 +13,12 @@ use snakepit_client::{
 };
 use snakepit_machine::SEALED_PREFIX;
 use snakepit_report::file;
-use snakepit_report::format::without_byte_order_mark;
+use snakepit_report::format::{human_ms, without_byte_order_mark};
 
 use crate::input::{MomentArg, duration, files, millis, pair};
 use crate::output::{Cell, Column, lines};
 use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX, Targets};
+use crate::shared::missing_session;
 use crate::{Context, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
@@ -154,8 +155,9 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
         Verb::Create(args) => create(context, args).await,
         Verb::Ls(args) => list(context, args).await,
         Verb::Show { id } => {
-            let session = context.client()?.get_session(&id).await?.value;
-            context.record(COLUMNS, &session)
+            let session = context.client()?.get_session(&id).await;
+            let session = session.map_err(|error| missing_session::explain(error, &id))?;
+            context.record(COLUMNS, &session.value)
         }
         Verb::Rm {
             targets,
@@ -203,6 +205,15 @@ async fn create(context: &Context, args: Create) -> Result {
     let created = client.open_session(&id, session).await?.value;
     if !created {
         note!("session {id} already exists and was not changed");
+    }
+    // The session exists even if this read fails.
+    if let Ok(session) = client.get_session(&id).await {
+        let ttl = human_ms(session.value.ttl_s.saturating_mul(1_000));
+        let advice = match created && args.ttl.is_none() {
+            true => "; choose another TTL with --ttl",
+            false => "",
+        };
+        note!("session {id} expires after {ttl} without use{advice}");
     }
     context.done(&id, &json!({ "id": id, "created": created }))
 }

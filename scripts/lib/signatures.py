@@ -26,6 +26,11 @@ class WithSession(Protocol[P, R_co]):
 class WithCtx(Protocol[P, R_co]):
     def __call__(self, ctx: Never, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
+# No function fits this with `Never`, but all come close. So mypy names it, instead of listing every overload.
+class ToolThatTakesTheseArguments(Protocol[R_co]):
+    @property
+    def __name__(self) -> R_co: ...
+
 class Method:
     def __init__(self, method: object) -> None: ...
     @overload
@@ -70,6 +75,7 @@ def _class(prefix: str, owner: str, name: str) -> Iterator[str]:
     yield f"{start} str, /, {optional} *, options: {options} = ..., **arguments: Any) -> {result}:"
     # Editors show this text.
     yield f'        """{ast.get_docstring(method, clean=False)}"""'
+    yield f"{start} ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any) -> {result}: ..."
     for returned, value in (CHUNKS, ITEMS) if name == "stream" else RESULTS:
         # pyright explains a mistake with the last overload that fits the tool.
         for shape, session in (("Callable", optional), ("WithCtx", required), ("WithSession", required)):

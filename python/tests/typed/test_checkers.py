@@ -17,14 +17,17 @@ WRONG = {
 }
 
 
-def _check(*command: str | Path) -> None:
+def _check(*command: str | Path) -> str:
     done = subprocess.run([*command, USES], cwd=PYTHON, capture_output=True, text=True, check=False)
     errors = re.findall(r"(\w+\.pyi?):(\d+):(?:\d+ -)? error:", done.stdout)
     assert {(file, int(line)) for file, line in errors} == WRONG, done.stdout + done.stderr
+    return done.stdout
 
 
 def test_mypy() -> None:
-    _check(sys.executable, "-m", "mypy", "--strict", "--no-color-output")
+    printed = _check(sys.executable, "-m", "mypy", "--strict", "--no-color-output")
+    # Only the call by name with a positional argument gets the list.
+    assert printed.count("Possible overload variants") == 1
 
 
 def test_pyright(tmp_path: Path) -> None:

@@ -27,6 +27,11 @@ class WithSession(Protocol[P, R_co]):
 class WithCtx(Protocol[P, R_co]):
     def __call__(self, ctx: Never, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
+# No function fits this with `Never`, but all come close. So mypy names it, instead of listing every overload.
+class ToolThatTakesTheseArguments(Protocol[R_co]):
+    @property
+    def __name__(self) -> R_co: ...
+
 class Method:
     def __init__(self, method: object) -> None: ...
     @overload
@@ -57,6 +62,10 @@ class ClientCall(Method):
         type, and WrongResult is raised if it doesn't match. Set options with `CallOptions.bind`. See "Typed
         calls" in docs/guides/tools.md.
         """
+    @overload
+    def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> CallResult: ...
     @overload
     def __call__(
         self,
@@ -231,6 +240,10 @@ class ClientStream(Method):
         """
     @overload
     def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> ToolStream: ...
+    @overload
+    def __call__(
         self,
         tool: Callable[P, Iterator[StreamChunk] | AsyncIterator[StreamChunk]],
         session: Session | str | None = None,
@@ -311,6 +324,8 @@ class ClientSubmit(Method):
 
         As with `call`, you can pass the function instead of its name, and set options with `JobOptions.bind`.
         """
+    @overload
+    def __call__(self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any) -> Job: ...
     @overload
     def __call__(
         self,
@@ -464,6 +479,8 @@ class SessionSubmit(Method):
     def __call__(self, tool: str, /, *, options: JobOptions = ..., **arguments: Any) -> Job:
         """Run a tool as a background job in this session. See `Client.submit`."""
     @overload
+    def __call__(self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any) -> Job: ...
+    @overload
     def __call__(
         self,
         tool: Callable[P, Iterator[StreamChunk] | AsyncIterator[StreamChunk]],
@@ -557,6 +574,8 @@ class TransactionSubmit(Method):
 
         If the job is rejected, so is the whole transaction. See `Client.submit`.
         """
+    @overload
+    def __call__(self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any) -> Job: ...
     @overload
     def __call__(
         self,
@@ -667,6 +686,10 @@ class AsyncClientCall(Method):
         type, and WrongResult is raised if it doesn't match. Set options with `CallOptions.bind`. See "Typed
         calls" in docs/guides/tools.md.
         """
+    @overload
+    async def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> CallResult: ...
     @overload
     async def __call__(
         self,
@@ -851,6 +874,10 @@ class AsyncClientStream(Method):
         """
     @overload
     def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> AsyncToolStream: ...
+    @overload
+    def __call__(
         self,
         tool: Callable[P, Iterator[StreamChunk] | AsyncIterator[StreamChunk]],
         session: AsyncSession | str | None = None,
@@ -931,6 +958,10 @@ class AsyncClientSubmit(Method):
 
         As with `call`, you can pass the function instead of its name, and set options with `JobOptions.bind`.
         """
+    @overload
+    async def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> AsyncJob: ...
     @overload
     async def __call__(
         self,
@@ -1095,6 +1126,10 @@ class AsyncSessionSubmit(Method):
         """Run a tool as a background job in this session. See `Client.submit`."""
     @overload
     async def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> AsyncJob: ...
+    @overload
+    async def __call__(
         self,
         tool: Callable[P, Iterator[StreamChunk] | AsyncIterator[StreamChunk]],
         /,
@@ -1193,6 +1228,10 @@ class AsyncTransactionSubmit(Method):
 
         If the job is rejected, so is the whole transaction. See `Client.submit`.
         """
+    @overload
+    def __call__(
+        self, tool: ToolThatTakesTheseArguments[Never], /, *args: Any, **kwargs: Any
+    ) -> AsyncJob: ...
     @overload
     def __call__(
         self,

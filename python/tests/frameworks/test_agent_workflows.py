@@ -13,6 +13,7 @@ import pytest
 from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit import AsyncSession, changed, durable, testing, workflow
+from snakepit._tools._workflow import find_obstacle
 from snakepit.errors import Refused, ToolError
 from snakepit.integrations.pydantic_ai import chat_turn
 from tests.frameworks import workflow_tools
@@ -251,8 +252,52 @@ def test_a_sync_workflow_cannot_run_an_agent():
         client.submit("run")
 
 
+AGENT_USES = """
+from pydantic_ai import Agent
+from snakepit import durable, step, workflow
+from snakepit.integrations.pydantic_ai import SnakepitSteps
+
+agent, plain = Agent("test", capabilities=[SnakepitSteps()]), Agent("test")
+agents = {"a": agent}
+async def helper(): await agent.run("Go")
+class Service:
+    async def ask(self): await helper()
+@step
+async def in_step(): await helper()
+@durable
+async def chat(): await helper()
+@workflow
+async def run(session): await """
+
+
+@pytest.mark.parametrize(
+    ("use", "needs_names"),
+    [
+        ("agent.run()", True),
+        ("agents['a'].run()", True),
+        ("Service().ask()", True),
+        ("plain.run(capabilities=[SnakepitSteps()])", True),
+        ("in_step()", False),
+        ("session.submit(chat)", False),
+        ("session.ask(plain.name)", False),
+    ],
+)
+def test_a_missing_private_name_is_found_before_a_workflow_runs(use, needs_names, monkeypatch):
+    obstacles = []
+    for module in ("integrations._pydantic_ai.steps", "_tools._workflow"):
+        monkeypatch.setattr(f"snakepit.{module}.obstacles", obstacles)
+    names = {"__name__": __name__}
+    exec(AGENT_USES + use, names)
+    runpy.run_path(chat_turn.__code__.co_filename)
+    assert not find_obstacle(names["run"])
+    monkeypatch.delattr("pydantic_ai.durable_exec._toolset.guard_run_context")
+    runpy.run_path(chat_turn.__code__.co_filename)
+    assert ("guard_run_context" in find_obstacle(names["run"])) == needs_names
+
+
 def test_a_missing_private_name_blocks_only_workflows(monkeypatch):
     monkeypatch.delattr("pydantic_ai.durable_exec._toolset.guard_run_context")
+    monkeypatch.setattr("snakepit.integrations._pydantic_ai.steps.obstacles", [])
     runpy.run_path(chat_turn.__code__.co_filename)
 
     @durable

@@ -136,3 +136,11 @@ def test_the_literal_has_all_types_of_the_manual() -> None:
     )
     cells = " ".join(re.findall(r"(?m)^\|(.*?)\|", table))
     assert set(re.findall(r"`(\w+)`", cells)) == set(get_args(snakepit.VariableType))
+
+
+def test_a_submit_takes_the_options_that_are_no_parameters(client: Any) -> None:
+    job = client.submit(JobOptions(retries=1).bind(tools.clash), None, 1, pool="a", timeout_s=0, job_name="n")
+    assert (job.name, job.result()) == ("n", (1, "a", 0))
+    assert client.submit(tools.origin, delay_s=60, job_name=None).status().state == "waiting"
+    with pytest.raises(errors.Invalid, match="job_name is empty"):
+        client.submit(tools.origin, job_name="")

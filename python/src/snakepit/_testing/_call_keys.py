@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from snakepit._proto.session_v1_pb2 import Submit
 from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest, ExecuteToolResponse
+from snakepit._tools import _origins
 from snakepit._transport import _trace_context
 from snakepit.errors import Invalid
 
@@ -78,7 +79,7 @@ def identity(submit: Submit) -> Submit:
     common = copy.deepcopy(submit)
     common.replace = False
     common.ClearField("parameters_if_declared")
-    for key in (_trace_context.PARENT, _trace_context.STATE):
+    for key in (_trace_context.PARENT, _trace_context.STATE, _origins.KEY):
         common.metadata.pop(key, None)
     for value in common.parameters.values():
         if value.type_url.endswith((".map", ".list")):

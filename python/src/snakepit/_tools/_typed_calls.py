@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
-from snakepit._tools import _ambiguity, _results, _typed_arguments
+from snakepit._tools import _ambiguity, _origins, _results, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
 from snakepit._tools._readers import strict_reader
@@ -53,6 +53,7 @@ class TypedCall(Generic[Options]):
     arguments: dict[str, Any]
     options: Options
     reader: Reader
+    named_options: dict[str, Any]
 
     @property
     def convert(self) -> Reader:
@@ -69,6 +70,7 @@ class _Shape:
     takes_others: bool
     parameters: _typed_arguments.Parameters
     reader: Reader
+    origin: str
 
 
 def prepare(
@@ -79,8 +81,12 @@ def prepare(
     default: Options,
     *,
     stream: bool = False,
+    option_names: Set[str] = frozenset(),
 ) -> TypedCall[Options]:
-    """Prepare a call. `options` is `default` if the caller gave none. Raises Invalid."""
+    """Prepare a call. `options` is `default` if the caller gave none. Raises Invalid.
+
+    Keywords in `option_names` are options, unless the tool may take them.
+    """
     kind = type(default)
     if not isinstance(options, kind):
         named, options = {**named, "options": options}, default
@@ -103,8 +109,14 @@ def prepare(
         raise Invalid(
             f"{name} was not called: {reason}", hint=f"change its return type, {_BY_NAME}"
         ) from None
+    named = dict(named)
+    keys = () if shape.takes_others else (named.keys() & option_names) - shape.names
+    named_options = {key: named.pop(key) for key in keys}
     arguments = _with_notes(name, shape, _arguments(name, shape, positional, named, kind))
-    return TypedCall(name, arguments, options, shape.reader)
+    # A request id finds its job by a digest of all metadata, which must survive an upgrade or a move.
+    if shape.origin and not getattr(options, "request_id", ""):
+        arguments.metadata[_origins.KEY] = shape.origin
+    return TypedCall(name, arguments, options, shape.reader, named_options)
 
 
 def convert_returned(function: Callable[..., Any], value: Any, *, of_job: bool = False) -> Any:
@@ -160,7 +172,7 @@ def _arguments(
     return placed | named
 
 
-def _with_notes(tool: str, shape: _Shape, arguments: dict[str, Any]) -> dict[str, Any]:
+def _with_notes(tool: str, shape: _Shape, arguments: dict[str, Any]) -> NotedArguments:
     notes = {}
     encoded: dict[str, _typed_arguments.Encoded] = {}
     for name, value in arguments.items():
@@ -173,13 +185,12 @@ def _with_notes(tool: str, shape: _Shape, arguments: dict[str, Any]) -> dict[str
             reason = error.as_invalid(f"argument {name}")
             hint = f"change the argument or its annotation, {_BY_NAME}"
             raise Invalid(f"{tool} was not called: {reason}", hint=hint) from None
-    if not encoded:
-        return arguments
     noted = NotedArguments(arguments)
     noted.encoded = encoded
-    # Equal submits need the same text, in whatever order their arguments are given.
-    text = json.dumps(notes, sort_keys=True, separators=(",", ":"))
-    noted.metadata = {_typed_arguments.KEY: text} if notes else {}
+    noted.metadata = {}
+    if notes:
+        # Equal submits need the same text, in whatever order their arguments are given.
+        noted.metadata[_typed_arguments.KEY] = json.dumps(notes, sort_keys=True, separators=(",", ":"))
     return noted
 
 
@@ -192,6 +203,7 @@ def _shape(function: Callable[..., Any], stream: bool) -> _Shape:
         takes_others=is_decorated(function) or any(p.kind is p.VAR_KEYWORD for p in parameters),
         parameters=_typed_arguments.Parameters(signature),
         reader=_result_reader(signature, stream),
+        origin=_origins.origin_of(function) if type(function) is FunctionType else "",
     )
 
 

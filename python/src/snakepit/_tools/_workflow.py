@@ -9,12 +9,15 @@ from typing import Any, Final, overload
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._callables import is_stream
 from snakepit._tools._durable import durable, require_workflow
-from snakepit._tools._tool import F
+from snakepit._tools._references import reachable
+from snakepit._tools._tool import F, metadata_of
 from snakepit._values._durations import to_remaining_ms
 from snakepit.errors import Invalid
 
 # The key in a tool's metadata by which nodes and workers recognize a workflow.
 MARK: Final = "snakepit.workflow"
+# Integrations add these on import. Each says why a workflow can't use a value, or returns "".
+obstacles: Final[list[Callable[[Any], str]]] = []
 
 
 @overload
@@ -58,6 +61,19 @@ def workflow(description: Any = "", *, metadata: Mapping[str, object] | None = N
         return mark_durable(function)
 
     return mark(description) if is_bare else mark
+
+
+def find_obstacle(function: Callable[..., Any]) -> str:
+    """Why a workflow can't run with the installed libraries; empty if there is no known reason."""
+    values = reachable(function, skip=_runs_outside_workflow) if obstacles else ()
+    return next(filter(None, (obstacle(value) for value in values for obstacle in obstacles)), "")
+
+
+def _runs_outside_workflow(function: Any) -> bool:
+    if (marked := metadata_of(function)) is not None:
+        return MARK not in marked.metadata
+    # Our only other wrappers are steps.
+    return bool(function.__globals__.get("__name__", "").startswith("snakepit."))
 
 
 def sleep(seconds: float | timedelta) -> None:

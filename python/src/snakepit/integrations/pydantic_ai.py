@@ -26,11 +26,12 @@ with needs_extra("pydantic-ai"):
 from snakepit.integrations._pydantic_ai import messages as _messages
 from snakepit.integrations._pydantic_ai import sub_agents as _sub_agents
 from snakepit.integrations._pydantic_ai.chat import SDK_VERSION, Attempt, read_history
-from snakepit.integrations._pydantic_ai.steps import SnakepitSteps, has_steps
+from snakepit.integrations._pydantic_ai.steps import SnakepitSteps, check_private_names, has_steps
 
 __all__ = ["SnakepitSteps", "chat_turn", "ui_messages"]
 
 _sub_agents.watch(has_steps)
+check_private_names()
 
 
 async def chat_turn(

@@ -284,6 +284,8 @@ class Runner:
         if entry.is_durable:
             _attempts.require_job(invocation)
         try:
+            if mismatch := self._host.find_mismatch(call, entry):
+                raise Invalid(mismatch)
             arguments = self._interface.arguments(call, entry)
         except Invalid as error:
             mark_final(error)

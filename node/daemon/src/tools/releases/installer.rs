@@ -28,6 +28,9 @@ use crate::tools::job_check::JobChecker;
 const CACHE_FOLDER: &str = "releases";
 /// The delay before asking the leader about a rollout again.
 const BARRIER_RETRY: Duration = Duration::from_millis(50);
+/// The keys in a tool's metadata under which a worker reports the problems of its release.
+const DEPLOY_ERROR: &str = "snakepit.deploy_error";
+const DEPLOY_WARNING: &str = "snakepit.deploy_warning";
 /// The delay before retrying the installation of the current release.
 const INSTALL_RETRY: Duration = Duration::from_secs(10);
 
@@ -185,12 +188,21 @@ impl Installer {
             .start_standby(settings, count_ready_worker)
             .await?;
         let (replica, jobs, tools) = (&self.replica, &self.checker.jobs, standby.tools());
+        let reported = |key: &str| tools.iter().find_map(|it| it.metadata.get(key).cloned());
+        let is_rollback = release.rollout.starts_with(ROLLBACK_PREFIX);
+        if let Some(reason) = reported(DEPLOY_ERROR).filter(|_| !is_rollback) {
+            let log = String::new();
+            return Err(StartFailure { reason, log });
+        }
         let mut warnings = open_jobs::warnings(replica, jobs, &self.pools, &pool, tools).await;
         warnings.extend(env_warning);
         warnings.extend_from_slice(&installed.warnings);
         // Without --strict, the deploying client reports overlaps after the switch, for the whole cluster.
         if release.rollout.ends_with(STRICT_ROLLOUT) {
             warnings.extend(self.overlap_warnings(&pool, &standby));
+        } else {
+            // A project may leave tools unserved on purpose, so this must not fail --strict.
+            warnings.extend(reported(DEPLOY_WARNING));
         }
         Ok(Stage::Installed(installed, Some(standby), warnings))
     }

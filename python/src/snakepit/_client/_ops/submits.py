@@ -114,8 +114,11 @@ def prepare(
 ) -> tuple[str, dict[str, Any], JobOptions, Reader | None]:
     """The tool's name, its arguments, the options, and what converts the result if the tool is a function."""
     if callable(tool):
-        typed = _typed_calls.prepare(tool, positional, arguments, options, DEFAULT_JOB_OPTIONS)
-        return typed.name, typed.arguments, typed.options, typed.convert
+        typed = _typed_calls.prepare(
+            tool, positional, arguments, options, DEFAULT_JOB_OPTIONS, option_names=_BY_NAME
+        )
+        named: Any = {name: value for name, value in typed.named_options.items() if value is not None}
+        return typed.name, typed.arguments, merge(typed.options, named), typed.convert
     if positional:
         raise _typed_calls.positional_error(tool)
     options, arguments = separate_options(options, arguments)

@@ -26,6 +26,7 @@ from snakepit.integrations._pydantic_ai.results import UNSTORABLE, exact_copy
 
 # Earlier versions lack some of the private names, and work only outside workflows.
 _VERSION_MIN: Final = "2.84"
+INCOMPATIBILITY_HINT: Final = f"pin pydantic-ai-slim=={_VERSION_MIN}.*, or upgrade both it and Snakepit"
 _PRIVATE_NAMES: Final = (
     "pydantic_ai:RunContext._event_stream_buffer",
     "pydantic_ai:RunContext._output_submitter",
@@ -219,13 +220,16 @@ def sent_arguments(ctx: ai.RunContext[Any]) -> dict[str, Any]:
 
 def require_private_names() -> None:
     """Block the workflow if a name that it needs is missing. An exception would make it compensate."""
+    if problem := incompatibility():
+        cannot_replay(problem, hint=INCOMPATIBILITY_HINT)
+
+
+def incompatibility() -> str:
+    """Why workflows can't use the installed pydantic-ai; empty if they can."""
     if is_older(ai.__version__, _VERSION_MIN):
-        cannot_replay(f"workflows need pydantic-ai {_VERSION_MIN} or later", hint="upgrade it")
-    if missing := [name for name in _PRIVATE_NAMES if not _exists(name)]:
-        cannot_replay(
-            f"pydantic-ai {ai.__version__} lacks {', '.join(missing)}",
-            hint=f"upgrade Snakepit, or pin pydantic-ai-slim=={_VERSION_MIN}.*",
-        )
+        return f"workflows need pydantic-ai {_VERSION_MIN} or later"
+    missing = ", ".join(name for name in _PRIVATE_NAMES if not _exists(name))
+    return f"pydantic-ai {ai.__version__} lacks {missing}" if missing else ""
 
 
 def _exists(path: str) -> bool:

@@ -24,8 +24,15 @@ from pydantic_ai.models import ModelRequestContext
 
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._durable import current_job
+from snakepit._tools._workflow import obstacles
 from snakepit.integrations._pydantic_ai import messages, outcomes, results
-from snakepit.integrations._pydantic_ai.effects import Effects, Ledger, has_output_validators
+from snakepit.integrations._pydantic_ai.effects import (
+    INCOMPATIBILITY_HINT,
+    Effects,
+    Ledger,
+    has_output_validators,
+    incompatibility,
+)
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.sub_agents import calling_step
 from snakepit.integrations._pydantic_ai.workflow import WorkflowSteps, is_recorded
@@ -142,6 +149,21 @@ def has_steps(agent: AbstractAgent[Any, Any], extra: Sequence[Any] | None) -> bo
     present = list(extra or ())
     agent.root_capability.apply(present.append)
     return any(isinstance(capability, SnakepitSteps) for capability in present)
+
+
+def check_private_names() -> None:
+    """If pydantic-ai lacks what workflows need, fail the deploys of those that use `SnakepitSteps`."""
+    if problem := incompatibility():
+        obstacles.append(
+            lambda value: f"{problem}; hint: {INCOMPATIBILITY_HINT}" if _adds_steps(value) else ""
+        )
+
+
+def _adds_steps(value: Any) -> bool:
+    kind = type(value)
+    if issubclass(kind, AbstractAgent):
+        return has_steps(value, None)
+    return issubclass(value if issubclass(kind, type) else kind, SnakepitSteps)
 
 
 async def record_decision(

@@ -126,6 +126,8 @@ class Checker(Runner):
         return JobVerdict()
 
     def _find_rejected_argument(self, invocation: Invocation) -> str:
+        if mismatch := self._host.find_mismatch(invocation.call, invocation.entry):
+            return mismatch
         try:
             self._interface.arguments(invocation.call, invocation.entry)
         except Exception as error:

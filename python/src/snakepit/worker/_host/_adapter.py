@@ -16,12 +16,15 @@ from typing import Any, Final
 
 from snakepit._client._adapter import Adapter
 from snakepit._proto.snakepit_bridge_pb2 import SESSION_USE_OPTIONAL, SESSION_USE_REQUIRED
-from snakepit._tools import _django
+from snakepit._proto.worker_v1_pb2 import Call
+from snakepit._tools import _django, _origins
 from snakepit._tools._importing import importing
+from snakepit._tools._workflow import find_obstacle
 from snakepit.errors import Invalid, NotFound
 from snakepit.worker._host._constructor import refuse_arguments
-from snakepit.worker._host._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, name_of_source
+from snakepit.worker._host._entries import EXECUTE_TOOL, Entry, find_tools, has_tools, logger, name_of_source
 from snakepit.worker._host._hooks import HOOKS, find_non_hooks
+from snakepit.worker._host._modules import is_different, unserved
 from snakepit.worker._runtime import _code
 from snakepit.worker._runtime._settings import Concurrency, Instance
 
@@ -36,6 +39,7 @@ _CONTEXT_MARKS: Final = (
 )
 # A slow import logs its stack at these intervals, to distinguish it from one that hangs.
 _STACKS_INTERVAL_S: Final = 30.0
+_UNSERVED_SHOWN: Final = 5
 
 
 class Host:
@@ -125,6 +129,18 @@ class Host:
             raise NotFound(f"tool not found: {tool}", hint=f"{name_of_source(self.source)} has {known}")
         return entry
 
+    def find_mismatch(self, call: Call, entry: Entry) -> str:
+        """Why a typed call must not run this tool; empty unless it is known to mean another function."""
+        if _origins.KEY not in call.metadata or call.job.has_journal or isinstance(self.source, type):
+            return ""
+        origin = call.metadata[_origins.KEY]
+        if not is_different(self.source, entry.function, origin):
+            return ""
+        return (
+            f"the caller means {origin.replace(':', '.')}, but the tool {call.tool} is from "
+            f"{entry.function.__module__}; hint: rename one with name=, and import both into {self.name}"
+        )
+
     def hook(self, instance: object, name: str) -> Callable[[], Any] | None:
         """An instance's `initialize` or `cleanup` hook, if it has one."""
         hook = None if name in self._non_hooks else getattr(instance, name, None)
@@ -147,7 +163,22 @@ def load(
     host = Host(_import(path), instance=instance, slots=slots, typed_results=typed_results)
     if concurrency == "thread":
         host.require_thread_safe()
+    # The other tools work, so the worker starts. A node reads these keys when it tests a new release.
+    for key, problem in _find_problems(host):
+        logger.warning("%s", problem)
+        host.specs[0].metadata[key] = problem
     return host
+
+
+def _find_problems(host: Host) -> Iterator[tuple[str, str]]:
+    for name, entry in host.entries.items():
+        if entry.is_workflow and (obstacle := find_obstacle(entry.function)):
+            yield "snakepit.deploy_error", f"the workflow {name} can't run: {obstacle}"
+    if isinstance(host.source, ModuleType) and (names := sorted(set(unserved(host.source, host.entries)))):
+        shown = ", ".join(names[:_UNSERVED_SHOWN]) + (" and others" if names[_UNSERVED_SHOWN:] else "")
+        module, _, name = names[0].rpartition(".")
+        hint = f"import each tool into {host.name} under a unique name, as in `from {module} import {name}`"
+        yield "snakepit.deploy_warning", f"the adapter doesn't serve {shown}; hint: {hint}"
 
 
 def preload(path: str) -> None:

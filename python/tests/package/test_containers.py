@@ -106,6 +106,42 @@ def test_compose(podman: Podman, image: str, examples: list[Block], is_locked_do
     podman.run(f"{compose} down --volumes")
 
 
+@examples_of("docs/start/install.md", "Develop on a Mac")
+def test_dev_with_a_mounted_project(podman: Podman, image: str, examples: list[Block]) -> None:
+    [recipe] = examples
+    [init, enter, serve, logs] = commands(recipe.text.replace("\\\n", ""))
+    podman.run(f"{init.text}; {enter.text}")
+    # As on a Mac, the files belong to another user, and the project's interpreter doesn't run here.
+    podman.run(
+        f"""
+        cd shop; mkdir -p .venv/bin; touch .venv/pyvenv.cfg; ln -s /opt/homebrew/bin/python3 .venv/bin/python
+        sed -i 's/dependencies = ../dependencies = ["{engine.DEPENDENCY}"]/' pyproject.toml
+        echo 'import {engine.DEPENDENCY}' >> shop_tools.py
+        chown -R 501:20 .; {serve.text}
+        """
+    )
+
+    def greets(word: str) -> None:
+        code = "import snakepit; print(snakepit.connect().call('greet', name='ada').value)"
+        assert f"{word} ada" in podman.run('python -c "$1"', code)
+
+    eventually(lambda: podman.run(f"{logs.text.replace('--follow', '')} 2>&1 | grep 'serving shop'"), 180)
+    greets("hello")
+    assert "<html" in podman.run("curl -fsS http://localhost:7301/")
+    podman.run(
+        "curl -fsS localhost:7301/v1/call/greet -H 'Origin: http://localhost:7301' -d $1", '{"name":"a"}'
+    )
+    podman.run("podman exec dev snakepit session create kept")
+    assert add_one(podman, "") == 1
+    podman.run("sed -i s/hello/welcome/ shop/shop_tools.py")
+    eventually(lambda: greets("welcome"))
+    podman.run(f"podman restart dev; {WAIT}")
+    eventually(lambda: greets("welcome"))
+    assert add_one(podman, "") == 2
+    # A Mac's mount supports no Unix sockets.
+    assert podman.run("ls -A shop/.snakepit") == ""
+
+
 def environment(variables: list[dict[str, Any]], fields: dict[str, str]) -> dict[str, str]:
     """The environment variables of a container."""
     values: dict[str, str] = {}

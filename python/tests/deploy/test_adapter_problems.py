@@ -28,7 +28,11 @@ def ask() -> str: return str(agent)
 def test_tools_in_several_modules(tmp_path: Path) -> None:
     deployer = Deployer(tmp_path)
     files = project("import orders\nfrom mail import send")
-    files |= {"mail.py": SEND, "billing.py": SEND, "orders.py": SEND.replace("send", "ship")}
+    files |= {
+        "mail.py": SEND,
+        "billing.py": SEND.replace("1", "2"),
+        "orders.py": SEND.replace("send", "ship"),
+    }
     folder = deployer.write(files)
     mail, billing = (runpy.run_path(f"{folder}/{it}.py", run_name=it)["send"] for it in ("mail", "billing"))
     with running(deployer, 1) as cluster, cluster.connect() as client:

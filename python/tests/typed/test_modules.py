@@ -21,6 +21,27 @@ CASES = {
     "the adapter's own": (MAIL, BILLING, None),
     "constant": (IMPORT, "@mark\ndef send(n): return 2", None),
     "method of that name": (IMPORT, "@mark\ndef send(n): return n.send('send')", None),
+    "unrelated import": ("@mark\ndef send(n): from .models import Mail; Mail(n).send()", BILLING, None),
+    "copy": (IMPORT, MAIL, 1),
+    "placeholder": (IMPORT, "@mark\ndef send(n): return NotImplemented", 1),
+    "cast": (IMPORT, "@mark\ndef send(n): return typing.cast(Result, None)", 1),
+    "raising helper": (IMPORT, "def no(n): raise OSError\n@mark\ndef send(n): return no(n)", 1),
+    "shared helper": (
+        "from billing import f\n@mark\ndef send(n): return f(n)",
+        f"{BILLING}f = lambda n: 2",
+        2,
+    ),
+    "dynamic wrapper": (
+        "import importlib\n@mark\ndef send(n): return importlib.import_module('billing').send(n)",
+        BILLING,
+        2,
+    ),
+    "late import": ("@mark\ndef send(n): from billing import send as f; return f(n)", BILLING, 2),
+    "default": (
+        "import billing\ng = lambda n, f=billing.send: f(n)\n@mark\ndef send(n): return g(n)",
+        BILLING,
+        2,
+    ),
     "same": ("from billing import send", BILLING, 2),
     "renamed": (f"{IMPORT}from billing import send as bill", BILLING.replace("mark", "mark(name='b')"), 2),
     "exported": (IMPORT, IMPORT, 1),
@@ -39,6 +60,8 @@ CASES = {
         2,
     ),
 }
+# These calls run, but the worker warns when it starts.
+DOUBTFUL = ("copy", "shared helper", "caller's wrapper", "proxy")
 
 
 @pytest.fixture
@@ -63,7 +86,7 @@ def test_which_function_runs(folder: Path, case: str, mark: str, caplog: pytest.
     write(folder, mark, store=store, mail=MAIL, billing=billing)
     send = importlib.import_module("billing").send
     with testing.connect(project=folder) as client:
-        assert ("doesn't serve billing.send" in caplog.text) == (expected is None)
+        assert ("doesn't serve billing.send" in caplog.text) == (expected is None or case in DOUBTFUL)
         for run in (lambda: client.call(send, n=0).value, lambda: client.submit(send, n=0).result()):
             if expected is None:
                 with pytest.raises(errors.ToolError, match=r"the caller means billing\.send"):

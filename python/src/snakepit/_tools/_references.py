@@ -38,6 +38,7 @@ def _parts(value: Any, names: set[str]) -> Iterator[Any]:
             used = _names(value.__code__)
             names |= used
             yield from (value.__globals__.get(name, sys.modules.get(name)) for name in used)
+            yield from (value.__defaults__, value.__kwdefaults__)
             for cell in value.__closure__ or ():
                 with contextlib.suppress(ValueError):
                     yield cell.cell_contents

@@ -13,7 +13,8 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
-from snakepit._tools._origins import origin_of
+from snakepit._tools._origins import is_stub, origin_of
+from snakepit._tools._references import reachable
 from snakepit._tools._tool import metadata_of
 from snakepit.worker._host._entries import Entry
 from snakepit.worker._runtime import _code
@@ -30,9 +31,10 @@ def unserved(adapter: ModuleType, entries: Mapping[str, Entry]) -> Iterator[str]
             marked = metadata_of(value) if type(value) is FunctionType else None
             if marked is None or value.__module__ != module or id(inspect.unwrap(value)) in served:
                 continue
-            origin, entry = origin_of(value), entries.get(marked.name)
-            if origin and (entry is None or is_different(adapter, entry.function, origin)):
-                yield origin.replace(":", ".")
+            plain, entry = inspect.unwrap(value), entries.get(marked.name)
+            is_wrapped = entry is not None and not origin_of(entry.function)
+            if type(plain) is FunctionType and not is_stub(plain) and not is_wrapped:
+                yield f"{module}.{plain.__name__}"
 
 
 def _attributes(name: str) -> Iterable[Any]:
@@ -56,15 +58,19 @@ def _is_different(adapter: ModuleType, served: FunctionType, origin: str) -> boo
     may_be_double = served.__module__ == adapter.__name__ and not _is_project(adapter)
     if may_be_double or not _code._file_of(adapter) or not origin_of(served):
         return False
+    # A wrapper may share a helper with the caller's function.
+    if any(type(it) is FunctionType and it.__module__ == module for it in reachable(served)):
+        return False
     # The caller's module needn't be imported here, and a caller must not be able to import it.
     path = _root(adapter).joinpath(*parts)
     for file in (path / "__init__.py", path.with_suffix(".py")):
         with contextlib.suppress(OSError, SyntaxError, ValueError):
-            return not file.samefile(inspect.getfile(inspect.unwrap(served))) and any(
+            source = file.read_bytes()
+            return source != Path(inspect.getfile(inspect.unwrap(served))).read_bytes() and any(
                 isinstance(it, ast.FunctionDef | ast.AsyncFunctionDef)
                 and it.name == name
                 and it.decorator_list
-                for it in ast.parse(file.read_bytes()).body
+                for it in ast.parse(source).body
             )
     return False
 

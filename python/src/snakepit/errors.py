@@ -84,7 +84,7 @@ class NotFound(SnakepitError):
 class VariableNotFoundError(NotFound, KeyError):
     """The session has no such variable."""
 
-    default_hint = "register the variable first"
+    default_hint = "create it first, with `put` or `register`"
 
 
 class SessionNotFoundError(NotFound, KeyError):

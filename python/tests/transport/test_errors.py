@@ -125,7 +125,7 @@ def test_docstring_shows_the_class_tree() -> None:
 
 def test_traceback_shows_the_hint_once() -> None:
     for error, text in (
-        (errors.VariableNotFoundError("no x"), "no x\nhint: register the variable first\n"),
+        (errors.VariableNotFoundError("no x"), "no x\nhint: create it first, with `put` or `register`\n"),
         (errors.Invalid("a is wrong; use b", hint="use b"), "a is wrong; use b\n"),
         (errors.Invalid("a", hint=""), "a\n"),
         (errors.Denied("a"), "a\nhint: ask the owner of the access rules\n"),

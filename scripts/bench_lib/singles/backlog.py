@@ -29,7 +29,6 @@ from bench_lib.singles import add_project
 from bench_lib.systems.postgres import TEMPORARY
 from bench_lib.systems.snakepit import Cluster, Project
 from bench_lib.systems.system import running
-from bench_lib.tables.report import markdown
 
 INTERVAL_S = 0.1
 POLL_INTERVAL_S = 0.25
@@ -63,8 +62,8 @@ async def observe(
     sets: list[float] = []
     tokens: list[float] = []
 
-    async def write(chat: AsyncSession, due: float) -> None:
-        await chat.set("x", due)
+    async def write(due: float) -> None:
+        await chats[0].set("x", due)
         sets.append(time.perf_counter() - due)
 
     async def turn(chat: AsyncSession, due: float) -> None:
@@ -73,10 +72,10 @@ async def observe(
 
     task = asyncio.ensure_future(work)
     began = due = time.perf_counter()
-    rotation = itertools.cycle(chats)
+    rotation = itertools.cycle(chats[1:])
     async with asyncio.TaskGroup() as requests:
         while not task.done():
-            requests.create_task(write(next(rotation), due))
+            requests.create_task(write(due))
             requests.create_task(turn(next(rotation), due))
             due += INTERVAL_S
             await asyncio.sleep(due - time.perf_counter())
@@ -86,7 +85,6 @@ async def observe(
 
 async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) -> None:
     """Print one row for the idle cluster, and one for each backlog."""
-    rows: list[list[object]] = []
     idle_s: dict[int, float] = {}
 
     async def add_row(name: str, work: Awaitable[None]) -> None:
@@ -96,7 +94,8 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
         for column, times in enumerate((sets, tokens)):
             row.append(", ".join(f"{quantile_us(times, it) / 1000:.0f}" for it in (0.5, 0.99)))
             row.append(f"{median(times) / idle_s.setdefault(column, median(times)):.1f}")
-        rows.append([*row, f"{duration_s:.1f}", cluster.counters()["entries"] - entries])
+        row += [f"{duration_s:.1f}", cluster.counters()["entries"] - entries]
+        print("|", " | ".join(map(str, row)), "|", flush=True)
 
     def run_slow_jobs() -> None:
         generator = random.Random(0)  # noqa: S311
@@ -105,8 +104,10 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
         wait_for_jobs(batch, "slow")
 
     async with AsyncClient(cluster.endpoints, principal="bystander", timeout_s=TIMEOUT_S) as client:
-        chats = await asyncio.gather(*(client.create_session(f"chat-{it}") for it in range(2 * CHATS)))
+        chats = await asyncio.gather(*(client.create_session(f"chat-{it}") for it in range(CHATS)))
+        batch.create_session(chats[0].id)["x"] = 0.0
         await observe(client, chats, asyncio.sleep(2))
+        print(f"| {COLUMNS} |", "|---" * (COLUMNS.count("|") + 1) + "|", sep="\n")
         await add_row("Nothing", asyncio.sleep(flags.idle))
         if flags.jobs:
             await add_row(f"{flags.jobs:,} slow jobs", asyncio.to_thread(run_slow_jobs))
@@ -118,7 +119,6 @@ async def measure(cluster: Cluster, batch: Client, flags: argparse.Namespace) ->
                 raise SystemExit("error: the timers fired before all were set; hint: raise --timer-seconds")
             await asyncio.sleep(due - time.time())
             await add_row(f"{flags.timers:,} timers", asyncio.to_thread(wait_for_jobs, batch, "timer"))
-    print(*markdown(COLUMNS, rows), sep="\n")
     if failed := next(batch.jobs(state="failed"), None):
         raise SystemExit(f"error: a job has failed: {failed}")
 

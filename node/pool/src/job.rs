@@ -60,7 +60,7 @@ pub struct Demand<'a> {
     pub has_ready_jobs: &'a dyn Fn(&str) -> bool,
     /// The pools in which calls are queued on other nodes.
     pub pools_with_queues: Vec<String>,
-    /// Whether jobs are paused on this node.
+    /// Whether this node claims no jobs, for example because they are paused.
     pub is_paused: bool,
 }
 

@@ -60,7 +60,9 @@ impl JobExecutor {
         read(&Demand {
             has_ready_jobs: &has_ready_jobs,
             pools_with_queues: self.catalog.peers.pools_with_queues(),
-            is_paused: pauses.is_ok_and(|it| it.all || it.nodes.contains(&replica.id())),
+            is_paused: pauses.is_ok_and(|it| it.covers(replica.id()))
+                || !replica.group.takes_jobs()
+                || self.check_can_commit().is_err(),
         })
     }
 }

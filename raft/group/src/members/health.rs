@@ -28,7 +28,7 @@ impl Group {
     }
 
     /// Whether this node may claim jobs. It reads their arguments from its own data.
-    pub(crate) fn takes_jobs(&self) -> bool {
+    pub fn takes_jobs(&self) -> bool {
         !self.inner.is_sidelined.load(Ordering::Relaxed)
             && !self.is_disk_stalled()
             && !self.inner.trust.is_wrong()

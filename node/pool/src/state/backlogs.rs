@@ -11,6 +11,8 @@ use crate::job::SLOT_SHARES;
 use crate::state::worker::HeldCall;
 use crate::state::{State, Worker};
 
+/// A tool with this many slots never takes the last one, so that a second backlog doesn't use up the reserve of the first.
+const SEVERAL_SLOTS: u32 = 4;
 /// Pacing always allows this many jobs of a tool per worker, which keep it busy while most of them wait for commits.
 const FLOOR_PER_WORKER: u32 = 8;
 /// A job that ran this many times longer than it waited reports no lag, because its wait was long ago.
@@ -71,6 +73,7 @@ impl State {
                 let reserve = self
                     .settings
                     .backlog_reserve((held + free) / SLOT_SHARES + 1);
+                let reserve = reserve.max(u32::from(*held >= SEVERAL_SLOTS * SLOT_SHARES));
                 if reserve > 0 {
                     rooms.insert(
                         (*tool).to_owned(),

@@ -4,7 +4,7 @@
 //! The *delay* is the time of a claim plus the time that a job waits inside a worker. Each tool with a backlog has a *window*
 //! of running jobs, which grows while the delay is near that of an idle node, and shrinks to the pool's floor otherwise.
 //! Beyond its window, a tool still gets one job in each *round* of two delays in which none has started. So jobs that only
-//! wait, for a model or for their children, fill the pool whatever the delay is.
+//! wait, for a model or for their children, keep starting whatever the delay is.
 //!
 //! Amounts are in shares of a slot. There is no clock here: callers pass `now`.
 
@@ -46,7 +46,7 @@ struct Window {
     /// The number of the pool's claims in this round, and their total time.
     claims: u32,
     claim_time: Duration,
-    /// Since when the delay has been too long although few jobs run.
+    /// Since when the delay has been too long although the window is at its floor.
     stuck_since: Instant,
     accepted_delay: Duration,
 }
@@ -129,7 +129,7 @@ impl Window {
             true => self.size.max(self.peak + self.peak / 8 + SLOT_SHARES),
             false => pacing.floor.max(self.size.min(self.peak) / 8 * 7),
         };
-        if keeps_up || self.peak > pacing.floor + pacing.floor / 4 {
+        if keeps_up || self.size > pacing.floor {
             self.stuck_since = now;
         } else if now >= self.stuck_since + PATIENCE {
             self.accepted_delay = delay * 5 / 4;
@@ -198,7 +198,7 @@ mod tests {
             // With more jobs than this, commits only get slower.
             let knee = [2, 4, 12, 24][seed as usize % 4];
             let running = run(seed, idle_ms, 8, |jobs| idle_ms * jobs.max(knee) / knee);
-            let expected = knee as usize..=(7 * knee as usize).max(2 * FLOOR);
+            let expected = knee as usize..=(7 * knee as usize).max(3 * FLOOR);
             assert!(
                 running[5..].iter().all(|it| expected.contains(it)),
                 "seed {seed}: {running:?}"
@@ -209,8 +209,10 @@ mod tests {
     #[test]
     fn a_slow_disk_or_a_distant_leader_is_no_congestion() {
         assert_eq!(run(1, 100, 8, |_| 100)[10], SLOTS);
-        let after_a_change = run(1, 2, 8, |_| 100);
-        assert!(after_a_change[55] > SLOTS * 3 / 4, "{after_a_change:?}");
+        for commits in [8, 60] {
+            let after_a_change = run(1, 2, commits, |_| 100);
+            assert!(after_a_change[55] > SLOTS * 3 / 4, "{after_a_change:?}");
+        }
     }
 
     #[test]

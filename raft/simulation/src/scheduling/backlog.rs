@@ -13,7 +13,7 @@ use super::{Cluster, ms};
 
 /// The workers of each node, and the slots of each.
 pub(super) const POOL: (usize, u32) = (2, 40);
-const BACKLOG: usize = 900;
+const BACKLOG: usize = 1_500;
 
 pub(super) async fn run(cluster: &Cluster, uses_cpu: bool) -> Result<(), String> {
     let clock = cluster.nodes[0].clock;
@@ -37,8 +37,8 @@ pub(super) async fn run(cluster: &Cluster, uses_cpu: bool) -> Result<(), String>
         node.update(|pool| pool.share_cpu());
     }
     let backlog = Vec::from_iter((0..BACKLOG).map(|it| job("ann", it, tool, duration)));
-    for jobs in backlog.chunks(50) {
-        cluster.submit(jobs, 1_000).await?;
+    for jobs in backlog.chunks(10) {
+        cluster.submit(jobs, 0).await?;
     }
     sleep(ms(3_000)).await;
     for number in 0..10 {

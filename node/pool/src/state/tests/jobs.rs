@@ -346,3 +346,15 @@ fn a_tool_leaves_a_twentieth_of_a_large_pool_unless_the_reserve_is_explicit() {
         assert_eq!(starved == [("echo".to_owned(), 0)], is_limited);
     }
 }
+
+#[test]
+fn a_second_backlog_leaves_the_last_slot() {
+    let mut bench = Bench::new(0, 0, 0);
+    bench.change_settings(|settings| settings.slots = 200);
+    bench.add_worker(1, 200, 200);
+    for key in 0..189 {
+        bench.update(|state, now| state.free_slot(key, "job", "first", now));
+    }
+    let granted = (0..10).filter(|_| bench.reserve(terms(false)).1.try_recv().is_ok());
+    assert_eq!(granted.count(), 9);
+}

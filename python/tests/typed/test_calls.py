@@ -144,3 +144,14 @@ def test_a_submit_takes_the_options_that_are_no_parameters(client: Any) -> None:
     assert client.submit(tools.origin, delay_s=60, job_name=None).status().state == "waiting"
     with pytest.raises(errors.Invalid, match="job_name is empty"):
         client.submit(tools.origin, job_name="")
+
+
+def test_a_keyword_that_is_no_option_is_explained(client: Any, caplog) -> None:
+    def flexible(**_: int) -> None:
+        pass
+
+    with pytest.raises(errors.Invalid, match=r"no argument countdown; the options of a job are .*delay_s"):
+        client.submit(tools.origin, countdown=60)
+    with snakepit.testing.connect(flexible) as other:
+        other.submit(flexible, delay_s=60).result()
+    assert "gets delay_s as an argument" in caplog.text

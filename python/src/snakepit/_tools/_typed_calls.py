@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any, Final, Generic, TypeVar
 
+from snakepit._running import warn_once
 from snakepit._tools import _ambiguity, _origins, _results, _typed_arguments
 from snakepit._tools._callables import BOUND, is_decorated, is_stream, name_of
 from snakepit._tools._conversion import Reader
@@ -110,9 +111,17 @@ def prepare(
             f"{name} was not called: {reason}", hint=f"change its return type, {_BY_NAME}"
         ) from None
     named = dict(named)
-    keys = () if shape.takes_others else (named.keys() & option_names) - shape.names
+    keys = (named.keys() & option_names) - shape.names
+    if keys and shape.takes_others:
+        warn_once(
+            f"{name} takes any keyword, so it gets {min(keys)} as an argument; "
+            f"hint: for the option, use {kind.__name__}(...).bind"
+        )
+        keys = set()
     named_options = {key: named.pop(key) for key in keys}
-    arguments = _with_notes(name, shape, _arguments(name, shape, positional, named, kind))
+    arguments = _with_notes(
+        name, shape, _arguments(name, shape, positional, named, kind, option_names=option_names)
+    )
     # A request id finds its job by a digest of all metadata, which must survive an upgrade or a move.
     if shape.origin and not getattr(options, "request_id", ""):
         arguments.metadata[_origins.KEY] = shape.origin
@@ -156,7 +165,13 @@ def _name(function: Callable[..., Any]) -> str:
 
 
 def _arguments(
-    name: str, shape: _Shape, positional: tuple[Any, ...], named: dict[str, Any], options: type
+    name: str,
+    shape: _Shape,
+    positional: tuple[Any, ...],
+    named: dict[str, Any],
+    options: type,
+    *,
+    option_names: Set[str],
 ) -> dict[str, Any]:
     if len(positional) > len(shape.places):
         raise Invalid(f"{name} got {len(positional)} arguments by position, but takes {len(shape.places)}")
@@ -165,6 +180,8 @@ def _arguments(
         raise Invalid(f"{name} got the argument {min(twice)} twice")
     if not shape.takes_others and (unknown := named.keys() - shape.names):
         hint = f"if it is an option, use {options.__name__}(...).bind"
+        if option_names and min(unknown) not in getattr(options, "__dataclass_fields__", ()):
+            hint = f"the options of a job are {', '.join(sorted(option_names))}"
         raise Invalid(f"{name} takes no argument {min(unknown)}; {hint}", hint=hint)
     if "session" in shape.names and "session" not in placed | named:
         # The client has taken `session=` for itself, so the tool would silently get its default.

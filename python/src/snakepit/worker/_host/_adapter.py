@@ -178,6 +178,8 @@ def _find_problems(host: Host) -> Iterator[tuple[str, str]]:
         shown = ", ".join(names[:_UNSERVED_SHOWN]) + (" and others" if names[_UNSERVED_SHOWN:] else "")
         module, _, name = names[0].rpartition(".")
         hint = f"import each tool into {host.name} under a unique name, as in `from {module} import {name}`"
+        if name in host.entries:
+            hint = f"two tools are named {name}, so rename one with name=, and import it with `as`"
         yield "snakepit.deploy_warning", f"the adapter doesn't serve {shown}; hint: {hint}"
 
 

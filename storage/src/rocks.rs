@@ -1,15 +1,17 @@
-//! What both RocksDB instances share: options for little memory and two background jobs, and flushing on request.
+//! What both RocksDB instances share: options for little memory, background threads, and flushing on request.
 
 use std::io;
 use std::path::Path;
-use std::sync::Once;
+use std::sync::OnceLock;
+use std::thread::available_parallelism;
 
 use rocksdb::{BlockBasedOptions, ColumnFamily, DB, Env, FlushOptions, LogLevel, Options};
 
 use crate::error::rocksdb_error;
 use crate::priority::Priority;
 
-const BACKGROUND_JOBS: i32 = 2;
+/// Bounds the memory and disk bandwidth that flushes and compactions take from requests.
+const BACKGROUND_JOBS_MAX: usize = 8;
 /// Flushes and compactions start writeback after this many bytes. Otherwise, a whole table reaches the disk at once, and
 /// the Raft log's syncs queue behind it.
 const WRITEBACK_BYTES: u64 = 1 << 20;
@@ -24,11 +26,10 @@ const TABLE_FORMAT: i32 = 7;
 
 /// Options of an instance. `wal_bytes_max` is the size of its WAL at which it flushes columns.
 pub(crate) fn instance_options(wal_bytes_max: u64) -> Options {
-    start_compaction_thread();
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_max_background_jobs(start_background_threads());
     options.set_bytes_per_sync(WRITEBACK_BYTES);
     options.set_max_total_wal_size(wal_bytes_max);
     options.set_max_manifest_file_size(MANIFEST_BYTES_MIN);
@@ -41,17 +42,30 @@ pub(crate) fn instance_options(wal_bytes_max: u64) -> Options {
     options
 }
 
-/// All instances of a process share one thread for compactions, which inherits the priority of the thread that starts
-/// it. The thread for flushes keeps the normal priority, because writes wait for it.
-fn start_compaction_thread() {
-    static STARTED: Once = Once::new();
-    STARTED.call_once(|| {
+/// How many flushes and compactions may run at once.
+fn background_jobs(cores: usize) -> i32 {
+    (cores / 2 + 1).clamp(2, BACKGROUND_JOBS_MAX) as i32
+}
+
+/// RocksDB reserves a quarter of the jobs for flushes. It would start any missing thread itself, at the normal priority.
+fn compaction_threads(jobs: i32) -> i32 {
+    jobs - (jobs / 4).max(1)
+}
+
+/// Returns the number of background jobs. All instances of a process share the threads for compactions, which inherit the
+/// priority of the thread that starts them. Those for flushes keep the normal priority, because writes wait for them.
+fn start_background_threads() -> i32 {
+    static JOBS: OnceLock<i32> = OnceLock::new();
+    *JOBS.get_or_init(|| {
+        // This respects CPU affinity and a container's quota.
+        let jobs = background_jobs(available_parallelism().map_or(1, usize::from));
         Priority::Compaction.run(|| {
             if let Ok(mut env) = Env::new() {
-                env.set_low_priority_background_threads(1);
+                env.set_low_priority_background_threads(compaction_threads(jobs));
             }
         });
-    });
+        jobs
+    })
 }
 
 /// Options of tables. Every column must use them.
@@ -93,6 +107,12 @@ mod tests {
     use rustix::process::{Pid, getpriority_process};
 
     use super::*;
+
+    #[test]
+    fn half_of_the_cores_compact() {
+        let threads = [1, 2, 4, 8, 12, 128].map(|cores| compaction_threads(background_jobs(cores)));
+        assert_eq!(threads, [1, 1, 2, 4, 6, 6]);
+    }
 
     #[test]
     fn compactions_are_lowered_but_flushes_are_not() {

@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use crate::failure::{ErrorKind, error_kind, maybe_done, status_after_lost_attempt, unavailable};
+use crate::failure::{
+    ErrorKind, NOT_READY, error_kind, maybe_done, status_after_lost_attempt, unavailable,
+};
 use crate::gate::{Revocation, WebCaller};
 use crate::locks::Locked as _;
 use crate::request::VerifiedUser;
@@ -217,7 +219,11 @@ impl Retries<'_> {
     /// Pauses before the next attempt, or returns the final error if there shouldn't be one.
     async fn back_off(&mut self, is_safe_to_retry: bool, status: Status) -> Result<(), Status> {
         let kind = error_kind(&status);
-        let is_transient = matches!(kind, Some(ErrorKind::Unavailable | ErrorKind::Unknown));
+        // The node holds requests during an election, and releases them only if another node can do better.
+        let reason = status.metadata().get(headers::REASON);
+        let is_released = reason.is_some_and(|reason| reason == NOT_READY);
+        let is_transient =
+            !is_released && matches!(kind, Some(ErrorKind::Unavailable | ErrorKind::Unknown));
         let stop = self.client.stop.as_ref();
         let is_stopping = stop.is_some_and(CancellationToken::is_cancelled);
         let is_uncertain = maybe_done(&status) == Some(true);

@@ -14,7 +14,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: '{{ or $labels.job "Snakepit" }} is unavailable: it has no leader with a quorum'
+          summary: '{{ or $labels.job "Snakepit" }} is unavailable: it has no leader that can commit writes'
           runbook: docs/operations/operating.md#the-cluster-does-not-respond
 
       # May another node fail?

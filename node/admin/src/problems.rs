@@ -41,6 +41,25 @@ pub fn broken_links(nodes: &[NodeStatus]) -> Vec<String> {
     links
 }
 
+/// Why the latest leader has completed none of its pending writes since the `earlier` status.
+/// Followers of earlier releases stay ready meanwhile.
+pub fn stuck_writes(earlier: &[NodeStatus], nodes: &[NodeStatus]) -> Option<String> {
+    let term = members(nodes).map(|(_, status)| status.term).max()?;
+    let (node, leader) =
+        members(nodes).find(|(_, it)| it.term == term && it.leader_id == it.node_id)?;
+    let reason = &leader.unready_reason;
+    let has_advanced = members(earlier)
+        .any(|(_, it)| it.node_id == leader.node_id && it.applied_index < leader.applied_index);
+    let is_stuck =
+        !has_advanced && !reason.is_empty() && leader.last_log_index > leader.applied_index;
+    is_stuck.then(|| {
+        format!(
+            "the leader, node {}, cannot serve writes: {reason}",
+            node.id
+        )
+    })
+}
+
 /// Whether a majority of the voters respond and are ready.
 pub(crate) fn has_ready_quorum(nodes: &[NodeStatus]) -> bool {
     let is_ready =

@@ -49,6 +49,8 @@ pub enum Bug {
     ExpectNearbyNodes,
     /// A node counts as healthy although its disk completes no writes.
     IgnoreStalledDisks,
+    /// A leader counts as healthy although it commits nothing.
+    IgnoreStalledCommits,
     /// An attempt of a job can write after its end.
     NoFence,
     /// A tool begins although its node does not know that it has the job.

@@ -231,6 +231,11 @@ impl ClusterClock {
         lock(&self.state).overdue_since_ms(now).is_some()
     }
 
+    /// The last time that a leader has sent.
+    pub(crate) fn leader_ms(&self) -> u64 {
+        lock(&self.state).leader_ms
+    }
+
     /// The time for a new log entry. `None` during an outage and until its end is in the log, because the time is behind
     /// then, and delays that count from it would end early.
     pub(crate) fn stamp_ms(&self) -> Option<u64> {

@@ -199,7 +199,9 @@ impl Failover {
             vote: Some(vote),
             is_gone: contact.is_gone && contact.vote == Some(vote) && vote.term == term,
             last,
-            may_lead: !self.trust.is_wrong() && !self.channels.reports.disk().is_stalled,
+            may_lead: !self.trust.is_wrong()
+                && !self.channels.reports.disk().is_stalled
+                && !self.channels.links.is_giving_way(),
         };
         Some((answer, voters))
     }

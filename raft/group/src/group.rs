@@ -22,6 +22,7 @@ use crate::error::TransferError;
 use crate::failover::{Contacts, Failover};
 use crate::job_leader::JobLeader;
 use crate::job_leader::finder::Finder;
+use crate::link_probe::LinkProbe;
 use crate::network::{Network, stalled};
 use crate::options::RaftOptions;
 use crate::peers::addresses::Addresses;
@@ -30,6 +31,7 @@ use crate::peers::introduction::Guard;
 use crate::peers::leadership::Leadership;
 use crate::peers::local_node::{LocalNode, SharedTrust, Trust};
 use crate::peers::reports::Reports;
+use crate::progress::Progress;
 use crate::propose::eager_claim::Claimant;
 use crate::propose::expiry::Sweeper;
 use crate::propose::forward::Forwarder;
@@ -91,6 +93,7 @@ pub(crate) struct Inner {
     /// See [`Group::set_sidelined`].
     pub(crate) is_sidelined: AtomicBool,
     stalled_followers: stalled::StalledFollowers,
+    pub(crate) progress: std::sync::Mutex<Progress>,
     failover: Failover,
     guard: Guard,
     /// The nodes that the cluster shall have, if a member runs a release that does not know their row.
@@ -275,6 +278,7 @@ impl Group {
                 trust,
                 is_sidelined: AtomicBool::new(false),
                 stalled_followers,
+                progress: Default::default(),
                 failover,
                 guard,
                 unlogged_goal: Default::default(),
@@ -288,6 +292,7 @@ impl Group {
         runtime::spawn(group.clone().announce_moves());
         runtime::spawn(group.clone().sweep_jobs());
         runtime::spawn(group.clone().watch_disk(log_writes, state_writes));
+        runtime::spawn(group.clone().watch_replication());
         Ok(group)
     }
 
@@ -304,9 +309,20 @@ impl Group {
             return 0;
         }
         let stalled = runtime::lock(&self.inner.stalled_followers).clone();
-        spare_voters(&status.voter_sets, |node| {
+        let spare = spare_voters(&status.voter_sets, |node| {
             self.is_healthy(node) && !stalled.contains(&node)
-        })
+        });
+        match self.write_problem() {
+            Some(_) => spare.min(-1),
+            None => spare,
+        }
+    }
+
+    pub(crate) fn link_probe(&self) -> LinkProbe {
+        LinkProbe {
+            channels: self.inner.channels.clone(),
+            leadership: self.inner.leadership.clone(),
+        }
     }
 
     /// The interceptor that checks the sender and the receiver of each call between nodes. All services for other nodes
@@ -374,6 +390,7 @@ impl Group {
             receiving: Arc::new(Mutex::default()),
             channels: self.inner.channels.clone(),
             failover: self.inner.failover.clone(),
+            link_probe: self.link_probe(),
             stopped: self.inner.stopped.clone(),
         };
         let forward = ForwardService {
@@ -526,7 +543,7 @@ impl Group {
         }
         self.add_changes(&mut status);
         if !status.members.is_empty() {
-            status.clock_offset_ms = self.inner.channels.reports.clock.offset_ms();
+            status.clock_offset_ms = self.clock_offset_ms();
         }
         status
     }

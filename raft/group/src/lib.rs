@@ -11,6 +11,7 @@
 //! | `group`, `options`, `status`, `error` | The interface, its settings and its errors |
 //! | `server`, `network` | Messages from other nodes, and those that openraft sends to them |
 //! | `failover` | Replaces a leader as soon as its process has died |
+//! | `disk`, `progress`, `link_probe` | Detect stalled disks, stalled commits, and links that drop large messages |
 //! | `job_leader` | The leader's choice of which node runs a job |
 //! | `barrier`, `read` | What a node checks before it answers a read from its own rows |
 //! | `propose`, `clock` | The path of a command from a client to the log of the leader, and the time of the cluster |
@@ -29,10 +30,12 @@ mod failover;
 mod group;
 mod job_leader;
 mod jobs;
+mod link_probe;
 mod members;
 mod network;
 mod options;
 mod peers;
+mod progress;
 mod propose;
 mod read;
 mod runtime;
@@ -56,6 +59,7 @@ pub use jobs::workers::{
 pub use members::admission::Newcomer;
 pub use members::inquiry::{Dismissal, MovedCopy, moved_copy};
 pub use members::membership::MembershipError;
+pub use members::replication::WriteProblem;
 pub use options::{PEER_MESSAGE_BYTES_MAX, RaftOptions};
 pub use peers::channels::PeerChannel;
 pub use peers::introduction::Guard;

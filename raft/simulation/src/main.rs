@@ -23,6 +23,7 @@
 mod checks;
 mod clients;
 mod faults;
+mod health;
 mod jobs;
 mod liveness;
 mod members;
@@ -61,7 +62,7 @@ struct Options {
 /// One line for each known bug: its name, and the seed that last found it.
 const BUG_SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bug_seeds.txt");
 
-const BUGS: [Bug; 21] = [
+const BUGS: [Bug; 22] = [
     Bug::ReadWithoutBarrier,
     Bug::ForgetRequests,
     Bug::ForgetEnds,
@@ -83,6 +84,7 @@ const BUGS: [Bug; 21] = [
     Bug::ReadWithoutPromises,
     Bug::ExpectNearbyNodes,
     Bug::IgnoreStalledDisks,
+    Bug::IgnoreStalledCommits,
 ];
 
 /// Only runs with jobs can find these.

@@ -30,6 +30,9 @@ const CHECKS_MAX: u32 = 75;
 /// Maximum number of frames that wait to be read.
 const FRAMES_MAX: usize = 64;
 
+/// The largest frame that passes a lossy link.
+const MTU_BYTES: usize = 1_400;
+
 /// A process that serves requests.
 #[derive(Clone)]
 pub struct Server {
@@ -49,6 +52,10 @@ struct Shared {
     servers: BTreeMap<String, Server>,
     /// Cut links, as pairs of sender and receiver.
     cut: BTreeSet<(u64, u64)>,
+    /// Links that drop large frames. Later frames wait behind them until the connection breaks.
+    lossy: BTreeSet<(u64, u64)>,
+    /// How long each byte takes, by sender.
+    byte_times: BTreeMap<u64, Duration>,
     /// Links on which connections break at once, and new ones are refused.
     refused: BTreeSet<(u64, u64)>,
     /// Machines that are off. All their links are cut until they start again.
@@ -66,6 +73,8 @@ impl Network {
             shared: Arc::new(Mutex::new(Shared {
                 servers: BTreeMap::new(),
                 cut: BTreeSet::new(),
+                lossy: BTreeSet::new(),
+                byte_times: BTreeMap::new(),
                 refused: BTreeSet::new(),
                 silent: BTreeSet::new(),
                 cancels_requests: false,
@@ -101,6 +110,16 @@ impl Network {
     /// Cut exactly these links, and restore all others.
     pub fn cut(&self, links: impl IntoIterator<Item = (u64, u64)>) {
         self.shared().cut = links.into_iter().collect();
+    }
+
+    /// Drop large frames on exactly these links.
+    pub fn drop_large(&self, links: impl IntoIterator<Item = (u64, u64)>) {
+        self.shared().lossy = links.into_iter().collect();
+    }
+
+    /// Limit the bandwidth of each stream from exactly these machines.
+    pub fn throttle(&self, nodes: &[u64], byte_time: Duration) {
+        self.shared().byte_times = nodes.iter().map(|node| (*node, byte_time)).collect();
     }
 
     /// Cut exactly the links between two groups of machines.
@@ -140,14 +159,16 @@ impl Network {
     }
 
     /// Wait until a message arrives. Fails if the connection breaks.
-    async fn deliver(&self, from: u64, to: u64) -> Result<(), Status> {
+    async fn deliver(&self, from: u64, to: u64, bytes: usize) -> Result<(), Status> {
         let micros = self.shared().random.random_range(50..800);
-        sleep(Duration::from_micros(micros)).await;
+        let byte_time = self.shared().byte_times.get(&from).copied();
+        sleep(Duration::from_micros(micros) + byte_time.unwrap_or_default() * bytes as u32).await;
         for _ in 0..CHECKS_MAX {
             if self.is_refused((from, to)) {
                 return Err(Status::unavailable("the connection was refused"));
             }
-            if !self.is_cut(from, to) {
+            let is_dropped = bytes > MTU_BYTES && self.shared().lossy.contains(&(from, to));
+            if !self.is_cut(from, to) && !is_dropped {
                 return Ok(());
             }
             sleep(CHECK_INTERVAL).await;
@@ -175,7 +196,9 @@ impl Network {
                     Either::Left((Ok(None), _)) | Either::Right(_) => return,
                     Either::Left((Err(error), _)) => Err(error),
                 };
-                let frame = match this.deliver(link.0, link.1).await {
+                let data = frame.as_ref().ok().and_then(Frame::data_ref);
+                let bytes = data.map_or(0, Bytes::len);
+                let frame = match this.deliver(link.0, link.1, bytes).await {
                     Ok(()) => frame,
                     Err(error) => Err(error),
                 };
@@ -255,7 +278,7 @@ impl simulated_raft::simulation::Network for Network {
             let server =
                 server.ok_or_else(|| Status::unavailable("no process listens at this address"))?;
             let to = server.node;
-            this.deliver(from, to).await?;
+            this.deliver(from, to, 0).await?;
             if server.process.is_killed() {
                 return Err(Status::unavailable("no process listens at this address"));
             }
@@ -275,7 +298,7 @@ impl simulated_raft::simulation::Network for Network {
                 .ok()
                 .flatten()
                 .ok_or_else(|| Status::unavailable("the server task failed"))?;
-            this.deliver(to, from).await?;
+            this.deliver(to, from, 0).await?;
             let [caller, server] = processes;
             let response = response.map(|body| this.transfer(body, (to, from), [server, caller]));
             wait_until(this.arrival()).await;

@@ -87,7 +87,7 @@ async fn write(world: &World, node: u64) -> Option<u64> {
 }
 
 /// Check that a read from the lease sees an entry that was acknowledged before it.
-async fn read(world: &World, node: u64, acknowledged: u64) {
+pub async fn read(world: &World, node: u64, acknowledged: u64) {
     let deadline = Instant::now() + REQUEST_TIMEOUT;
     let barrier = world.call(node, move |group| async move {
         group.barrier(Consistency::Lease, deadline).await

@@ -63,6 +63,9 @@ pub(super) async fn checks(client: Client, known: &[NodeRecord], are_named: bool
         Err(error) => checks.fail("leader", error.message, error.hint.unwrap_or_default()),
     }
     members(&mut checks, &nodes);
+    if let Some(problem) = problems::stuck_writes(&nodes, &latest) {
+        checks.fail("writes", problem, problems::UNREADY_HINT);
+    }
     readiness(&mut checks, &latest);
     completeness(&mut checks, &nodes);
     room(&mut checks, &nodes);

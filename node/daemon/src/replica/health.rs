@@ -1,4 +1,4 @@
-//! The definition of a healthy node: it reaches a leader, keeps up with the log, and its disk completes writes.
+//! The definition of a healthy node: it reaches a leader, keeps up with the log, its disk works, and writes commit.
 //! Readiness checks, placement, job claims and status reports all use it, and so does everything that waits for the cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ enum Standing {
     /// Unready, but the other nodes have no quorum either, as during an election.
     #[default]
     NoAlternative,
-    /// Catching up with a working cluster.
+    /// Catching up with a working cluster, or unable to send it large messages.
     Behind,
     /// Without a working disk or a link to the leader.
     Broken,
@@ -84,12 +84,16 @@ impl Replica {
 
     fn unready_standing(&self, status: &GroupStatus) -> Standing {
         let has_lost_leader = self.leader_problem(status).is_some();
+        // The others notice a stall a little later, and nodes of earlier releases never do.
+        let is_stalled = self.group.write_problem().is_some_and(|it| it.is_stalled);
         if has_lost_leader && self.peers.have_silent_quorum(&status.voter_sets) {
             Standing::CutOff
         } else if !self.peers.have_ready_quorum(&status.voter_sets) {
             Standing::NoAlternative
         } else if has_lost_leader || self.group.is_disk_stalled() {
             Standing::Broken
+        } else if is_stalled {
+            Standing::NoAlternative
         } else {
             Standing::Behind
         }
@@ -99,6 +103,7 @@ impl Replica {
     pub(crate) fn unready_reason(&self, status: &GroupStatus) -> Option<String> {
         self.disk_problem()
             .or_else(|| self.leader_problem(status))
+            .or_else(|| self.write_problem())
             .or_else(|| self.lag_problem(status))
     }
 
@@ -119,6 +124,12 @@ impl Replica {
             Some(leader) => format!("node {leader} cannot reach this node at {address}"),
             None => describe_missing_leader(status),
         })
+    }
+
+    pub(crate) fn write_problem(&self) -> Option<String> {
+        self.group
+            .write_problem()
+            .map(|problem| problem.to_string())
     }
 
     pub(crate) fn lag_problem(&self, status: &GroupStatus) -> Option<String> {

@@ -5,6 +5,7 @@
 //! | `admission`, `change`, `next_step`, `membership` | How the members change |
 //! | `announce` | Records the new addresses of a node that has moved |
 //! | `inquiry` | Whether this node may run, or stop |
+//! | `health`, `replication` | Give up leadership if this node's disk or links don't work |
 //! | `transfer` | Transfers leadership |
 
 pub(crate) mod admission;
@@ -14,4 +15,5 @@ mod health;
 pub(crate) mod inquiry;
 pub(crate) mod membership;
 mod next_step;
+pub(crate) mod replication;
 pub(crate) mod transfer;

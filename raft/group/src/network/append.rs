@@ -24,6 +24,7 @@ pub(super) async fn stream<'s, S>(
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
+    connection.check_may_send()?;
     let immediate_commits = ImmediateCommits::default();
     let (awaited, delay_max) = (connection.channels.awaited(), connection.commit_delay_max);
     let input = commit_delay::delay_commits(input, awaited, immediate_commits.clone(), delay_max);

@@ -44,6 +44,7 @@ async fn send(
     request: AppendEntriesRequest<TypeConfig>,
     option: &RPCOption,
 ) -> RpcResult<AppendResult<TypeConfig>> {
+    connection.check_may_send()?;
     let time_ms = connection.channels.reports.clock.now_ms();
     let (term, sent) = (wire::vote(&request.vote).term, Instant::now());
     let lease = connection.leases.announcement(sent);

@@ -105,6 +105,14 @@ impl Connection {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
+    /// Fails while this node gives way, because each of its messages would put off the election.
+    fn check_may_send(&self) -> RpcResult<()> {
+        match self.channels.links.is_giving_way() {
+            true => Err(bad_message("this node leaves leadership to the others")),
+            false => Ok(()),
+        }
+    }
+
     /// Run a call with a timeout. A node that does not respond in time counts as unreachable.
     async fn with_timeout<T>(
         &self,

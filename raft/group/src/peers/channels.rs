@@ -13,6 +13,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status, Streaming};
 
 use crate::peers::addresses::Addresses;
+use crate::peers::links::Links;
 use crate::peers::local_node::{Introducer, LocalNode};
 use crate::peers::reports::Reports;
 use crate::runtime::{Instant, lock};
@@ -24,6 +25,8 @@ pub(crate) enum Purpose {
     Snapshot,
     Forward,
     Calls,
+    /// A lost message blocks its connection, so large probes have their own.
+    Probe,
     Streams(usize),
 }
 
@@ -41,6 +44,7 @@ pub(crate) struct Channels {
     /// Last entry of the latest snapshot that was sent to each node.
     snapshots: Mutex<BTreeMap<u64, u64>>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) links: Links,
     /// Calls between nodes that were refused.
     pub(crate) refusals: Refusals,
 }
@@ -55,6 +59,7 @@ impl Channels {
             awaited: watch::Sender::new(0),
             snapshots: Mutex::default(),
             reports,
+            links: Links::default(),
             refusals: Refusals::default(),
         }
     }

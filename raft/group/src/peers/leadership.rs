@@ -120,6 +120,11 @@ impl Leadership {
         self.membership(|members| members.voter_ids().collect())
     }
 
+    /// One set of voters, or two while they change.
+    pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
+        self.membership(|members| members.get_joint_config().clone())
+    }
+
     pub(crate) fn are_quorum(&self, pair: [u64; 2]) -> bool {
         self.membership(|members| voted_term::are_quorum(pair, members))
     }

@@ -11,5 +11,6 @@ pub(crate) mod addresses;
 pub(crate) mod channels;
 pub(crate) mod introduction;
 pub(crate) mod leadership;
+pub(crate) mod links;
 pub(crate) mod local_node;
 pub(crate) mod reports;

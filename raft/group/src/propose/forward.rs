@@ -109,8 +109,12 @@ impl Forwarder {
             lock(&stream.pending).replies.remove(&sequence);
             return Ok(Err(no_leader()));
         }
-        let disconnected = ProposeError::Unknown("the connection to the leader broke".into());
-        Ok(result.await.unwrap_or(Err(disconnected)))
+        Ok(result.await.unwrap_or_else(|_| {
+            self.channels.links.suspect();
+            Err(ProposeError::Unknown(
+                "the connection to the leader broke".into(),
+            ))
+        }))
     }
 
     /// The cluster's time at a moment in the future.

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::failover::Failover;
+use crate::link_probe::LinkProbe;
 use crate::peers::channels::Channels;
 use crate::read::applied::AppliedIndex;
 use crate::runtime::{self, StateBackend};
@@ -37,6 +38,7 @@ pub(crate) struct RaftService {
     pub(crate) receiving: Arc<Mutex<()>>,
     pub(crate) channels: Arc<Channels>,
     pub(crate) failover: Failover,
+    pub(crate) link_probe: LinkProbe,
     /// Cancelled when raft has stopped and all requests are answered. An idle leader does not close its stream, so this
     /// node must.
     pub(crate) stopped: CancellationToken,
@@ -130,6 +132,12 @@ impl raft_server::Raft for RaftService {
         request: Request<peer::TransferLeaderRequest>,
     ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
         let request = request.into_inner();
+        if request.to == self.channels.local.id() && self.channels.links.is_giving_way() {
+            return Ok(Response::new(peer::TransferLeaderResponse {
+                accepted: false,
+                reason: "its large messages don't reach a quorum".into(),
+            }));
+        }
         let from = wire::from_vote(request.from).map_err(invalid)?;
         let transfer =
             TransferLeaderRequest::new(from, request.to, request.last.map(wire::from_id));
@@ -153,8 +161,10 @@ impl raft_server::Raft for RaftService {
         &self,
         request: Request<peer::CheckLeaderRequest>,
     ) -> Result<Response<peer::CheckLeaderResponse>, Status> {
+        let has_links = self.link_probe.allows_leading(&request).await;
         let answer = self.failover.answer(request.into_inner().term).await;
-        let answer = answer.ok_or_else(|| stopped("the node is stopping"))?;
+        let mut answer = answer.ok_or_else(|| stopped("the node is stopping"))?;
+        answer.may_lead &= has_links;
         Ok(Response::new(answer))
     }
 
@@ -162,6 +172,7 @@ impl raft_server::Raft for RaftService {
         &self,
         request: Request<peer::AcknowledgedRequest>,
     ) -> Result<Response<peer::AcknowledgedResponse>, Status> {
+        self.link_probe.notice(request.get_ref());
         let index = self
             .channels
             .acknowledged_by(&request.into_inner().incarnation);

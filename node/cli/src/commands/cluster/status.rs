@@ -247,7 +247,15 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
         let message = format!("the cluster is not fully ready: {missing}");
         return Err(Error::unavailable(message));
     }
-    check_service(&client).await
+    check_service(&client).await?;
+    // The read may have waited for an election, so the first answers may be outdated.
+    if !unhealthy.is_empty()
+        && let Some(problem) =
+            problems::stuck_writes(&nodes, &fetch(&client, &known, are_named).await)
+    {
+        return Err(Error::unavailable(problem));
+    }
+    Ok(())
 }
 
 /// Say how old the last backup is, if there is one.

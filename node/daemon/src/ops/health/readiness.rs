@@ -108,6 +108,13 @@ impl ReadinessChecks for Readiness {
             // With little space, the node still serves reads and deletions.
             None => check("disk", warn_unless(space == DiskSpace::Ample), disk_detail),
         };
+        let writes = match replica.write_problem() {
+            // The only node stays in its load balancer, as it does for its disk.
+            Some(problem) if status.members.len() == 1 => {
+                check("writes", CheckStatus::Warning, problem)
+            }
+            problem => fail_on("writes", problem, String::new()),
+        };
         let is_running = status.role != Role::Stopped;
         vec![
             check(
@@ -121,6 +128,7 @@ impl ReadinessChecks for Readiness {
                 replica.lag_problem(&status),
                 format!("{applied} of {committed}"),
             ),
+            writes,
             check("log", log, log_detail),
             // Missing keys are fetched on demand, and other nodes can serve old events.
             check("complete", warn_unless(missing.is_empty()), missing),

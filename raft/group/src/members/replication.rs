@@ -127,6 +127,11 @@ impl Group {
 
     async fn probe_links(&self) {
         let (probe, links) = (self.link_probe(), &self.inner.channels.links);
+        // Ask first. Otherwise, repairing the whole network between the two steps would make this node look like the culprit.
+        let can_others_lead = probe.can_others_lead().await;
+        if !can_others_lead {
+            self.give_way(false);
+        }
         let (found, previous) = (probe.probe_voters(None).await, links.lossy());
         let lossy = found.iter().filter_map(|(node, link)| {
             let is_unchanged = *link == Link::Silent && previous.contains(node);
@@ -135,7 +140,7 @@ impl Group {
         let lossy: BTreeSet<u64> = lossy.collect();
         let is_at_fault = !lossy.is_empty() && !probe.reaches_quorum(&found);
         links.set_lossy(lossy);
-        self.give_way(is_at_fault && probe.can_others_lead().await);
+        self.give_way(is_at_fault && can_others_lead);
     }
 
     fn give_way(&self, gives_way: bool) {

@@ -152,6 +152,6 @@ def test_a_keyword_that_is_no_option_is_explained(client: Any, caplog) -> None:
 
     with pytest.raises(errors.Invalid, match=r"no argument countdown; the options of a job are .*delay_s"):
         client.submit(tools.origin, countdown=60)
-    with snakepit.testing.connect(flexible) as other:
+    with snakepit.testing.connect([flexible]) as other:
         other.submit(flexible, delay_s=60).result()
     assert "gets delay_s as an argument" in caplog.text

@@ -252,7 +252,7 @@ class ClusterJournal:
         encoded = [message for _, message in entries]
         request = pb.AppendJournalRequest(length=self._length, entries=encoded, commit=commit)
         try:
-            response = outside_body(self.transport.unary, _methods.APPEND_JOURNAL, request)
+            response = outside_body(lambda: self.transport.unary(_methods.APPEND_JOURNAL, request))
         except SnakepitError as error:
             if _outcomes.is_transient(error):
                 self._failure = self._abort(error).verdict
@@ -292,7 +292,7 @@ class ClusterJournal:
 
     def _request(self, method: Method[Q, A], request: Q) -> A:
         try:
-            return outside_body(self.transport.unary, method, request)
+            return outside_body(lambda: self.transport.unary(method, request))
         except SnakepitError as error:
             raise self._abort(error) from None
 

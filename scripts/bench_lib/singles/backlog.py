@@ -2,7 +2,7 @@
 
 Every 100 ms, the bystander starts a set and a one-token chat turn. Each latency counts from the planned
 start. The backlogs are slow jobs that use no CPU, and workflows whose timers fire together before five steps.
-To compare their durations, run this with an older binary too.
+To compare their durations, run this with --unpaced too.
 """
 
 from __future__ import annotations
@@ -132,6 +132,7 @@ def main(parser: argparse.ArgumentParser) -> None:
     add("--job-seconds", type=float, default=20.0, help="their mean duration (20)")
     add("--timers", type=int, default=5000, help="workflows with a timer; 0 skips them (5000)")
     add("--timer-seconds", type=float, default=40.0, help="the time to start them all (40)")
+    add("--unpaced", action="store_true", help="set slots_for_calls, which turns off the reserve and pacing")
     flags = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:
@@ -139,6 +140,8 @@ def main(parser: argparse.ArgumentParser) -> None:
         port = _ports.reserve_base(NODES, stack)
         binary = Path(flags.binary).resolve()
         cluster = Project(binary, port, flags.workers, dict(flags.env), module="backlog_tools")
+        if flags.unpaced:
+            cluster.settings["slots_for_calls"] = 1
         stack.enter_context(running(cluster, folder, keep=False))
         batch = stack.enter_context(connect(cluster.endpoints, timeout_s=TIMEOUT_S))
         asyncio.run(measure(cluster, batch, flags))

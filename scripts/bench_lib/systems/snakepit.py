@@ -145,6 +145,7 @@ class Project(Cluster):
         super().__init__(binary, base_port, env=env)
         self.module = f"bench_lib.programs.{module}"
         self.size = workers
+        self.settings: dict[str, object] = dict(PROJECT)
         self.runtime: dict[str, object] = {"python": sys.executable}
         if packages:
             ours = (f"{name}=={metadata.version(name)}" for name in ("grpcio", "hpack", "protobuf"))
@@ -157,7 +158,7 @@ class Project(Cluster):
         super().start(folder)
         pool = {"adapter": self.module, "size": self.size, "cwd": str(SCRIPTS), **self.runtime}
         with connect(self.endpoints) as client:
-            client.put_pool("chat", PROJECT | pool)
+            client.put_pool("chat", self.settings | pool)
         self._wait_for_workers(self.size)
 
 

@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+from collections import deque
 from typing import Annotated
 from unittest import mock
 
@@ -108,6 +109,14 @@ def test_a_preview_is_bounded_json_and_keeps_small_values(value):
     assert len(shown) < 1.5 * PREVIEW_BYTES_MAX
     is_small = len(canonical({"a": value}).encode()) <= PREVIEW_BYTES_MAX
     assert json.loads(shown) == {"a": value} or not is_small
+
+
+@pytest.mark.parametrize("kind", [list, deque, bytearray])
+def test_a_step_can_change_its_copy_of_a_container(kind):
+    original = arguments(kind([1]))
+    given = original.copy()
+    given.positional[0].append(2)
+    assert (given.have_changed(), original.have_changed()) == (True, False)
 
 
 WORDS = st.sampled_from(

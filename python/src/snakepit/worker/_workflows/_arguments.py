@@ -7,6 +7,7 @@ import copy
 import dataclasses
 import functools
 import json
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence, Set, ValuesView
 from typing import Any, Final, NamedTuple
 
@@ -226,7 +227,7 @@ def _extends(larger: Any, smaller: Any) -> bool:
 def _copy_data(value: Any) -> Any:
     """A copy of a container or a record. Sessions, clients and whatever can't be copied stay shared."""
     if type(value) not in SCALARS and (
-        isinstance(value, list | dict | set | tuple)
+        isinstance(value, list | dict | set | tuple | deque | bytearray)
         or dataclasses.is_dataclass(value)
         or hasattr(value, "model_dump")
     ):

@@ -1,4 +1,4 @@
-"""Workflows with short waits. Each returns the number of its last attempt."""
+"""Workflows with short waits. Each returns its number of attempts, apart from the first two."""
 
 import asyncio
 
@@ -7,11 +7,15 @@ from snakepit import RetryLater, Session, current_job, sleep, step, tool, workfl
 
 @step
 def attempt():
-    return current_job().attempt
+    """The first call uses up the two attempts that always suspend."""
+    if current_job().attempt < 3:
+        raise RetryLater(0.2)
+    return current_job().attempt - 2
 
 
 @workflow
 def paced(seconds: float = 0.02, rounds: int = 5) -> int:
+    attempt()
     for _ in range(rounds):
         sleep(seconds)
     return attempt()
@@ -24,6 +28,7 @@ def limited() -> int:
 
 @workflow
 async def paced_async() -> int:
+    attempt()
     await asyncio.gather(asyncio.sleep(0.02), asyncio.sleep(0.3))
     return attempt()
 
@@ -34,9 +39,10 @@ def backs_off() -> int:
 
     @step(retries=1, retry_delay_s=0.2, ignore=["failures"])
     def flaky(failures):
-        if (failure := next(failures, None)) and current_job().attempt == 1:
+        if (failure := next(failures, None)) and current_job().attempt == 3:
             raise failure
 
+    attempt()
     flaky(iter(failures))
     return attempt()
 
@@ -44,6 +50,7 @@ def backs_off() -> int:
 @workflow
 def stays(session: Session) -> int:
     """It gives up before its attempt is too old to wait."""
+    attempt()
     session["began"] = True
     for _ in range(40):
         sleep(0.5)

@@ -37,7 +37,7 @@ def test_one_attempt_is_enough(session, tool):
 
 def test_a_long_sleep_frees_the_slot(session):
     job = session.submit("paced", seconds=50)
-    wait_until(lambda: job.status().state == "waiting")
+    wait_until(lambda: "waits for a timer" in job.status().reason)
     job.cancel()
 
 

@@ -46,6 +46,8 @@ _THREADS_MAX: Final = 32
 # may count on having the whole timeout to itself.
 _PAUSE_AGE_S_MAX: Final = 60.0
 _PAUSE_TIMEOUT_SHARE: Final = 0.01
+# Earlier attempts always suspend. A few replays cost little, and reveal code that isn't deterministic.
+_PAUSE_ATTEMPT_MIN: Final = 3
 
 
 class RequestScope(Protocol):
@@ -116,6 +118,8 @@ class StepRunner:
     def pause(self, duration_ms: int) -> bool:
         """Keep the slot for this long, although no step runs. False as soon as the job should suspend."""
         invocation = self._invocation
+        if invocation.call.job.attempt < _PAUSE_ATTEMPT_MIN:
+            return False
         duration_s = duration_ms / 1000
         age_s = time.monotonic() + duration_s - invocation.received
         if age_s > _PAUSE_AGE_S_MAX or 0 < invocation.timeout_ms / 1000 * _PAUSE_TIMEOUT_SHARE < age_s:

@@ -47,6 +47,19 @@ with gevent.Timeout(1, False):
     client.ping("x" * 8_000_000)
     sys.exit("the link is not slow")
 """
+SILENT = """
+import socket
+from snakepit._proto.snakepit_bridge_pb2 import PingRequest
+from snakepit._transport import _methods, _tool_frames
+path = sys.argv[1].removeprefix("unix:") + ".frames"
+listener = socket.create_server(path, family=socket.AF_UNIX)
+channel = _tool_frames.FrameChannel(path, 1 << 20)
+try:
+    channel.call(_methods.PING, PingRequest(), 2 * _tool_frames._READ_TIMEOUT_S, (), 0)
+    sys.exit("the request was not sent")
+except _tool_frames.Failure as failure:
+    assert failure.code().name == "DEADLINE_EXCEEDED"
+"""
 
 
 def run(program: str, endpoints: str) -> None:
@@ -60,6 +73,10 @@ def test_many_calls_and_a_watch(node: FakeNode) -> None:
 
     node.bridge.tools["meet"] = meet
     run(MANY, f"unix:{node.socket}")
+
+
+def test_a_tools_request_to_a_frozen_node_times_out(node: FakeNode) -> None:
+    run(SILENT, f"unix:{node.socket}")
 
 
 def test_a_full_socket_lets_other_greenlets_run() -> None:

@@ -55,12 +55,14 @@ def beside(target: str, message_bytes_max: int) -> FrameChannel | None:
 class _Link:
     """A socket for one thread at a time. Only its reads block."""
 
-    __slots__ = ("closing", "poll", "socket")
+    __slots__ = ("closing", "poll", "read_timeout_s", "socket")
 
     def __init__(self, stream: socket.socket) -> None:
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", _READ_TIMEOUT_S, 0))
         stream.setblocking(True)
         self.socket = stream
+        # gevent keeps the descriptor non-blocking, and waits for it without the kernel's timeout.
+        self.read_timeout_s = _READ_TIMEOUT_S if os.get_blocking(stream.fileno()) else math.inf
         self.poll = select.poll()
         self.poll.register(stream.fileno(), select.POLLIN)
         self.closing = threading.RLock()
@@ -192,7 +194,7 @@ class FrameChannel:
         return data[_SIZES.size : body_start], data[body_start:]
 
     def _receive(self, link: _Link, deadline: float) -> bytes:
-        while (left_s := deadline - time.monotonic()) > _READ_TIMEOUT_S or link.poll.poll(
+        while (left_s := deadline - time.monotonic()) > link.read_timeout_s or link.poll.poll(
             math.ceil(max(0.0, left_s) * 1000)
         ):
             try:

@@ -9,6 +9,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use rustls::{CertificateError, ClientConfig};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -22,6 +23,12 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::failures;
 use super::node_key::NodeKeys;
+
+/// How much the kernel, and also TLS, may buffer without sending it. Bytes in flight don't count.
+///
+/// The kernel's default is megabytes. On a slow link, a ping behind them would time out, and so would each retry of a large
+/// request. With this limit, the queue stays in HTTP/2, where pings go first.
+const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 /// How a connection is protected.
 #[derive(Clone, Debug, Default)]
@@ -68,8 +75,8 @@ pub fn connect(endpoint: Endpoint, security: Security) -> Channel {
     let http = http_connector(&endpoint);
     if matches!(security, Security::Plain) {
         let connector = service_fn(move |address: Uri| {
-            let opening = http.clone().oneshot(address.clone());
-            async move { conclude(&address, opening.await.map_err(Into::into)) }
+            let opening = dial(http.clone(), address.clone());
+            async move { conclude(&address, opening.await.map(TokioIo::new)) }
         });
         return Channel::new(connector, endpoint);
     }
@@ -99,6 +106,13 @@ fn http_connector(endpoint: &Endpoint) -> HttpConnector {
     http
 }
 
+async fn dial(http: HttpConnector, address: Uri) -> Result<TcpStream, BoxError> {
+    let stream = http.oneshot(address).await?.into_inner();
+    // Some sandboxed kernels lack this option.
+    let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    Ok(stream)
+}
+
 /// Requests name the scheme `https`, because proxies check it.
 fn with_https_origin(endpoint: Endpoint) -> Endpoint {
     let mut parts = endpoint.uri().clone().into_parts();
@@ -125,7 +139,7 @@ async fn open(
 ) -> Result<TokioIo<Box<dyn Connection>>, BoxError> {
     let mut failure = None;
     for attempt in security.attempts(&address)? {
-        let stream = http.clone().oneshot(address.clone()).await?.into_inner();
+        let stream = dial(http.clone(), address.clone()).await?;
         let Some((config, name)) = attempt else {
             let stream: Box<dyn Connection> = Box::new(stream);
             return Ok(TokioIo::new(stream));
@@ -150,7 +164,11 @@ async fn handshake(
 ) -> Result<Box<dyn Connection>, HandshakeError> {
     let connecting = TlsConnector::from(config).connect(name, stream);
     match timeout(time_limit, connecting).await {
-        Ok(Ok(stream)) => Ok(Box::new(stream)),
+        Ok(Ok(mut stream)) => {
+            let (_, tls) = stream.get_mut();
+            tls.set_buffer_limit(Some(UNSENT_BYTES_MAX as usize));
+            Ok(Box::new(stream))
+        }
         Ok(Err(error)) => Err(HandshakeError::new(&error)),
         Err(_) => Err(HandshakeError {
             reason: "it does not answer".into(),

@@ -1,4 +1,4 @@
-"""Three nodes with TLS, whose peer network drops large packets or is cut. Clients have their own network."""
+"""Three nodes with TLS, whose peer network drops large packets, is slow or is cut. Clients have their own."""
 
 from __future__ import annotations
 
@@ -139,6 +139,19 @@ def test_every_report_fails_while_no_node_can_replicate(servers: Servers) -> Non
     servers.set_mtu(1500, *IDS)
     servers.run(LARGE_WRITE)
     servers.run("cluster status --wait 1m")
+
+
+def test_large_writes_commit_over_a_slow_link(servers: Servers) -> None:
+    leader = servers.leader()
+    write = f"var set large{{}} {'x' * 120_000} --session s --timeout 2m"
+    # A connection that was fast has a large send buffer.
+    for number in range(8):
+        servers.run(write.format(number))
+    limit = "qdisc add dev eth1 root tbf rate 2mbit burst 8k latency 50ms"
+    servers.on_switch(f"tc -n server-{leader} {limit}")
+    for process in [servers.start(write.format(number), leader) for number in range(8)]:
+        output, _ = process.communicate()
+        assert process.returncode == 0, output
 
 
 def test_a_node_that_is_cut_off_does_not_retry_web_requests(servers: Servers) -> None:

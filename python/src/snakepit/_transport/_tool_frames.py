@@ -195,7 +195,7 @@ class FrameChannel:
 
     def _receive(self, link: _Link, deadline: float) -> bytes:
         while (left_s := deadline - time.monotonic()) > link.read_timeout_s or link.poll.poll(
-            math.ceil(max(0.0, left_s) * 1000)
+            math.ceil(min(max(0.0, left_s), _TIMEOUT_MAX_S) * 1000)
         ):
             try:
                 if data := link.socket.recv(_READ_BYTES):

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::commands::{self, loss_reason, stop_job};
 use super::liveness::{Liveness, NOT_BEGUN};
-use super::load::JobLoad;
+use super::load::{JobLoad, may_batch};
 use super::workers::{Attempt, Ending, ReadyJob, Reservation as _, Start, Stop, Workers};
 use crate::runtime::{self, Instant, planted};
 use crate::store::job_index::{Hold, open_job};
@@ -64,7 +64,13 @@ type Stopping = (StopOutcome, String);
 impl<W: Workers> Attempts<W> {
     /// Do everything for a job that the leader has suggested.
     pub(super) async fn take(&self, job: ReadyJob, mut reservation: W::Reservation, load: JobLoad) {
-        let prepared = self.prepare(&job, &mut reservation);
+        let prepared = async {
+            let (rules, next_ms) = self.prepare(&job, &mut reservation).await?;
+            if may_batch(&job, &rules) {
+                load.until_batch().await;
+            }
+            Some((rules, next_ms))
+        };
         let Some(Some((rules, next_ms))) = self.closing.run_until_cancelled(prepared).await else {
             return;
         };
@@ -105,7 +111,7 @@ impl<W: Workers> Attempts<W> {
         hold: Hold,
         mut reservation: W::Reservation,
         claim: Claim,
-        load: JobLoad,
+        mut load: JobLoad,
     ) {
         // An eager claim is under way before this task starts, so it would seem too fast.
         let proposed = match claim {
@@ -125,6 +131,9 @@ impl<W: Workers> Attempts<W> {
         let stopping = match begun {
             Ok(()) => {
                 load.record_claim(proposed.elapsed());
+                if may_batch(&attempt.job, &attempt.rules) {
+                    load.join_batches(&attempt.call_id, attempt.rules.timeout_ms);
+                }
                 self.run_and_end(&mut attempt, &hold, &mut reservation)
                     .await
             }

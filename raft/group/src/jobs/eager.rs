@@ -2,6 +2,7 @@
 //! to the leader.
 //!
 //! The node needs a free slot, no ready job may be waiting for its pool, and it must be no busier than any other node.
+//! The exception is another tool's paced backlog, which leaves slots free on purpose; see `Pacer::may_overtake`.
 //! Nothing here waits, so submits are neither delayed nor reordered. A rejected claim leaves an ordinary job.
 
 use std::sync::Arc;
@@ -17,13 +18,15 @@ use super::workers::{Attempt, PoolOffer, ReadyJob, Reservation as _, Start, Tool
 use crate::store::job_index::Hold;
 
 impl<W: Workers> Attempts<W> {
-    /// Reserve a slot for the job that a command submits, if it may start eagerly.
+    /// Reserve a slot for the job that a command submits, if it may start eagerly. `may_overtake` gets the names of
+    /// the pool and the tool.
     pub(super) fn reserve_for_submit(
         &self,
         command: &Command,
+        may_overtake: impl Fn(&str, &str) -> bool,
     ) -> Option<(Attempt, Hold, W::Reservation)> {
         let submit = immediate_job(command)?;
-        let (pool, tool) = self.idle_pool(submit)?;
+        let (pool, tool) = self.idle_pool(submit, may_overtake)?;
         let row = JobRow {
             session_id: command.body.session_id().to_owned(),
             name: submit.name.clone(),
@@ -58,13 +61,18 @@ impl<W: Workers> Attempts<W> {
         })
     }
 
-    /// The pool that can run a job right now, without overtaking another job or taking more than this node's share.
-    fn idle_pool(&self, job: &SubmitJob) -> Option<(PoolOffer, ToolOffer)> {
+    /// The pool that can run a job right now, without taking another job's slot or more than this node's share.
+    fn idle_pool(
+        &self,
+        job: &SubmitJob,
+        may_overtake: impl Fn(&str, &str) -> bool,
+    ) -> Option<(PoolOffer, ToolOffer)> {
         let (inner, index) = (&self.group.inner, &self.group.inner.job_index);
         let mut others = inner.leadership.members();
         others.retain(|node| *node != inner.leadership.local);
+        let is_busier = index.is_busier_than_any(&others);
         if index.has_ready_jobs_of(&job.tool)
-            || index.is_busier_than_any(&others)
+            || (is_busier && !index.has_ready_jobs())
             || self.closing.is_cancelled()
             || !self.group.takes_jobs()
             || inner.store.applied().ok()?.machine_version < EAGER_STARTS_SINCE
@@ -84,7 +92,11 @@ impl<W: Workers> Attempts<W> {
             .tools
             .iter()
             .any(|it| index.has_ready_jobs_of(&it.name));
-        (!has_backlog && self.workers.has_free_slot(&pool.name)).then_some((pool, tool))
+        let is_next = match has_backlog {
+            true => may_overtake(&pool.name, &job.tool),
+            false => !is_busier,
+        };
+        (is_next && self.workers.has_free_slot(&pool.name)).then_some((pool, tool))
     }
 }
 

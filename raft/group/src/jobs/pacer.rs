@@ -6,12 +6,15 @@
 //! Beyond its window, a tool still gets one job in each *round* of two delays in which none has started. So jobs that only
 //! wait, for a model or for their children, keep starting whatever the delay is.
 //!
+//! Few jobs make small log entries, which cost more per write. So while the delay is too long, a backlog's writes wait for
+//! a common batch, once per delay. They would have spent that time in queues anyway, where others would wait behind them.
+//!
 //! Amounts are in shares of a slot. There is no clock here: callers pass `now`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::workers::Pacing;
+use super::workers::{Capacity, Pacing};
 use crate::job_leader::SLOT_SHARES;
 use crate::runtime::Instant;
 
@@ -24,6 +27,8 @@ const TARGET_SLACK: Duration = Duration::from_millis(10);
 /// The limits of a round, so that neither a fast disk nor an election decides the pace.
 const ROUND_MIN: Duration = Duration::from_millis(5);
 const ROUND_MAX: Duration = Duration::from_secs(1);
+/// The longest that a write waits for its batch.
+const BATCH_INTERVAL_MAX: Duration = Duration::from_millis(40);
 /// A delay that lasts this long at the floor has another cause, such as a more distant leader, and becomes acceptable.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -49,6 +54,11 @@ struct Window {
     /// Since when the delay has been too long although the window is at its floor.
     stuck_since: Instant,
     accepted_delay: Duration,
+    /// Whether the last round used at least half of the floor. Otherwise, the tool's jobs wait for something else.
+    was_busy: bool,
+    /// The time between batches of writes. None if the last round kept up.
+    batch_interval: Option<Duration>,
+    next_batch: Instant,
 }
 
 impl Pacer {
@@ -100,6 +110,9 @@ impl Pacer {
             claim_time: Duration::ZERO,
             stuck_since: now,
             accepted_delay: Duration::ZERO,
+            was_busy: false,
+            batch_interval: None,
+            next_batch: now,
         });
         if window.claims > 0 && now >= window.round_began + window.round {
             window.resize(target, pacing, now);
@@ -116,9 +129,35 @@ impl Pacer {
         let openings = self.windows.values().map(|it| it.last_start + it.round);
         openings.filter(|time| *time > now).min()
     }
+
+    /// When a job of this tool should propose a write. `None` means now.
+    pub(super) fn batch_time(&mut self, tool: &str, now: Instant) -> Option<Instant> {
+        let window = self.windows.get_mut(tool).filter(|it| it.is_busy(now))?;
+        let interval = window.batch_interval?;
+        if window.next_batch < now {
+            let overdue_ns = (now - window.next_batch).as_nanos() % interval.as_nanos();
+            window.next_batch = now + (interval - Duration::from_nanos(overdue_ns as u64));
+        }
+        Some(window.next_batch)
+    }
+
+    /// Whether a new job may start ahead of a backlog that waits for its window, and not for slots.
+    ///
+    /// The floor is what one request to the leader could bring too. It keeps a burst from landing on a single node, and
+    /// leaves the last slots to the leader's rotation.
+    pub(super) fn may_overtake(&self, tool: &str, capacity: &Capacity, now: Instant) -> bool {
+        let running = self.running.get(tool).copied().unwrap_or(0);
+        let has_room = |pacing: Pacing| running < pacing.floor && capacity.shares > pacing.floor;
+        capacity.pacing.is_some_and(has_room) && self.windows.values().any(|it| it.is_busy(now))
+    }
 }
 
 impl Window {
+    /// Without claims, no round ends, so the last one's findings expire.
+    fn is_busy(&self, now: Instant) -> bool {
+        self.was_busy && now < self.round_began + self.round + ROUND_MAX
+    }
+
     /// End a round that has had claims.
     fn resize(&mut self, target: Duration, pacing: Pacing, now: Instant) {
         let claim_time = std::mem::take(&mut self.claim_time) / std::mem::take(&mut self.claims);
@@ -134,13 +173,15 @@ impl Window {
         } else if now >= self.stuck_since + PATIENCE {
             self.accepted_delay = delay * 5 / 4;
         }
+        self.was_busy = self.peak >= pacing.floor / 2;
+        self.batch_interval = (!keeps_up).then_some(delay.min(BATCH_INTERVAL_MAX));
         self.round_began = now;
         self.round = (delay * 2).clamp(ROUND_MIN, ROUND_MAX);
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
@@ -148,15 +189,15 @@ mod tests {
 
     const FLOOR: usize = 16;
     const SLOTS: usize = 190;
+    const PACING: Pacing = Pacing {
+        floor: FLOOR as u32 * SLOT_SHARES,
+        worker_lag: Duration::ZERO,
+    };
 
     /// Runs an endless backlog whose jobs take `commits` commits each, and returns the mean number of running jobs in each
     /// second. `commit_ms` gets the number of running jobs.
     fn run(seed: u64, idle_ms: u64, commits: u32, commit_ms: impl Fn(u64) -> u64) -> Vec<usize> {
         let (mut pacer, mut random) = (Pacer::default(), StdRng::seed_from_u64(seed));
-        let pacing = Pacing {
-            floor: FLOOR as u32 * SLOT_SHARES,
-            worker_lag: Duration::ZERO,
-        };
         pacer.record_claim(Duration::from_millis(idle_ms));
         // By the end of their current commit and their id: their start, and their finished commits.
         let mut jobs: BTreeMap<(u64, u64), (u64, u32)> = BTreeMap::new();
@@ -180,7 +221,7 @@ mod tests {
                     false => pacer.record_end("tool", SLOT_SHARES),
                 }
             }
-            let room = pacer.room("tool", BACKLOG_MIN, pacing, now).unwrap() / SLOT_SHARES;
+            let room = pacer.room("tool", BACKLOG_MIN, PACING, now).unwrap() / SLOT_SHARES;
             for _ in 0..(room as usize).min(SLOTS - jobs.len()) {
                 pacer.record_start("tool", SLOT_SHARES, now);
                 jobs.insert(next(), (ms, 0));
@@ -213,6 +254,69 @@ mod tests {
             let after_a_change = run(1, 2, commits, |_| 100);
             assert!(after_a_change[55] > SLOTS * 3 / 4, "{after_a_change:?}");
         }
+    }
+
+    fn ms(number: u64) -> Duration {
+        Duration::from_millis(number)
+    }
+
+    /// A pacer at the end of a backlog's first round, and that time.
+    fn after_a_round(running: usize, delay_ms: u64) -> (Pacer, Instant) {
+        let (mut pacer, began) = (Pacer::default(), Instant::now());
+        pacer.record_claim(ms(2));
+        pacer.room("batch", BACKLOG_MIN, PACING, began);
+        pacer.record_start("batch", running as u32 * SLOT_SHARES, began);
+        pacer.record_claim(ms(delay_ms));
+        let now = began + ms(100);
+        pacer.room("batch", BACKLOG_MIN, PACING, now);
+        (pacer, now)
+    }
+
+    /// A pacer whose tool `batch` has its next batch in 20 ms, and the current time.
+    pub(in crate::jobs) fn congested() -> (Pacer, Instant) {
+        let (mut pacer, now) = after_a_round(FLOOR, 25);
+        pacer.windows.get_mut("batch").unwrap().next_batch = now + ms(20);
+        (pacer, now)
+    }
+
+    #[test]
+    fn only_a_congested_backlog_batches_its_writes() {
+        for (delay_ms, interval_ms) in [(25, 25), (900, 40)] {
+            let (mut pacer, began) = after_a_round(FLOOR, delay_ms);
+            let mut batches = std::collections::BTreeSet::new();
+            for now in (0..1_000).map(|it| began + ms(it)) {
+                let batch = pacer.batch_time("batch", now).unwrap();
+                assert!((now..=now + ms(interval_ms)).contains(&batch));
+                batches.insert(batch);
+                assert_eq!(pacer.batch_time("chat", now), None);
+            }
+            assert!(batches.len().abs_diff((1_000 / interval_ms) as usize) <= 1);
+            assert_eq!(pacer.batch_time("batch", began + 2 * ROUND_MAX), None);
+            pacer.room("batch", BACKLOG_MIN - 1, PACING, began);
+            assert_eq!(pacer.batch_time("batch", began), None);
+        }
+        // It keeps up, or it runs few jobs.
+        for (running, delay_ms) in [(FLOOR, 5), (1, 25)] {
+            let (mut pacer, now) = after_a_round(running, delay_ms);
+            assert_eq!(pacer.batch_time("batch", now), None);
+        }
+    }
+
+    #[test]
+    fn a_few_jobs_overtake_a_busy_backlog_while_slots_are_plenty() {
+        let free = |slots: usize| Capacity {
+            shares: slots as u32 * SLOT_SHARES,
+            pacing: Some(PACING),
+            ..Capacity::default()
+        };
+        let (mut pacer, now) = after_a_round(FLOOR, 25);
+        assert!(pacer.may_overtake("chat", &free(SLOTS), now));
+        assert!(!pacer.may_overtake("chat", &free(FLOOR), now));
+        pacer.record_start("chat", PACING.floor, now);
+        assert!(!pacer.may_overtake("chat", &free(SLOTS), now));
+
+        let (limited, now) = after_a_round(1, 25);
+        assert!(!limited.may_overtake("chat", &free(SLOTS), now));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use snakepit_machine::{Command, JobPlace, JobRow, Rate, Row, RowKey};
 use snakepit_proto::peer::{FindJobsRequest, FindJobsResponse, Suggestion};
@@ -98,6 +99,10 @@ impl Group {
         let weak = Arc::downgrade(&search);
         let claimant = move |command: &Command| weak.upgrade()?.start_eagerly(command);
         let _ = self.inner.claimant.set(Box::new(claimant));
+        let weak = Arc::downgrade(&search);
+        let batch_time =
+            move |command: &Command, deadline| weak.upgrade()?.batch_time(command, deadline);
+        let _ = self.inner.batch_time.set(Box::new(batch_time));
         let pools = search.clone().follow_pools();
         runtime::spawn(runner.closing.clone().run_until_cancelled_owned(pools));
         let liveness = async move { search.attempts.liveness.run().await };
@@ -173,6 +178,19 @@ impl<W: Workers> Search<W> {
             .entry(pool.to_owned())
             .or_default()
             .clone()
+    }
+
+    fn batch_time(&self, command: &Command, deadline: Instant) -> Option<Instant> {
+        let loads = lock(&self.loads);
+        loads
+            .values()
+            .find_map(|load| load.batch_time(command, deadline, Instant::now()))
+    }
+
+    fn may_overtake(&self, pool: &str, tool: &str) -> bool {
+        let capacity = self.attempts.workers.capacity(pool).now_or_never();
+        let load = self.load_of(pool);
+        capacity.is_some_and(|it| lock(&load.pacer).may_overtake(tool, &it, Instant::now()))
     }
 
     /// Keep a pool busy.
@@ -286,7 +304,9 @@ impl<W: Workers> Search<W> {
 
     /// Returns the claim for the job that a command submits, and runs the job if that claim is accepted.
     fn start_eagerly(self: Arc<Self>, command: &Command) -> Option<(Command, ClaimReply)> {
-        let (attempt, hold, reservation) = self.attempts.reserve_for_submit(command)?;
+        let may_overtake = |pool: &str, tool: &str| self.may_overtake(pool, tool);
+        let (attempt, hold, reservation) =
+            self.attempts.reserve_for_submit(command, may_overtake)?;
         let permit = self.permits.clone().try_acquire_owned().ok()?;
         let claim = Command::from_node(self.attempts.group.local().id(), eager::claim(&attempt));
         let job = &attempt.job;

@@ -52,9 +52,12 @@ impl JobExecutor {
         };
         let is_default = |tool: &str| is_candidate(tool, "") && !self.may_belong_to_idle_pool(tool);
         let rate_of = |tool: &str| self.pools.providers(tool, &pool, rate_limit).pop();
+        let only_streams = |tool: Provider<'_>| tool.spec.is_some_and(|spec| spec.only_streams());
+        let streams = |tool: &str| self.pools.providers(tool, &pool, only_streams) == [true];
         let offer = |(name, running_max): (String, u32)| ToolOffer {
             is_default: !capacity.offer || is_default(&name),
             rate: rate_of(&name).flatten(),
+            streams: streams(&name),
             name,
             running_max,
         };
@@ -70,6 +73,7 @@ impl JobExecutor {
                 name,
                 running_max: 0,
                 rate: None,
+                streams: false,
             }));
         }
         PoolOffer {

@@ -32,6 +32,12 @@ const BATCH_INTERVAL_MAX: Duration = Duration::from_millis(40);
 /// A delay that lasts this long at the floor has another cause, such as a more distant leader, and becomes acceptable.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// Replaces [`Pacer::room`] for a tool that returns streams, which isn't paced. Their readers are waiting, and a busy node
+/// sends their items in batches, so running fewer at once would cost throughput. `None` if an ordinary request suffices.
+pub(super) fn room_for_streams(ready: u64, pacing: Pacing) -> Option<u32> {
+    (ready > u64::from(pacing.floor / SLOT_SHARES)).then_some(u32::MAX)
+}
+
 /// Decides how many jobs of each backlog one pool may claim.
 #[derive(Default)]
 pub(super) struct Pacer {

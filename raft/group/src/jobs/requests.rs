@@ -34,7 +34,7 @@ impl Requests {
         node_id: u64,
         offer: &PoolOffer,
         capacity: &Capacity,
-        mut paced_room: impl FnMut(&str) -> Option<u32>,
+        mut paced_room: impl FnMut(&ToolOffer) -> Option<u32>,
     ) -> Vec<(RequestKey, FindJobsRequest)> {
         let request = |tools, room| FindJobsRequest {
             node_id,
@@ -53,7 +53,7 @@ impl Requests {
             .filter(|it| !self.shared.contains(&it.name))
         {
             let name = &tool.name;
-            let paced = paced_room(name);
+            let paced = paced_room(tool);
             let free = *capacity.large_tools.get(name).unwrap_or(&capacity.shares);
             let room = free.min(paced.unwrap_or(shared_room));
             // After its backlog, a tool rejoins the others without waiting for its last request.

@@ -17,8 +17,9 @@ use super::attempt::{Attempts, Claim};
 use super::eager;
 use super::liveness::Liveness;
 use super::load::{JobLoad, PoolLoad};
+use super::pacer::room_for_streams;
 use super::requests::{RequestKey, Requests};
-use super::workers::{PoolOffer, ReadyJob, Workers};
+use super::workers::{PoolOffer, ReadyJob, ToolOffer, Workers};
 use crate::job_leader::{SLOT_SHARES, finder};
 use crate::propose::eager_claim::ClaimReply;
 use crate::runtime::{self, Instant, lock};
@@ -223,10 +224,13 @@ impl<W: Workers> Search<W> {
             };
             let Some(capacity) = capacity else { continue };
             let now = Instant::now();
-            let paced_room = |tool: &str| {
+            let paced_room = |tool: &ToolOffer| {
                 let pacing = capacity.pacing?;
-                let ready = self.ready_count(tool);
-                lock(&load.pacer).room(tool, ready, pacing, now)
+                let ready = self.ready_count(&tool.name);
+                match tool.streams {
+                    true => room_for_streams(ready, pacing),
+                    false => lock(&load.pacer).room(&tool.name, ready, pacing, now),
+                }
             };
             // The requests have all changes so far. If one were dropped for such a change, its jobs would stay reserved.
             let opened = requests.open(node, &offer.borrow_and_update(), &capacity, paced_room);

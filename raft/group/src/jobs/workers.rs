@@ -98,6 +98,8 @@ pub struct ToolOffer {
     pub running_max: u32,
     /// How often it may run in the cluster.
     pub rate: Option<Rate>,
+    /// Whether it returns a stream.
+    pub streams: bool,
 }
 
 /// A job that a pool of this node may claim.

@@ -114,6 +114,7 @@ impl Workers for Node {
             is_default: true,
             running_max: running_max(name),
             rate: None,
+            streams: false,
         };
         vec![PoolOffer {
             name: "default".into(),

@@ -81,6 +81,7 @@ impl Workers for NodeWorkers {
             is_default: true,
             running_max: tool.rules().running_max as u32,
             rate: None,
+            streams: false,
         };
         vec![PoolOffer {
             name: "default".into(),

@@ -1,7 +1,7 @@
 //! Ann submits far more jobs than the cluster has slots, while Bob runs one short job after another.
 //!
 //! If her jobs only wait, they must fill nearly all slots. If they compete for CPU, most must stay in the log, but no worker
-//! may run dry. Either way, Bob's jobs must not wait for hers.
+//! may run dry. Either way, Bob's jobs must not wait for hers. If her tool streams, it isn't paced, but still leaves the reserve.
 
 use std::time::Duration;
 
@@ -14,8 +14,18 @@ use super::{Cluster, ms};
 /// The workers of each node, and the slots of each.
 pub(super) const POOL: (usize, u32) = (2, 40);
 const BACKLOG: usize = 1_500;
+pub(super) const KINDS: [Kind; 3] = [Kind::Waits, Kind::Computes, Kind::Streams];
 
-pub(super) async fn run(cluster: &Cluster, uses_cpu: bool) -> Result<(), String> {
+/// What Ann's jobs do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Waits,
+    Computes,
+    /// They compute too.
+    Streams,
+}
+
+pub(super) async fn run(cluster: &Cluster, kind: Kind) -> Result<(), String> {
     let clock = cluster.nodes[0].clock;
     let job = |user: &'static str, number: usize, tool: Tool, duration: Duration| Job {
         user,
@@ -29,9 +39,10 @@ pub(super) async fn run(cluster: &Cluster, uses_cpu: bool) -> Result<(), String>
         due: clock.now(),
         attempt: None,
     };
-    let (tool, duration, expected) = match uses_cpu {
-        true => (Tool::Slow, ms(40), 6..=36),
-        false => (Tool::Wait, ms(60_000), 75..=76),
+    let (tool, duration, expected) = match kind {
+        Kind::Waits => (Tool::Wait, ms(60_000), 75..=76),
+        Kind::Computes => (Tool::Slow, ms(40), 6..=36),
+        Kind::Streams => (Tool::Slow, ms(40), 60..=76),
     };
     for node in cluster.nodes.iter() {
         node.update(|pool| pool.share_cpu());
@@ -56,7 +67,7 @@ pub(super) async fn run(cluster: &Cluster, uses_cpu: bool) -> Result<(), String>
             .run_job(job("bob", number, Tool::Quick, ms(1)), 0)
             .await?;
         let time = clock.now() - began;
-        if time > ms(300) {
+        if time > ms(300) && kind != Kind::Streams {
             return Err(format!("a job takes {time:?} beside a backlog of {tool:?}"));
         }
     }

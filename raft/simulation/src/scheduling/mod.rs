@@ -1,8 +1,8 @@
 //! A model test of the whole scheduler: the real placement, pools, job runner and job log of three nodes, with fake workers.
 //!
 //! Ann's calls time out or are cancelled, and her jobs hang or crash their worker. Bob's work is healthy. Every call must be
-//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Two seeds in
-//! eight run a `backlog` instead.
+//! answered, all of Bob's jobs must succeed, no timer may fire early, and `checks` must hold throughout. Three seeds in
+//! nine run a `backlog` instead.
 
 mod backlog;
 mod calls;
@@ -61,12 +61,13 @@ enum Action {
 /// Run one seed to its end.
 pub async fn run(seed: u64) -> Result<Report, String> {
     let pools = [(1, 1), (4, 1), (1, 8), (2, 8), (1, 100), (1, 256)];
-    let Some(pool) = pools.get(seed as usize % 8) else {
-        let cluster = Cluster::start(seed, backlog::POOL).await?;
-        backlog::run(&cluster, seed % 8 == 7).await?;
+    let Some(pool) = pools.get(seed as usize % 9) else {
+        let kind = backlog::KINDS[seed as usize % 3];
+        let cluster = Cluster::start(seed, backlog::POOL, kind == backlog::Kind::Streams).await?;
+        backlog::run(&cluster, kind).await?;
         return Ok(report(&cluster, 0));
     };
-    let cluster = Cluster::start(seed, *pool).await?;
+    let cluster = Cluster::start(seed, *pool, false).await?;
     let actions = workload(&mut StdRng::seed_from_u64(seed));
     let operations = actions.len() as u64;
     let perform = |(number, (time, action))| cluster.perform(number, time, action);
@@ -157,7 +158,7 @@ fn workload(random: &mut StdRng) -> Vec<(Duration, Action)> {
 }
 
 impl Cluster {
-    async fn start(seed: u64, (size, slots): (usize, u32)) -> Result<Self, String> {
+    async fn start(seed: u64, (size, slots): (usize, u32), streams: bool) -> Result<Self, String> {
         let world = world::start_cluster(seed, false).await?;
         world.network.cancel_dropped_requests();
         for user in ["ann", "bob"] {
@@ -173,6 +174,7 @@ impl Cluster {
                 world: world.clone(),
                 node: node.clone(),
                 jobs: jobs.clone(),
+                streams,
             });
             let run =
                 |group: simulated_raft::Group| async move { group.run_jobs(workers, NODE_TIMEOUT) };

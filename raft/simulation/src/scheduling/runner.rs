@@ -43,6 +43,8 @@ pub(super) struct NodeWorkers {
     pub world: World,
     pub node: Arc<Node>,
     pub jobs: Jobs,
+    /// Whether the tools return streams.
+    pub streams: bool,
 }
 
 pub(super) struct Reservation {
@@ -95,6 +97,7 @@ impl Workers for NodeWorkers {
             is_default: true,
             running_max: u32::from(name == "Exclusive"),
             rate: None,
+            streams: self.streams,
             name,
         };
         Vec::from_iter((slots > 0).then(|| PoolOffer {

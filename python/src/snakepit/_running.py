@@ -77,6 +77,11 @@ class Running(Protocol):
         ...
 
     @property
+    def module(self) -> str:
+        """The name of the module that defines the tool."""
+        ...
+
+    @property
     def secrets(self) -> set[str]:
         """The secret arguments of its steps so far."""
         ...

@@ -9,7 +9,16 @@ from pathlib import Path
 SOURCE = Path(__file__).parents[2] / "src"
 # From the lowest to the highest. The first has the few modules that all layers need.
 LAYERS = (
-    {"errors", "_hidden_modules", "_installation", "_running", "_stored_paths", "_threads", "_version"},
+    {
+        "errors",
+        "_hidden_modules",
+        "_installation",
+        "_own_code",
+        "_running",
+        "_stored_paths",
+        "_threads",
+        "_version",
+    },
     {"verify"},
     {"_values"},
     {"_transport"},

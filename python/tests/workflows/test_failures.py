@@ -3,8 +3,10 @@
 import collections
 import dataclasses
 import http.client
+import importlib
 import json
 import subprocess
+import sys
 import threading
 import time
 import types
@@ -263,3 +265,32 @@ def test_an_installed_program_is_no_library(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path / "site-packages")
     with testing.connect("installed_shop") as client:
         assert client.submit("run").result() == "abc"
+
+
+@pytest.mark.parametrize("folder", ["site-packages", "vendor"])
+@pytest.mark.parametrize(
+    ("origin", "installer", "token"),
+    [
+        ("dir_info", "uv", "abc"),
+        ("dir_info", "Poetry 2.1", "abc"),
+        ("dir_info", "conda", "***"),
+        ("vcs_info", "pip", "***"),
+        ("archive_info", "pip", "***"),
+    ],
+)
+def test_a_package_from_a_source_folder_is_no_library(
+    folder, origin, installer, token, tmp_path, monkeypatch
+):
+    for name, text in {
+        "acme/errors.py": INSTALLED,
+        "acme-1.dist-info/RECORD": "acme/errors.py,,\n",
+        "acme-1.dist-info/INSTALLER": installer,
+        "acme-1.dist-info/direct_url.json": json.dumps({origin: {}}),
+    }.items():
+        (tmp_path / folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / folder / name).write_text(text)
+    monkeypatch.syspath_prepend(tmp_path / folder)
+    try:
+        assert replayed(importlib.import_module("acme.errors").NeedsLogin()).token == token
+    finally:
+        del sys.modules["acme"], sys.modules["acme.errors"]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import inspect
 import sys
 from collections.abc import Callable, Iterator
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
+
+from snakepit._own_code import is_library
 
 # Larger containers hold data, and not code.
 _ITEMS_MAX: Final = 100
@@ -34,7 +35,7 @@ def _parts(value: Any, names: set[str]) -> Iterator[Any]:
     kind = type(value)
     if kind is FunctionType:
         yield vars(value).get("__wrapped__")
-        if _is_own(value.__globals__.get("__name__", "")):
+        if not is_library(str(value.__globals__.get("__name__"))):
             used = _names(value.__code__)
             names |= used
             yield from (value.__globals__.get(name, sys.modules.get(name)) for name in used)
@@ -52,11 +53,11 @@ def _parts(value: Any, names: set[str]) -> Iterator[Any]:
         if len(value) <= _ITEMS_MAX:
             yield from list(value.values() if kind is dict else value)
     elif kind is ModuleType:
-        if _is_own(value.__name__):
+        if not is_library(value.__name__):
             yield from map(vars(value).get, vars(value).keys() & names)
     else:
         owner = value if issubclass(kind, type) else kind
-        wanted = names if _is_own(owner.__module__) else {"__wrapped__"}
+        wanted = {"__wrapped__"} if is_library(str(owner.__module__)) else names
         for holder in (value, *owner.__mro__):
             with contextlib.suppress(Exception):
                 attributes = object.__getattribute__(holder, "__dict__")
@@ -65,10 +66,3 @@ def _parts(value: Any, names: set[str]) -> Iterator[Any]:
 
 def _names(code: CodeType) -> set[str]:
     return set(code.co_names).union(*(_names(it) for it in code.co_consts if isinstance(it, CodeType)))
-
-
-def _is_own(module: object) -> bool:
-    package = str(module).partition(".")[0]
-    if package == "snakepit" or package in sys.stdlib_module_names:
-        return False
-    return "-packages/" not in str(inspect.getattr_static(sys.modules.get(str(module)), "__file__", ""))

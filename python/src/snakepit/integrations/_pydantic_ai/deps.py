@@ -10,7 +10,6 @@ import dataclasses
 import functools
 import hashlib
 import re
-import sys
 import threading
 import weakref
 from collections import deque
@@ -25,6 +24,7 @@ from uuid import UUID
 from pydantic import BaseModel, Secret, SecretBytes, SecretStr
 from pydantic_ai.ui import StateDeps
 
+from snakepit._own_code import is_library
 from snakepit._values import _encoding, _snapshots
 from snakepit._values._redaction import redact_strictly
 from snakepit.integrations._pydantic_ai import standard_types
@@ -304,8 +304,4 @@ def _attributes(value: Any) -> dict[str, Any] | None:
 def _is_own_class(kind: type) -> bool:
     """Whether neither a class nor its bases come from a library. An ORM's models, for example, do."""
     modules = {base.__module__ for base in kind.__mro__[1:]} - {"builtins", "abc", "typing"}
-    return not any(
-        name.partition(".")[0] in sys.stdlib_module_names
-        or "-packages/" in str(getattr(sys.modules.get(name), "__file__", ""))
-        for name in {kind.__module__, *modules}
-    )
+    return not any(map(is_library, {kind.__module__, *modules}))

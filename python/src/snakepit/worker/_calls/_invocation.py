@@ -137,6 +137,11 @@ class Invocation:
         return self.call.job if self.call.HasField("job") else None
 
     @property
+    def module(self) -> str:
+        """The name of the module that defines the tool."""
+        return getattr(self.entry.function, "__module__", None) or ""
+
+    @property
     def trace(self) -> Metadata:
         """The headers of the call's trace context; empty if it has none."""
         return _trace_context.of_metadata(self.call.metadata)

@@ -13,9 +13,9 @@ import traceback
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
+from snakepit._own_code import is_own
 from snakepit._running import workflow_body
 from snakepit.worker._workflows._body import Body
-from snakepit.worker._workflows._own_code import is_own
 
 _SOCKET: Final = "uses a socket"
 _FILE: Final = "writes a file"

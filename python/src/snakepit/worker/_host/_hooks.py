@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import inspect
-import sys
-from pathlib import PurePath
 from types import ModuleType
 from typing import Any, Final
 
+from snakepit._own_code import is_library
 from snakepit._tools._annotations import signature_of
 from snakepit._tools._tool import metadata_of
 from snakepit.worker._runtime._output import logger
 
 HOOKS: Final = ("initialize", "cleanup")
-_LIBRARY_FOLDERS: Final = frozenset(("site-packages", "dist-packages"))
 
 
 def find_non_hooks(source: type | ModuleType) -> frozenset[str]:
@@ -62,6 +60,4 @@ def _library_of(function: object, adapter: ModuleType) -> str:
     package = module.partition(".")[0]
     if package == adapter.__name__.partition(".")[0]:
         return ""
-    file = getattr(sys.modules.get(module), "__file__", None) or ""
-    is_installed = package in sys.stdlib_module_names or not _LIBRARY_FOLDERS.isdisjoint(PurePath(file).parts)
-    return package if is_installed else ""
+    return package if is_library(module) else ""

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
+from snakepit._own_code import file_of
 from snakepit._tools._origins import is_stub, origin_of
 from snakepit._tools._references import reachable
 from snakepit._tools._tool import metadata_of
@@ -56,7 +57,7 @@ def _is_different(adapter: ModuleType, served: FunctionType, origin: str) -> boo
         return False
     # Outside a project, an adapter's own function may be a test double.
     may_be_double = served.__module__ == adapter.__name__ and not _is_project(adapter)
-    if may_be_double or not _code._file_of(adapter) or not origin_of(served):
+    if may_be_double or not file_of(adapter) or not origin_of(served):
         return False
     # A wrapper may share a helper with the caller's function.
     if any(type(it) is FunctionType and it.__module__ == module for it in reachable(served)):
@@ -76,7 +77,7 @@ def _is_different(adapter: ModuleType, served: FunctionType, origin: str) -> boo
 
 
 def _root(adapter: ModuleType) -> Path:
-    return Path(_code._root(adapter.__name__, _code._file_of(adapter)))
+    return Path(_code._root(adapter.__name__, file_of(adapter)))
 
 
 def _is_project(adapter: ModuleType) -> bool:

@@ -13,9 +13,10 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, Final
 
+from snakepit._own_code import file_of, is_installed
+
 RELEASE: Final = "SNAKEPIT_RELEASE"
 _DIGITS: Final = 12
-_STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
 # The spec of each module, and the digest of its file at the time of that import. Reloading a module replaces
 # its spec. Forked workers inherit all this with the modules.
 _imported: Final[dict[str, tuple[object, bytes]]] = {}
@@ -32,7 +33,7 @@ class _Observer:
         with contextlib.suppress(Exception):
             spec = PathFinder.find_spec(name, path)
             file = (spec and spec.origin) or ""
-            if file.endswith(".py") and (_top(name) == self._package or not _is_installed(file)):
+            if file.endswith(".py") and (_top(name) == self._package or not is_installed(file)):
                 self.digests[name] = _read(file)
         return None
 
@@ -79,15 +80,15 @@ def _release() -> str:
 
 def _modules(name: str) -> dict[str, bytes]:
     """The digests of a module and of the loaded modules of its package and its folder, by module name."""
-    own_file = _file_of(sys.modules.get(name))
+    own_file = file_of(sys.modules.get(name))
     if not os.path.isfile(own_file):
         return {}
-    root, has_siblings = _root(name, own_file), not _is_installed(own_file)
+    root, has_siblings = _root(name, own_file), not is_installed(own_file)
     # The runtime isn't part of any adapter, not even of its own demo.
     package = name.rpartition(".")[0] if _top(name) == "snakepit" else _top(name)
     files = {name: own_file}
     for other, module in list(sys.modules.items()):
-        if not (file := _file_of(module)).endswith(".py"):
+        if not (file := file_of(module)).endswith(".py"):
             continue
         may_be_sibling = has_siblings and _top(other) not in {"snakepit", "__main__"}
         if f"{other}.".startswith(f"{package}.") or (may_be_sibling and _root(other, file) == root):
@@ -108,12 +109,6 @@ def _name_of(module: ModuleType) -> str:
     return module.__name__ if sys.modules.get(module.__name__) is module else ""
 
 
-def _file_of(module: object) -> str:
-    # An ordinary lookup would load lazy modules.
-    file = inspect.getattr_static(module, "__file__", None)
-    return file if isinstance(file, str) else ""
-
-
 def _top(name: str) -> str:
     return name.partition(".")[0]
 
@@ -122,10 +117,6 @@ def _root(name: str, file: str) -> str:
     """The folder in `sys.path` from which a module was imported."""
     depth = name.count(".") + 1 + (os.path.basename(file) == "__init__.py")
     return os.path.abspath(file).rsplit(os.sep, depth)[0]
-
-
-def _is_installed(file: str) -> bool:
-    return file.startswith(_STANDARD_LIBRARY) or "/site-packages/" in file or "/dist-packages/" in file
 
 
 def _read(file: str) -> bytes:

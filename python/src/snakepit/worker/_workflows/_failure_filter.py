@@ -14,12 +14,12 @@ from enum import Enum
 from numbers import Number
 from typing import Any, Final
 
+from snakepit._own_code import is_own
 from snakepit._values import _snapshots
 from snakepit._values._known_secrets import hide
 from snakepit._values._redaction import HIDDEN, redact_strictly, redact_value
 from snakepit._values._scrubbing import scrub
 from snakepit.errors import SnakepitError
-from snakepit.worker._workflows._own_code import is_own
 
 # The names of attributes, by what they hold.
 _MESSAGES: Final = ("message", "msg", "strerror", "filename", "filename2", "traceback")

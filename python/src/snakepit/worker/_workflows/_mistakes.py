@@ -18,9 +18,9 @@ from datetime import date
 from types import FrameType
 from typing import Any, Final, Literal, NamedTuple, ParamSpec, TypeVar
 
+from snakepit._own_code import is_own
 from snakepit._running import warn_once, workflow_body
 from snakepit._tools._tool import tool_codes
-from snakepit.worker._workflows._own_code import is_own
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -4,6 +4,8 @@ import contextlib
 import logging
 import os
 import subprocess
+import threading
+from urllib.parse import urlsplit
 
 from pydantic import SecretStr
 
@@ -27,6 +29,28 @@ def logs(key: SecretStr, **_: str) -> None:
     raise error
 
 
+@step(retries=0)
+def notify(webhook: SecretStr) -> None:
+    # requests and urllib3 print the path without its host.
+    for url in (webhook.get_secret_value(), os.environ["ALERTS_WEBHOOK_URL"]):
+        problem = f"Max retries exceeded with url: {urlsplit(url).path}"
+        print(problem)
+        thread = threading.Thread(target=print, args=[mark("thread_output"), problem])
+        thread.start()
+        thread.join()
+    raise ConnectionError(urlsplit(webhook.get_secret_value()).path, problem)
+
+
+@tool
+def dump() -> None:
+    pem = ["-----BEGIN PRIVATE KEY-----", mark("key_in_pem"), "-----END PRIVATE KEY-----"]
+    print("\n".join(pem))
+    for line in pem:
+        print(line)
+    print("." * 4090 + os.environ["SHOP_KEY"], urlsplit(os.environ["REDIS_URL"]).password)
+    subprocess.run(["false", f"-p{mark('key_in_command')}"], check=True)
+
+
 @tool
 def child() -> None:
     print(os.environ["SHOP_KEY"])
@@ -41,8 +65,13 @@ def ordinary() -> None:
 @workflow
 def leaks(session: Session) -> None:
     os.environ.update(SHOP_KEY=mark("key_in_environment"), CACHE_KEY="products-2027")
-    with contextlib.suppress(ToolError):
-        session.submit("child").result()
+    os.environ["ALERTS_WEBHOOK_URL"] = f"https://chat.test/hooks/{mark('key_in_webhook_variable')}"
+    os.environ["REDIS_URL"] = f"redis://:{mark('key_in_url_variable')}@db"
+    for name in ("child", "dump"):
+        with contextlib.suppress(ToolError):
+            session.submit(name).result()
+    with contextlib.suppress(ConnectionError):
+        notify(SecretStr(f"https://chat.test/services/T0/B0/{mark('key_in_webhook')}"))
     key = f"!^ /{mark('key_in_secret_str')}$"
     try:
         logs(SecretStr(key), copy=key, shop=os.environ["SHOP_KEY"], db_pass=mark("key_named_pass"))

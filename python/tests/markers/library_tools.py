@@ -77,6 +77,12 @@ def with_no_connection(secret):
 
 
 @case(lambda error: [error.request.method])
+def with_webhook(secret):
+    os.environ["CHAT_WEBHOOK_URL"] = f"{URL.replace('http', 'https')}/services/T0/B0/{secret}"
+    requests.post(os.environ["CHAT_WEBHOOK_URL"], timeout=60)
+
+
+@case(lambda error: [error.request.method])
 def with_bad_header(secret):
     httpx.get(URL, headers={"X-Shop": f"{secret}\n"})
 

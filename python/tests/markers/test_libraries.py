@@ -22,6 +22,7 @@ HANDLED = {
     "with_httpx": ["HTTPStatusError", *RESPONSE],
     "with_requests": ["HTTPError", *RESPONSE],
     "with_no_connection": ["SSLError", "GET"],
+    "with_webhook": ["SSLError", "POST"],
     "with_bad_header": ["LocalProtocolError", "GET"],
     "with_urllib": ["HTTPError", 503, "3"],
     "with_openai": ["InternalServerError", *RESPONSE, 503, "busy", "busy"],

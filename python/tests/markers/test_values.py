@@ -94,7 +94,7 @@ def test_an_ordinary_session(nodes, users):
         assert not {marker for marker in stored if marker.startswith("key_")}
 
 
-def test_known_keys_stay_out_of_output_errors_and_previews():
+def test_known_keys_stay_out_of_output_errors_previews_and_logs():
     with running(1, key_tools, 1, {}, journal="full") as nodes:
         session = nodes.client.create_session("shop")
         assert state_at_end(session.submit("leaks")) == "failed"
@@ -103,6 +103,9 @@ def test_known_keys_stay_out_of_output_errors_and_previews():
             nodes.client.call("ordinary", session.id)
         assert "url: /***?key=blue products-2027" in str(caught.value)
         assert search.in_events(nodes.client) == {"output", "child_error"}
+        [log] = nodes.cluster.dir.rglob("node.log")
+        wait_until(lambda: b"tool ordinary raised" in log.read_bytes())
+        assert search.markers(log.read_bytes()) == {"output", "child_error", "thread_output"}
 
 
 def test_a_session_with_a_read_rule(nodes, users):

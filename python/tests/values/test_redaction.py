@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import time
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from snakepit._values._redaction import redact, redact_strictly, redact_value
+from snakepit._values._scrubbing import scrub, scrub_job_error
 
 HIDDEN = [
     ("postgres://u:a@b@h/db?to=a@b", "postgres://u:***@h/db?to=a@b"),
@@ -104,6 +108,9 @@ def test_likely_secrets_are_hidden_only_in_journals(text: str, redacted: str) ->
         ({"auth": ["ann", "a"], "password": 1234}, {"auth": "***", "password": "***"}),
         ([["Cookie", "a"], (b"X-Api-Key", b"a")], [["Cookie", "***"], (b"X-Api-Key", "***")]),
         (["curl", "-u", "ann:a", "--token", "a", "b"], ["curl", "-u", "***", "--token", "***", "b"]),
+        ({"secret_id": "a", "SecretId": "b"}, {"secret_id": "***", "SecretId": "***"}),
+        ({"key": "wJalr/K7MDENGbPxRfiCYEXAMPLE"}, {"key": "***"}),
+        (("X-Api-Key", "a1b2"), ("X-Api-Key", "***")),
         ({"redis://:a@db": [b"password=a"]}, {"redis://:***@db": [b"password=***"]}),
     ],
 )
@@ -120,6 +127,14 @@ def test_other_data_is_unchanged() -> None:
         "api_key": None,
         "has_password": True,
         "author": "ann",
+        "key": "uploads/9f86d081884c7d659a2feaa0c55ad015.pdf",
+        "Key": "backups/20261231T235959Z.tar",
+        "file_key": "uploads/9f86d081884c7d659a2feaa0c55ad015",
+        "roles": ["secrets.read", "billing.admin"],
+        "secret_name": "prod/db",
+        "SecretArn": "prod/db",
+        "api_key_id": "k17",
+        "password_expires_days": 90,
         "X-Idempotency-Key": "a",
         "columns": ("name", "password", "email"),
         "chat": ["I forgot my password", "Reset it"],
@@ -127,6 +142,52 @@ def test_other_data_is_unchanged() -> None:
         1: [1.5, b"\xff", SHOWN],
     }
     assert redact_value(value) == value
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "text", "is_secret"),
+    [
+        ("RATES_API_KEY_PROD", "a1b2c3d4e5f6", "a1b2c3d4e5f6", True),
+        ("VAULT_SECRET_ID", "a1b2c3d4e5f6", "a1b2c3d4e5f6", True),
+        ("GOOGLE_ID_TOKEN", "a1b2c3d4e5f6", "a1b2c3d4e5f6", True),
+        ("SLACK_WEBHOOK_URL", "https://chat.test/services/T0/B0/abc", "/services/T0/B0/abc", True),
+        ("WEBHOOK", "https://chat.test/hooks/a1b2c3d4e5f6", "a1b2c3d4e5f6", True),
+        ("WEBHOOK", "https://chat.test/?code=a1b2c3d4e5f6%3D", "a1b2c3d4e5f6=", True),
+        ("REDIS_URL", "redis://:p%40ssw0rd@db/0", "p@ssw0rd", True),
+        ("KMS_KEY_ID_PROD", "a1b2c3d4e5f6", "a1b2c3d4e5f6", False),
+        ("S3_KEY_PREFIX", "uploads-2027", "uploads-2027", False),
+        ("TOKEN_URL", "https://id.test/oauth2/token", "https://id.test/oauth2/token", False),
+        ("WEBHOOK_URL", "https://shop.test/api/v1/webhooks/stripe", "/api/v1/webhooks/stripe", False),
+        ("DATABASE_URL", "postgres://app:password@db/shop", "password", False),
+        ("DATABASE_URL", "postgres://shop42:shop42@db/shop42", "shop42", False),
+        ("WEBHOOK_URL", "http://[broken", "broken", False),
+    ],
+)
+def test_known_secrets_of_the_environment(name, value, text, is_secret, monkeypatch):
+    monkeypatch.setenv(name, value)
+    assert redact(text) == redact_value(text) == ("***" if is_secret else text)
+
+
+TEXTS = st.sampled_from(
+    ["é", "/?token=hunter2", "for url: /?a=hunter2", 'password="hunter2"', "Header part a"]
+)
+DOCUMENTS = st.recursive(
+    TEXTS
+    | st.none()
+    | st.dictionaries(
+        st.sampled_from(["password", "db password", "nextPageToken"]),
+        st.sampled_from(["hunter2", 1234, ["hunter2"], {"old": "hunter2"}]),
+    ),
+    lambda values: st.lists(values) | st.dictionaries(st.sampled_from(["errors", "url"]), values),
+    max_leaves=4,
+)
+
+
+@given(DOCUMENTS, st.sampled_from([None, 2]), st.sampled_from([scrub, scrub_job_error]))
+def test_a_json_message_stays_json(details, indent, clean):
+    cleaned = clean(json.dumps({"details": details, "code": "invalid"}, indent=indent))
+    assert json.loads(cleaned)["code"] == "invalid"
+    assert "hunter2" not in cleaned
 
 
 def test_redaction_takes_linear_time() -> None:

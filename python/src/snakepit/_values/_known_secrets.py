@@ -1,6 +1,7 @@
 """Hides secrets by their values, because a key in a URL's path has no name or form.
 
 It knows the keys in the environment, and the `SecretStr` arguments of the running workflow's steps.
+Libraries print the parts of a URL separately, so it knows the secret parts too.
 """
 
 from __future__ import annotations
@@ -9,19 +10,32 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote, urlsplit
+from weakref import WeakValueDictionary
 
 from snakepit._running import current
-from snakepit._values import _forms
-from snakepit._values._redaction import HIDDEN
 
-_VARIABLE: Final = re.compile(r"(?i)(?:key|token|secret|pass(?:word|wd|phrase)?)(?:_\d+)?$")
-_PUBLIC_VARIABLE: Final = re.compile(r"(?i)(?:cache|idempotency|object|partition|public|routing|sort)_?key$")
+HIDDEN: Final = "***"
+_VARIABLE: Final = re.compile(
+    r"(?i)(?:key|token|secret|pass(?:word|wd|phrase)?)(?:_\d+)?$|(?:^|_)(?:(?:api)?key|token|secret|password)_"
+)
+_PUBLIC_VARIABLE: Final = re.compile(
+    r"(?i)(?:cache|idempotency|object|partition|public|routing|sort)_?key(?!.*(?:key|token|secret|pass))"
+    r"|_(?:(?<!secret_)id|name|arn|file|path|dir|url|uri|endpoint|host|address|prefix|header|version|algorithm)"
+    r"(?![a-z])(?!.*(?:key|token|secret|pass))"
+)
 # Unlike a word, a number or a path, this doesn't occur in other text by chance.
 _DISTINCTIVE: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])(?!/|[\w.~/-]*\.[a-z]{2,7}$)[^\s\"\\]{12,}")
+_PATH: Final = re.compile(r"/[^\s\"\\]{11,}")
+# Such as the service's own `/api/v1/webhooks/stripe`.
+_PATH_OF_WORDS: Final = re.compile(r"(?:[/_.-](?:v\d|[a-z]{0,15}+))*+")
+# A development password such as `postgres` would match all over ordinary text.
+_WORD_OR_NUMBER: Final = re.compile(r"[A-Z]?[a-z_-]{0,15}|\d{0,11}")
 _CHARS_MIN: Final = 6
+# The secrets of each call, for as long as that call exists.
+_by_call: Final[WeakValueDictionary[int, set[str]]] = WeakValueDictionary()
 
 
 class _Environment:
@@ -33,7 +47,12 @@ class _Environment:
 def is_secret(value: object) -> bool:
     """Whether a value is a `SecretStr` or the like."""
     kind = type(value)
-    return callable(getattr(kind, "get_secret_value", None)) and not _forms.has_form(kind)
+    if not callable(getattr(kind, "get_secret_value", None)):
+        return False
+    # A worker redacts the report of a failed import too, so this module must need little.
+    from snakepit._values import _forms
+
+    return not _forms.has_form(kind)
 
 
 def remember(arguments: object) -> None:
@@ -44,11 +63,39 @@ def remember(arguments: object) -> None:
                 call.secrets.update(
                     (secret, repr(secret)[1:-1], json.dumps(secret, ensure_ascii=False)[1:-1])
                 )
+                call.secrets.update(_url_password(secret), _url_keys(secret))
+                _by_call[id(call.secrets)] = call.secrets
 
 
 def hide(text: str, secrets: set[str] | None = None) -> str:
     """The text without known secrets, even percent-encoded. `secrets` defaults to the running call's."""
-    if not (known := _known(secrets)):
+    return _hide(text, _known(secrets))
+
+
+def hide_distinctive(text: str) -> str:
+    """Hide only what can't be a name or a number, so that JSON keeps its structure."""
+    return _hide(text, [it for it in _known(None) if _DISTINCTIVE.fullmatch(it) or _PATH.fullmatch(it)])
+
+
+def hide_in_log(text: str) -> str:
+    """Hide the secrets of all calls, because a thread's output can come from any of them."""
+    return hide(text, set().union(*(secrets() or () for secrets in _by_call.valuerefs())))
+
+
+def nested(value: object) -> Iterator[Any]:
+    """A value, and everything in its containers and records. It doesn't look inside a `SecretStr`."""
+    values: list[Any] = [value]
+    seen = set()
+    for item in values:
+        yield item
+        if type(item) not in (str, int, float) and id(item) not in seen:
+            seen.add(id(item))
+            with contextlib.suppress(Exception):
+                values.extend(() if is_secret(item) else _members(item))
+
+
+def _hide(text: str, known: list[str]) -> str:
+    if not known:
         return text
     decoded = unquote(text).replace("+", " ")
     for secret in known:
@@ -56,11 +103,6 @@ def hide(text: str, secrets: set[str] | None = None) -> str:
         if secret.replace("+", " ") in decoded:
             text = re.sub("".join(map(_url_pattern, secret)), HIDDEN, text)
     return text
-
-
-def hide_distinctive(text: str) -> str:
-    """Hide only what can't be a name or a number, so that JSON keeps its structure."""
-    return hide(text, set(filter(_DISTINCTIVE.fullmatch, _known(None))))
 
 
 def _known(secrets: set[str] | None) -> list[str]:
@@ -76,10 +118,41 @@ def _environment_keys() -> list[str]:
     searched, keys = _Environment.cache
     if variables != searched:
         searched = dict(variables)
-        names = [it for it in os.environ if _VARIABLE.search(it) and not _PUBLIC_VARIABLE.search(it)]
-        keys = list(filter(_DISTINCTIVE.fullmatch, (os.environ.get(it, "").strip() for it in names)))
+        keys = [key for name in os.environ for key in _variable_keys(name, os.environ.get(name, "").strip())]
         _Environment.cache = (searched, keys)
     return keys
+
+
+def _variable_keys(name: str, value: str) -> list[str]:
+    keys = _url_password(value)
+    is_key = _VARIABLE.search(name) and not _PUBLIC_VARIABLE.search(name) and _DISTINCTIVE.fullmatch(value)
+    if is_key or "WEBHOOK" in name.upper():
+        keys += [key for key in _url_keys(value) if not _PATH_OF_WORDS.fullmatch(key)]
+    return [value, *keys] if is_key else keys
+
+
+def _url_password(url: str) -> list[str]:
+    """The password of a URL, unless it is a plain word or also names the user or the database."""
+    with contextlib.suppress(ValueError):
+        password = urlsplit(url).password or ""
+        if (
+            len(password) >= _CHARS_MIN
+            and url.count(password) == 1
+            and not _WORD_OR_NUMBER.fullmatch(password)
+        ):
+            return [unquote(password)]
+    return []
+
+
+def _url_keys(url: str) -> list[str]:
+    """The parts of a secret web address that can hold its key. A short key is known only within its path."""
+    with contextlib.suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https", "ws", "wss"):
+            path = unquote(parts.path)
+            words = [parts.username or "", *path.split("/"), *(value for _, value in parse_qsl(parts.query))]
+            return [*filter(_PATH.fullmatch, [path]), *filter(_DISTINCTIVE.fullmatch, words)]
+    return []
 
 
 def _url_pattern(character: str) -> str:
@@ -90,18 +163,17 @@ def _url_pattern(character: str) -> str:
 
 def _secrets_in(arguments: object) -> list[str]:
     found = []
-    values: list[Any] = [arguments]
-    seen = set()
-    for value in values:
-        if type(value) in (str, int, float) or id(value) in seen:
+    for value in nested(arguments):
+        if type(value) in (str, int, float):
             continue
-        seen.add(id(value))
         with contextlib.suppress(Exception):
             if is_secret(value):
                 secret = value.get_secret_value()
-                found.append((secret.decode("latin-1") if isinstance(secret, bytes) else str(secret)).strip())
-            else:
-                values.extend(_members(value))
+                found.append(
+                    (
+                        secret.decode(errors="surrogateescape") if isinstance(secret, bytes) else str(secret)
+                    ).strip()
+                )
     return found
 
 

@@ -6,10 +6,13 @@ Language models count tokens, so a name with "token" in it is often not a secret
 from __future__ import annotations
 
 import functools
+import json
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
-HIDDEN: Final = "***"
+from snakepit._values._known_secrets import HIDDEN, hide
+
 # A password in a URL extends to the last @ before the host.
 _UP_TO_HOST: Final = r"(?:@[^\s/@\"'?,;]*+(?=@))*+(?=@)"
 # Secrets that have a recognisable form. The first group of each pattern stays visible.
@@ -36,7 +39,7 @@ _STRICT_PATTERNS: Final = (
     re.compile(r"(?i)([?&](?:key|appid|auth|sig|(?:x-amz-|x-goog-)?signature)=)[^\s&#\"'\\)]++"),
     re.compile(r"(?i)(\bcookie\\*+[\"']?:[ \t]*+\\*+[\"']?)[\w.-]++=[^\n\"'\\]++"),
     re.compile(r"(\b(?:http|ws)s?://)[^\s/?#@\"']++(?=@)"),
-    re.compile(r"(?i)((?:^|;) *+pwd *+=)(?:\{(?:[^}\n]|\}\})*+\}?|[^;\n\"']++)"),
+    re.compile(r"(?im)((?:^|;) *+pwd *+=)(?:\{(?:[^}\n]|\}\})*+\}?|[^;\n\"']++)"),
 )
 # A name and the separator before its value, on one line. In text that was quoted twice, quotes have
 # backslashes. Possessive quantifiers keep the time linear.
@@ -52,6 +55,13 @@ _SECRET_KEY: Final = re.compile(
     r"(?i)(?<![a-z])(?:auth|authorization|bearer|cookies?|credentials?|jwt|pwd)$|^(?:x|ocp)-.*-key$"
     r"|(?<!first)(?<!second)(?<!ward)[_-]pass$"
 )
+# Keys that only refer to a secret. Vault's `secret_id` is one itself.
+_REFERENCE: Final = re.compile(
+    r"(?:[_-]|(?<=[a-z])(?=[A-Z]))(?i:names?|arns?|(?<!secret)(?<!secret[_-])ids?|version|length|days|seconds)$"
+)
+_FILE_KEY: Final = re.compile(r"[\w ./=:()-]+\.[a-z][a-z\d]{1,6}|[a-z_-]{4,}+/[a-z\d/_.=-]++")
+# Such as a role or a column.
+_IDENTIFIER: Final = re.compile(r"[a-z]{1,15}+(?:[._:-][a-z]{1,15}+)*+")
 # Any other `…_key` is a secret if its value looks generated.
 _KEY_NAME: Final = re.compile(
     r"(?i)(?!.*(?:cache|foreign|idempotency|object|partition|primary|public|sort)).*key"
@@ -85,7 +95,7 @@ _MAYBE_NAME: Final = re.compile(r'credent|jwt|"-u"|"--user"')
 
 
 def redact(text: str) -> str:
-    """Remove passwords, keys and access tokens, which are recognised by their names or forms."""
+    """Remove passwords, keys and access tokens, which are known, or recognised by their names or forms."""
     return _redact(text, is_strict=False)
 
 
@@ -95,45 +105,85 @@ def redact_strictly(text: str) -> str:
 
 
 def redact_message(text: str) -> str:
-    """Like `redact_strictly`, but spares remarks about a secret, which an exception's handler may read."""
-    return _redact(text, is_strict=True, spares_remarks=True)
+    """Like `redact_strictly`, but spares quotes and remarks about a secret, which a handler may read."""
+    return _redact(text, is_strict=True, is_message=True)
 
 
-def redact_value(value: Any) -> Any:
+def keeping_json(clean: Callable[[str], str], text: str) -> str:
+    """`clean(text)`. If that would break a JSON document, its values are cleaned one by one instead."""
+    cleaned = clean(text)
+    if cleaned == text or not _is_json(text) or _is_json(cleaned):
+        return cleaned
+    try:
+        return json.dumps(redact_value(_clean_data(clean, json.loads(text))), ensure_ascii=text.isascii())
+    except RecursionError:
+        return cleaned
+
+
+def redact_value(value: Any, *, is_in_list: bool = False) -> Any:
     """A copy of JSON-like data without secrets. It equals `value` if that has none.
 
     Besides what `redact_strictly` finds, it hides values by their key, header name or command-line option.
     """
     if isinstance(value, str):
-        return redact_strictly(value)
+        return keeping_json(redact_strictly, value)
     if isinstance(value, bytes):
-        return redact_strictly(value.decode("latin-1")).encode("latin-1")
+        return redact_value(value.decode(errors="surrogateescape")).encode(errors="surrogateescape")
     if isinstance(value, dict):
-        return {redact_value(key): _redact_named(_name_of(key, value), item) for key, item in value.items()}
+        return {
+            redact_value(key): HIDDEN if _is_credential(_name_of(key, value), item) else redact_value(item)
+            for key, item in value.items()
+        }
     if not isinstance(value, list | tuple):
         return value
     items = []
     name = None
+    # Two words on their own are more likely a short list than a name and a value.
+    is_pair = len(value) == 2 and (is_in_list or not _is_identifier(value[1]))
     for item in value:
-        items.append(_redact_named(name, item))
+        items.append(HIDDEN if _is_credential(name, item) else redact_value(item, is_in_list=True))
         is_option = isinstance(item, str) and item.startswith("-")
-        name = item if is_option or len(value) == 2 else None
+        name = item if is_option or is_pair else None
     return items if isinstance(value, list) else tuple(items)
 
 
 def may_redact(json_text: str) -> bool:
     """False if `redact_value` would certainly leave this JSON's data unchanged. It is much faster."""
     folded = json_text.casefold()
-    return bool(_MAYBE.search(folded) or _MAYBE_NAME.search(folded))
+    return bool(_MAYBE.search(folded) or _MAYBE_NAME.search(folded)) or hide(json_text) != json_text
 
 
-def _redact(text: str, *, is_strict: bool, spares_remarks: bool = False) -> str:
+def _redact(text: str, *, is_strict: bool, is_message: bool = False) -> str:
+    text = hide(text)
     if not _MAYBE.search(text.lower()):
         return text
     for pattern in _PATTERNS + _STRICT_PATTERNS if is_strict else _PATTERNS:
         text = pattern.sub(rf"\1{HIDDEN}", text)
-    text = _remove_named(text, _NAMED, is_strict=is_strict, spares_remarks=spares_remarks)
+    text = _remove_named(text, _NAMED, is_strict=is_strict, is_message=is_message)
     return _remove_named(text, _OPTION, is_strict=True) if is_strict else text
+
+
+def _is_json(text: str) -> bool:
+    try:
+        return isinstance(json.loads(text), dict | list)
+    except (ValueError, RecursionError):
+        return False
+
+
+def _clean_data(clean: Callable[[str], str], value: Any, name: str = "") -> Any:
+    if _SECRET_NAME.search(name) and _is_secret(name, json.dumps(value)):
+        return HIDDEN
+    if isinstance(value, dict):
+        return {clean(key): _clean_data(clean, item, key) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_clean_data(clean, item) for item in value]
+    if isinstance(value, str):
+        return keeping_json(clean, value)
+    return value if hide(str(value)) == str(value) else HIDDEN
+
+
+def _is_identifier(value: object) -> bool:
+    return isinstance(value, str) and bool(_IDENTIFIER.fullmatch(value))
 
 
 def _name_of(key: object, record: dict[Any, Any]) -> object:
@@ -143,30 +193,31 @@ def _name_of(key: object, record: dict[Any, Any]) -> object:
     return next((record[it] for it in ("name", "Name", "key", "Key") if it in record), key)
 
 
-def _redact_named(name: object, value: Any) -> Any:
-    if value is None or isinstance(value, bool):
-        return value
+def _is_credential(name: object, value: Any) -> bool:
     if isinstance(name, bytes):
         name = name.decode("latin-1")
-    if isinstance(name, str) and _NAME.fullmatch(name):
-        is_login = name in ("-u", "--user") and ":" in str(value)
-        if is_login or (_is_secret_key(name) and _is_secret(name, str(value))):
-            return HIDDEN
-        if isinstance(value, str) and _is_key_name(name) and _GENERATED.search(value):
-            return HIDDEN
-    return redact_value(value)
+    if value is None or isinstance(value, bool) or not isinstance(name, str) or not _NAME.fullmatch(name):
+        return False
+    is_login = name in ("-u", "--user") and ":" in str(value)
+    if is_login or (_is_secret_key(name) and _is_secret(name, str(value))):
+        return True
+    if not isinstance(value, str) or not _is_key_name(name):
+        return False
+    return bool(_GENERATED.search(value)) and not _FILE_KEY.fullmatch(value)
 
 
 @functools.lru_cache(maxsize=1024)
 def _is_secret_key(name: str) -> bool:
-    return bool(_SECRET_NAME.search(name) or _SECRET_KEY.search(name)) and "idempotency" not in name.lower()
+    if _REFERENCE.search(name) or "idempotency" in name.lower():
+        return False
+    return bool(_SECRET_NAME.search(name) or _SECRET_KEY.search(name))
 
 
 def _is_key_name(name: str) -> bool:
     return name.endswith(("key", "Key", "KEY")) and bool(_KEY_NAME.fullmatch(name))
 
 
-def _remove_named(text: str, names: re.Pattern[str], *, is_strict: bool, spares_remarks: bool = False) -> str:
+def _remove_named(text: str, names: re.Pattern[str], *, is_strict: bool, is_message: bool = False) -> str:
     parts: list[str] = []
     end = 0
     for match in names.finditer(text):
@@ -174,7 +225,7 @@ def _remove_named(text: str, names: re.Pattern[str], *, is_strict: bool, spares_
         is_named = _SECRET_NAME.search(match[1])
         if match.start() < end or not (is_named or (is_strict and _has_generated_key(match))):
             continue
-        if spares_remarks and _REMARK.match(text, match.start()):
+        if is_message and _REMARK.match(text, match.start()):
             continue
         is_in_query = is_strict and text.endswith(("?", "&"), 0, match.start())
         value = (
@@ -183,7 +234,8 @@ def _remove_named(text: str, names: re.Pattern[str], *, is_strict: bool, spares_
             or _VALUE.match(text, match.end())
         )
         if value is not None and _is_secret(match[1], value[0]):
-            parts += (text[end : match.end()], HIDDEN)
+            quote = value[0][0] if is_message and value[0][0] in "\"'" else ""
+            parts += (text[end : match.end()], quote, HIDDEN, quote)
             end = value.end()
     return "".join((*parts, text[end:]))
 

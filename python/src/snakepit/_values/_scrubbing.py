@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from snakepit._values._known_secrets import hide
-from snakepit._values._redaction import HIDDEN, redact_message
+from snakepit._values._known_secrets import HIDDEN, hide
+from snakepit._values._redaction import keeping_json, redact, redact_message, redact_strictly
 
 # How libraries quote a request in their messages. The first group stays.
 _ECHOES: Final = (
@@ -40,6 +40,16 @@ _ECHOES: Final = (
 
 def scrub(text: str) -> str:
     """A message or a traceback without secrets and quoted requests."""
+    return keeping_json(_scrub, text)
+
+
+def scrub_job_error(text: str) -> str:
+    """The same for a job's error, which also loses the remarks about a secret."""
+    return keeping_json(lambda part: redact_strictly(redact(_scrub(part))), text)
+
+
+def _scrub(text: str) -> str:
+    # A pattern could remove a part of a known secret, and leave the rest unrecognisable.
     text = hide(text)
     for pattern in _ECHOES:
         text = pattern.sub(rf"\1{HIDDEN}", text)

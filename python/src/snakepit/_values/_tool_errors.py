@@ -7,7 +7,6 @@ from typing import Final
 from snakepit import _hidden_modules
 from snakepit._proto.snakepit_bridge_pb2 import ToolError as Message
 from snakepit._values import _library_errors
-from snakepit._values._known_secrets import hide
 from snakepit._values._redaction import redact
 from snakepit.errors import ToolError
 
@@ -29,7 +28,9 @@ def explain(message: Message, error: BaseException) -> None:
     hint = own_hint if isinstance(own_hint, str) and own_hint else problem.hint
     hint = hint or _hidden_modules.explain(error)
     hint = hint or next((advice for text, advice in _THREAD_HINTS.items() if text in message.message), "")
-    message.hint = redact(hide(hint)[:HINT_CHARS_MAX]).encode(errors="backslashreplace").decode()
+    message.hint = (
+        redact(hint[: 2 * HINT_CHARS_MAX])[:HINT_CHARS_MAX].encode(errors="backslashreplace").decode()
+    )
     message.kind = problem.kind or message.hint
     message.details.update(problem.details)
 

@@ -18,7 +18,8 @@ from snakepit._tools._callables import take_places
 from snakepit._tools._durable import mark_final
 from snakepit._transport import _trace_context
 from snakepit._values import _encoding, _tool_errors
-from snakepit._values._redaction import redact_strictly
+from snakepit._values._redaction import redact
+from snakepit._values._scrubbing import scrub_job_error
 from snakepit.errors import Exhausted, Invalid
 from snakepit.worker._calls import _failure_log, _outcome, _subjects
 from snakepit.worker._calls._callbacks import Callbacks
@@ -318,13 +319,12 @@ def _exception_result(invocation: Invocation, error: BaseException, start_ns: in
         elapsed_us = (time.perf_counter_ns() - start_ns) // 1000
         return Result(sequence=invocation.sequence, error=error.error, execution_time_us=elapsed_us)
     invocation.error = error
-    result = _outcome.exception_result(invocation.sequence, error, start_ns)
+    # The event log keeps a job's error.
+    redactor = redact if invocation.job is None else scrub_job_error
+    result = _outcome.exception_result(invocation.sequence, error, start_ns, redactor)
     if invocation.rejected_arguments:
         result.error.details.update(_tool_errors.REJECTED_ARGUMENTS)
     if invocation.job is not None:
-        # The event log keeps a job's error.
-        result.error.message = redact_strictly(result.error.message)
-        result.error.traceback = redact_strictly(result.error.traceback)
         _attempts.add_wishes(result.error, error, invocation)
         # A replay would raise it again.
         result.error.no_retry |= invocation.entry.is_workflow

@@ -17,6 +17,8 @@ from typing import Final
 from snakepit import _threads
 from snakepit._proto.worker_v1_pb2 import Chunk, Result
 from snakepit._running import current
+from snakepit._values._known_secrets import hide
+from snakepit._values._scrubbing import scrub_job_error
 from snakepit.errors import SnakepitError
 from snakepit.worker._calls import _outcome, _stacks
 from snakepit.worker._calls._invocation import Invocation
@@ -177,7 +179,11 @@ def _record(invocation: Invocation, what: str, error: BaseException) -> logging.
     info = (type(error), error, _tracebacks.from_tool(error.__traceback__))
     record = logger.makeRecord(LOGGER, logging.ERROR, "", 0, template, (subject,), info, extra=extra)
     # Formatters use this text in place of their own, which would have secrets and the runtime's frames.
-    text = "".join(map(_tracebacks.shorten_part, _tracebacks.format_error(error)))
+    parts = (
+        hide(part, invocation.secrets)[: 2 * _outcome.TEXT_CHARS_MAX]
+        for part in _tracebacks.format_error(error)
+    )
+    text = "".join(_tracebacks.shorten_part(part if job is None else scrub_job_error(part)) for part in parts)
     record.exc_text = text[-_TRACE_CHARS_MAX:].rstrip()
     return record
 

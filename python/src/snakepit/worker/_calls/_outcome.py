@@ -13,7 +13,6 @@ from snakepit._client._traces import shorten
 from snakepit._proto.snakepit_bridge_pb2 import ToolError
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._values import _encoding, _tool_errors
-from snakepit._values._known_secrets import hide
 from snakepit._values._redaction import redact
 from snakepit.errors import SnakepitError
 from snakepit.worker._runtime._tracebacks import format_error, shorten_part
@@ -51,7 +50,9 @@ def value_result(
     return result
 
 
-def exception_result(sequence: int, error: BaseException, start_ns: int) -> Result:
+def exception_result(
+    sequence: int, error: BaseException, start_ns: int, redactor: Callable[[str], str] = redact
+) -> Result:
     """The result for an exception: type, message, hint, and the traceback without frames of the runtime."""
     if isinstance(error, SnakepitError):
         shorten(error)
@@ -63,10 +64,12 @@ def exception_result(sequence: int, error: BaseException, start_ns: int) -> Resu
         lines = [line for line in lines if line != hint_note]
     if sum(map(len, lines)) > TEXT_CHARS_MAX:
         # A long message must not displace the stack.
-        lines = [shorten_part(hide(line)) for line in lines]
+        lines = [shorten_part(redactor(line[: 2 * TEXT_CHARS_MAX])) for line in lines]
     # A single part contains only the message.
     trace = "".join(lines) if len(lines) > 1 else ""
-    result = error_result(sequence, type(error).__qualname__, _text(error), start_ns, trace)
+    result = error_result(
+        sequence, type(error).__qualname__, _text(error), start_ns, trace, redactor=redactor
+    )
     with contextlib.suppress(BaseException):
         _tool_errors.explain(result.error, error)
     return result
@@ -86,6 +89,8 @@ def error_result(
     message: str,
     start_ns: int = 0,
     trace: str = "",
+    *,
+    redactor: Callable[[str], str] = redact,
 ) -> Result:
     """An error result. Texts are limited to TEXT_CHARS_MAX; of a traceback, the end is kept.
 
@@ -95,8 +100,8 @@ def error_result(
         sequence=sequence,
         error=ToolError(
             type=_clean(kind),
-            message=_clean(redact(hide(message[: 2 * TEXT_CHARS_MAX]))[:TEXT_CHARS_MAX]),
-            traceback=_clean(redact(hide(trace[-2 * TEXT_CHARS_MAX :]))[-TEXT_CHARS_MAX:]),
+            message=_clean(redactor(message[: 2 * TEXT_CHARS_MAX])[:TEXT_CHARS_MAX]),
+            traceback=_clean(redactor(trace[-2 * TEXT_CHARS_MAX :])[-TEXT_CHARS_MAX:]),
         ),
         execution_time_us=(time.perf_counter_ns() - start_ns) // 1000 if start_ns else 0,
     )

@@ -25,9 +25,8 @@ from snakepit._tools._durable import mark_final
 from snakepit._tools._readers import strict_reader
 from snakepit._tools._types import Signature, Type
 from snakepit._values import _encoding, _forms, _models, _snapshots, _tool_values
-from snakepit._values._known_secrets import is_secret
+from snakepit._values._known_secrets import HIDDEN, is_secret
 from snakepit._values._misfit import MisfitError, name_of
-from snakepit._values._redaction import HIDDEN
 from snakepit.errors import Invalid
 from snakepit.worker._jobs._step_constraints import find_violation
 

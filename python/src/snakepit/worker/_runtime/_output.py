@@ -12,6 +12,7 @@ import functools
 import io
 import logging
 import os
+import re
 import sys
 import threading
 from collections.abc import Callable
@@ -19,7 +20,7 @@ from typing import Any, Final, TextIO
 
 from snakepit._proto.worker_v1_pb2 import Result
 from snakepit._running import Running, Stream, current, workflow_body
-from snakepit._values._known_secrets import hide
+from snakepit._values._known_secrets import hide, hide_in_log
 from snakepit._values._redaction import redact
 from snakepit._values._scrubbing import scrub
 
@@ -30,6 +31,7 @@ OUTPUT_BYTES_MAX: Final = 16 * 1024
 _BUFFER_CHARS: Final = 2 * OUTPUT_BYTES_MAX
 # Longer lines are logged in parts.
 _LINE_CHARS_MAX: Final = 4096
+_UNFINISHED_KEY: Final = re.compile(r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----[\w+/=\r\n]*+\Z")
 # The node reads the level of a log line from its first word.
 _LEVELS: Final[dict[Stream, str]] = {"stdout": "INFO", "stderr": "WARNING"}
 SEALED_PREFIX: Final = "sealed:"
@@ -39,7 +41,7 @@ _OMITS_SEALED: Final = "DEBUG snakepit.worker: output of sealed sessions is not 
 
 class _OneLine(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        return super().format(record).replace("\n", "\\n")
+        return hide_in_log(super().format(record)).replace("\n", "\\n")
 
 
 def set_up(level: str) -> None:
@@ -92,23 +94,26 @@ class _StreamBuffer:
         self.chars = 0
         self.line = ""
 
-    def add(self, text: str) -> list[str]:
-        """Add text. Returns the lines that it completes."""
+    def add(self, text: str) -> str:
+        """Add text. Returns what is ready for the log, in one piece, because a secret can span lines."""
         self.parts.append(text)
         self.chars += len(text)
         if self.chars > 2 * _BUFFER_CHARS:
             self.parts = ["".join(self.parts)[-_BUFFER_CHARS:]]
             self.chars = _BUFFER_CHARS
-        *lines, self.line = (self.line + text).split("\n")
-        while len(self.line) > _LINE_CHARS_MAX:
-            lines.append(self.line[:_LINE_CHARS_MAX])
-            self.line = self.line[_LINE_CHARS_MAX:]
+        self.line += text
+        if len(self.line) > _LINE_CHARS_MAX:
+            return self.pop_line()
+        lines, _, rest = self.line.rpartition("\n")
+        if _UNFINISHED_KEY.search(lines):
+            return ""
+        self.line = rest
         return lines
 
-    def pop_line(self) -> list[str]:
-        """The last line, if it has no newline."""
+    def pop_line(self) -> str:
+        """The text that hasn't been logged yet."""
         line, self.line = self.line, ""
-        return [line] if line else []
+        return line
 
     def tail(self, bytes_max: int, clean: Callable[[str], str]) -> str:
         """The end of the output without secrets, at most `bytes_max` bytes."""
@@ -181,8 +186,9 @@ class WorkerStream(io.TextIOWrapper):
         call = _running_call()
         if call is None or not isinstance(text, str):
             with _Log.lock:
-                return super().write(text)
-        call.write(self._stream, text)
+                super().write(hide_in_log(text) if isinstance(text, str) else text)
+        else:
+            call.write(self._stream, text)
         return len(text)
 
 
@@ -259,10 +265,14 @@ def _running_call() -> Running | None:
     return current.get() if _Log.captures else None
 
 
-def _log(prefix: str, lines: list[str], clean: Callable[[str], str]) -> None:
+def _log(prefix: str, lines: str, clean: Callable[[str], str]) -> None:
     if _Log.stream is None or not lines:
         return
-    text = "".join(f"{prefix}{clean(line)}\n" for line in lines if line)
+    text = "".join(
+        f"{prefix}{line[start : start + _LINE_CHARS_MAX]}\n"
+        for line in clean(lines).split("\n")
+        for start in range(0, len(line), _LINE_CHARS_MAX)
+    )
     # Errors of the log must not fail the tool.
     with _Log.lock, contextlib.suppress(OSError, ValueError):
         _Log.stream.write(_Log.preamble + text)

@@ -13,8 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._values import _forms
 from snakepit._values._encoding import is_json
-from snakepit._values._known_secrets import is_secret, remember
-from snakepit._values._redaction import HIDDEN
+from snakepit._values._known_secrets import HIDDEN, is_secret, remember
 from snakepit.errors import Invalid
 from snakepit.worker._jobs._step_values import SCALARS, StepValues
 from snakepit.worker._workflows._model import Entry, digest

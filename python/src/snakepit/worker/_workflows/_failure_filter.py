@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from snakepit._own_code import is_own
 from snakepit._values import _snapshots
-from snakepit._values._known_secrets import hide
-from snakepit._values._redaction import HIDDEN, redact_strictly, redact_value
+from snakepit._values._known_secrets import HIDDEN, hide
+from snakepit._values._redaction import redact_strictly, redact_value
 from snakepit._values._scrubbing import scrub
 from snakepit.errors import SnakepitError
 
@@ -129,8 +129,6 @@ def _resolve_lazy(value: Any) -> Any:
 def _scrub_item(item: Any) -> Any:
     if isinstance(item, str) and not isinstance(item, Enum):
         return scrub(str(item))
-    if isinstance(item, bytes):
-        item = hide(item.decode("latin-1")).encode("latin-1")
     return _snapshots.restore(redact_value(_snapshots.take(item, set())))
 
 

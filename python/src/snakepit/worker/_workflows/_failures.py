@@ -17,7 +17,8 @@ from typing import Any, Final, cast
 
 from snakepit._running import warn_once
 from snakepit._values import _encoding, _snapshots
-from snakepit._values._redaction import HIDDEN, redact_value
+from snakepit._values._known_secrets import HIDDEN
+from snakepit._values._redaction import redact_value
 from snakepit._values._scrubbing import scrub
 from snakepit.worker._workflows import _stand_ins
 from snakepit.worker._workflows._failure_filter import keep, scrub_location, scrub_url

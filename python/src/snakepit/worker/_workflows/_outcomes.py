@@ -8,8 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._values import _tool_values
-from snakepit._values._known_secrets import hide_distinctive
-from snakepit._values._redaction import HIDDEN
+from snakepit._values._known_secrets import HIDDEN, hide_distinctive
 from snakepit._values._scrubbing import scrub
 from snakepit.errors import DataLoss, Exhausted, SnakepitError, Unavailable
 from snakepit.worker._runtime._tracebacks import format_error

@@ -6,7 +6,6 @@ import itertools
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from snakepit._values._known_secrets import hide
 from snakepit._values._redaction import may_redact, redact_value
 from snakepit.worker._workflows._outcomes import PREVIEW_BYTES_MAX, canonical
 
@@ -27,10 +26,9 @@ def preview(arguments: dict[str, Any]) -> Preview:
     """Redact and shorten each value."""
     # Redacting all of a long conversation would be slow.
     excerpt = _shorten(arguments, PREVIEW_BYTES_MAX, _MARGIN_BYTES)
-    text = canonical(excerpt)
-    clean = redact_value(excerpt if hide(text) == text else _hide_known(excerpt))
+    clean = redact_value(excerpt)
     if excerpt is arguments and clean == excerpt:
-        return Preview(text.encode(), set())
+        return Preview(canonical(excerpt).encode(), set())
     shown = clean if excerpt is arguments else _shorten(clean, PREVIEW_BYTES_MAX, 0)
     return Preview(canonical(shown).encode(), {name for name in excerpt if clean.get(name) != excerpt[name]})
 
@@ -38,15 +36,7 @@ def preview(arguments: dict[str, Any]) -> Preview:
 def is_own_preview(text: str) -> bool:
     """Whether `preview` would certainly just repeat this canonical JSON."""
     is_short = len(text) <= PREVIEW_BYTES_MAX and len(text.encode()) <= PREVIEW_BYTES_MAX
-    return is_short and not may_redact(text) and hide(text) == text
-
-
-def _hide_known(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {_hide_known(key): _hide_known(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return list(map(_hide_known, value))
-    return hide(value) if isinstance(value, str) else value
+    return is_short and not may_redact(text)
 
 
 def _shorten(value: Any, budget: int, margin: int) -> Any:

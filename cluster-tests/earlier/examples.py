@@ -22,6 +22,7 @@ EXAMPLES = {
     "format-4": 79,
     "format-5": 58,
     "format-6": 64,
+    "format-7": 66,
 }
 # Parts of an example's name that are different in each run.
 CHANGING = {

@@ -127,6 +127,16 @@ fn killed_nodes_of_format_6_open() {
     opens("format-6", "cluster", &[]);
 }
 
+#[test]
+fn a_stopped_node_of_format_7_opens() {
+    opens("format-7", "stopped", &[]);
+}
+
+#[test]
+fn killed_nodes_of_format_7_open() {
+    opens("format-7", "cluster", &[]);
+}
+
 /// Unpack a recorded cluster.
 fn unpack(format: &str, name: &str, folder: &Path) {
     let archive = earlier().join(format).join(format!("{name}.tar.xz"));
@@ -283,4 +293,9 @@ fn documented_examples_of_format_5_work() {
 #[test]
 fn documented_examples_of_format_6_work() {
     examples_work("format-6");
+}
+
+#[test]
+fn documented_examples_of_format_7_work() {
+    examples_work("format-7");
 }

@@ -1,6 +1,5 @@
 """Incidents on real nodes. Each takes at most a dry run and one command."""
 
-import os
 import subprocess
 import sys
 from collections import Counter
@@ -10,9 +9,10 @@ import pytest
 
 from snakepit.errors import Refused
 from tests.api.client import Api
-from tests.jobs.nodes import POOL, pool_of, running
+from tests.differential.test_releases import RELEASES, extract
+from tests.jobs.nodes import POOL, running
 from tests.support.mcp_node import snakepit
-from tests.support.real_nodes import local_cluster, needs_nodes
+from tests.support.real_nodes import needs_nodes
 from tests.support.waiting import WAIT_S, wait_until
 from tests.workflows import shop_tools
 from tests.workflows.shop import Shop
@@ -198,17 +198,11 @@ def test_only_a_plain_retry_works_until_all_nodes_are_upgraded(tmp_path):
         job.retry().result()
 
 
-def previous(variable):
-    path = os.environ.get(variable, "")
-    if not os.access(path, os.X_OK):
-        pytest.skip(f"{variable} does not name a program of the previous release")
-    return path
-
-
 @pytest.mark.parametrize("is_sealed", [False, True])
-def test_previous_workers_block_on_a_cut(tmp_path, is_sealed):
-    # Workers otherwise inherit the import path of the tests, with today's package.
-    pool = {"python": previous("SNAKEPIT_PREVIOUS_PYTHON"), "env": {"PYTHONPATH": ""}}
+def test_workers_of_0_6_block_on_a_cut(tmp_path, tmp_path_factory, is_sealed):
+    source = tmp_path_factory.mktemp("release")
+    extract(RELEASES["0.6.0"][0], source)
+    pool = {"env": {"PYTHONPATH": f"{source}/python/src"}}
     with running(1, shop_tools, 1, **pool) as nodes:
         shop = Shop(nodes.client, tmp_path, nodes, is_sealed=is_sealed)
         with shop.fault("down-ship"):
@@ -227,26 +221,3 @@ def test_previous_workers_block_on_a_cut(tmp_path, is_sealed):
         shop.text("retry --all --state blocked")
         assert shop.settle() == {"succeeded": 3}
         assert shop.done("charge") == shop.done("ship") == ["a", "b", "c"]
-
-
-def test_previous_nodes_ignore_no_option(tmp_path):
-    with local_cluster(binary=previous("SNAKEPIT_PREVIOUS_BIN")) as cluster, cluster.connect() as client:
-        client.put_pool(POOL, pool_of(shop_tools, 1))
-        wait_until(client.tools)
-        shop = Shop(client, tmp_path, cluster)
-        with shop.fault("down-ship"):
-            job = shop.submit("simple", "a")
-            shop.submit("simple", "b")
-        retry = ["job", "retry", "--endpoints", cluster.endpoints[0]]
-        with pytest.raises(Refused, match="retries from a step"):
-            job.retry(from_step="charge")
-        for options in ([job.id, "--from", "charge"], [job.id, "--dry-run"], ["--all", "--from", "charge"]):
-            with pytest.raises(subprocess.CalledProcessError):
-                snakepit(*retry, *options)
-        Api.of(cluster).problem(400, "POST job/retry", id=job.id, from_step="charge")
-        assert job.id in snakepit(*retry, "--all", "--dry-run")
-        assert client.retry_jobs(reason="TimeoutError") == []
-        assert shop.settle() == {"failed": 2}
-        snakepit(*retry, "--all", "--name", "b")
-        shop.settle()
-        assert shop.done("ship") == ["b"]

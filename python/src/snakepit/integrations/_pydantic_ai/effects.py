@@ -35,6 +35,7 @@ _PRIVATE_NAMES: Final = (
     "pydantic_ai._capability_state:CapabilityStateValues.snapshot",
     "pydantic_ai._utils._disable_threads",
     "pydantic_ai.durable_exec._toolset.guard_run_context",
+    "pydantic_ai.durable_exec.replay_scope",
 )
 
 

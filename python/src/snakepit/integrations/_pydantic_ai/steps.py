@@ -25,13 +25,14 @@ from pydantic_ai.models import ModelRequestContext
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._durable import current_job
 from snakepit._tools._workflow import obstacles
-from snakepit.integrations._pydantic_ai import messages, outcomes, results
+from snakepit.integrations._pydantic_ai import messages, outcomes, results, telemetry
 from snakepit.integrations._pydantic_ai.effects import (
     INCOMPATIBILITY_HINT,
     Effects,
     Ledger,
     has_output_validators,
     incompatibility,
+    require_private_names,
 )
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.integrations._pydantic_ai.sub_agents import calling_step
@@ -74,7 +75,8 @@ class SnakepitSteps(AbstractCapability[Any]):
     async def for_run(self, ctx: ai.RunContext[Any]) -> AbstractCapability[Any]:
         """Give each run its own state."""
         if workflow_body.get() is not None:
-            return CombinedCapability([self, WorkflowSteps()])
+            require_private_names()
+            return CombinedCapability([telemetry.QuietReplays(), self, WorkflowSteps()])
         if not _is_durable_job():
             return self
         own = copy.copy(self)
@@ -242,6 +244,8 @@ class _Run:
             self._ledger.replay(ctx, "model", stored.get("effects", {}))
         [response] = messages.load([stored])
         assert isinstance(response, ai.ModelResponse)  # noqa: S101
+        if is_replay:
+            telemetry.discount(response)
         return response
 
     async def execute(

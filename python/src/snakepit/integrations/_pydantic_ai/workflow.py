@@ -18,7 +18,7 @@ from pydantic_ai.models import Model
 from pydantic_ai.models.wrapper import WrapperModel
 
 from snakepit._tools._durable import current_job, mark_final
-from snakepit.integrations._pydantic_ai import effects, messages, outcomes, results
+from snakepit.integrations._pydantic_ai import effects, messages, outcomes, results, telemetry
 from snakepit.integrations._pydantic_ai.deps import Tracker
 from snakepit.integrations._pydantic_ai.fidelity import cannot_replay
 from snakepit.worker._jobs._steps import step
@@ -39,7 +39,6 @@ class WorkflowSteps(AbstractCapability[Any]):
 
     async def wrap_run(self, ctx: ai.RunContext[Any], *, handler: Any) -> Any:
         """Call sync hooks and instructions without a thread."""
-        effects.require_private_names()
         if ctx.deadline is not None:
             cannot_replay("its deadline depends on the system clock", hint="use asyncio.timeout")
         is_recorded.set(True)
@@ -99,7 +98,11 @@ class _Model(WrapperModel):
         return await self._send("count tokens", lambda: self.wrapped.count_tokens(*positional, **named))
 
     async def _send(self, name: str, send: Callable[[], Awaitable[Any]]) -> Any:
+        has_run = False
+
         async def request(agent: object, prompt: object, number: object) -> Any:  # noqa: ARG001
+            nonlocal has_run
+            has_run = True
             try:
                 with effects.threads(are_allowed=True):
                     reply = await send()
@@ -108,8 +111,16 @@ class _Model(WrapperModel):
                 raise
             return messages.dump([reply]) if name == "model" else reply
 
-        stored = await step(request, name=name, each_call=True)(*self._position)
-        return messages.load(stored)[0] if name == "model" else stored
+        try:
+            stored = await step(request, name=name, each_call=True)(*self._position)
+        finally:
+            telemetry.report_step(has_run=has_run)
+        if name != "model":
+            return stored
+        [response] = messages.load(stored)
+        if not has_run and isinstance(response, ai.ModelResponse):
+            telemetry.discount(response)
+        return response
 
 
 class _Toolset(ai.WrapperToolset[Any]):
@@ -147,8 +158,11 @@ async def _run_code(
     """
     deps = Tracker(ctx.deps, current_job().idempotency_key)
     changed: list[str] = []
+    has_run = False
 
     async def run(tool_call_id: object, arguments: object) -> Any:  # noqa: ARG001
+        nonlocal has_run
+        has_run = True
         extras: dict[str, Any] = {}
         try:
             with effects.threads(are_allowed=True):
@@ -173,6 +187,7 @@ async def _run_code(
         stored = vars(error)
         raise
     finally:
+        telemetry.report_step(has_run=has_run)
         # A cancelled step hands back nothing. A deploy that removes these parts of deps unblocks the job.
         parts = stored.get(_CHANGED, changed)
         labels = [part for part in parts if isinstance(part, str)]

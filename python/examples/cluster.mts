@@ -4,49 +4,96 @@ import createClient from "openapi-fetch";
 import type { components, paths } from "./api.js";
 
 const urls = ["http://127.0.0.1:7301", "http://127.0.0.1:7302", "http://127.0.0.1:7303"];
-const nodes = urls.map((baseUrl) => createClient<paths>({ baseUrl }));
-type Api = (typeof nodes)[number];
+const connect = (node: number) => createClient<paths>({ baseUrl: urls[node] });
+// A healthy node sends a keepalive every 5 seconds.
+const SILENCE_MS = 15_000;
+type Api = ReturnType<typeof connect>;
 type Reply<T> = Promise<{ data?: T; error?: components["schemas"]["Problem"]; response: Response }>;
 type Options = { parseAs: "stream"; headers: Record<string, string> };
+type Listeners = { job?: (job: components["schemas"]["Job"]) => void; restart?: () => void };
 let current = 0;
 
-/** Reads and requests with a key are repeatable. Others are sent again only if they have had no effect. */
-export async function send<T>(request: (api: Api) => Reply<T>, isRepeatable = true): Promise<T> {
+/** Sends one request. If it may have taken effect, it is retried only if it is a read or has an `Idempotency-Key`. */
+export async function send<T>(request: (api: Api) => Reply<T>): Promise<T> {
+  return (await tryNodes(request, current)).data;
+}
+
+async function tryNodes<T>(request: (api: Api) => Reply<T>, first: number) {
+  let key: string | null = null;
+  let isRead = false;
   let maybe_done = false;
-  for (let node = current, left = 20; ; node = (node + 1) % nodes.length) {
+  for (let node = first, left = 20; ; node = (node + 1) % urls.length) {
+    const api = connect(node);
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    api.use({
+      onRequest({ request, options }) {
+        // The callback may create a new key for each attempt.
+        key ??= request.headers.get("Idempotency-Key");
+        if (key) request.headers.set("Idempotency-Key", key);
+        isRead = request.method === "GET" || request.headers.has("Last-Event-ID");
+        if (!isRead || options.parseAs !== "stream") return request;
+        const silence = new AbortController();
+        timer = setTimeout(() => silence.abort(), SILENCE_MS);
+        return new Request(request, { signal: AbortSignal.any([request.signal, silence.signal]) });
+      },
+    });
     let isRefused = false;
-    const reply = await request(nodes[node]).catch((error) => void (isRefused = error.cause?.code === "ECONNREFUSED"));
-    current = node;
-    if (reply?.response.ok) return reply.data as T;
+    const reply = await request(api).catch((error) => void (isRefused = error.cause?.code === "ECONNREFUSED"));
+    clearTimeout(timer);
+    current = reply ? node : (node + 1) % urls.length;
+    if (reply?.response.ok) return { data: reply.data as T, node, isRead };
     maybe_done ||= reply?.error?.maybe_done ?? !isRefused;
     const isFinal = reply && (reply.response.status < 500 || reply.error?.kind === "lost");
-    if (isFinal || (maybe_done && !isRepeatable) || --left === 0)
+    if (isFinal || (maybe_done && !isRead && !key) || --left === 0)
       throw new Error(reply?.error?.detail ?? "no answer from a node", { cause: { ...reply?.error, maybe_done } });
     await new Promise((resolve) => setTimeout(resolve, 200));
   }
 }
 
-/** Pass `isRead` for watches, events and job progress. A tool's stream is reopened only after an id, or it would run again. */
-export async function* follow<T>(open: (api: Api, options: Options) => Reply<ReadableStream | null>, isRead = false) {
+/**
+ * Yields the messages of a stream, and resumes it on another node if it breaks.
+ * A job's stream can restart. Discard its items in `on.restart`; without that listener, a restart is an error.
+ */
+export async function* follow<T>(open: (api: Api, options: Options) => Reply<ReadableStream | null>, on: Listeners = {}) {
   const options: Options = { parseAs: "stream", headers: {} };
-  const canReopen = () => isRead || "Last-Event-ID" in options.headers;
-  for (let tries = isRead ? 5 : 1; tries > 0; tries--) {
-    const body = await send((api) => open(api, options), canReopen());
-    const events = body!.pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream());
-    try {
-      for await (const { event, id, data } of events) {
-        const value = JSON.parse(data);
-        if (id) [options.headers["Last-Event-ID"], tries] = [id, 5];
-        if (event === "restart" || event === "gap") throw new Error(`the job's stream has a ${event}`);
-        if (event === "end" && value.error) throw new Error(value.error.detail, { cause: value.error });
-        if (event === "end") return;
-        if (event === "problem" && !(canReopen() && ["unavailable", "unknown", "fell_behind"].includes(value.kind)))
-          throw new Error(value.detail, { cause: value });
-        if (!event) yield value as T;
-      }
-    } catch (error) {
-      if (!(error instanceof TypeError)) throw error; // fetch reports a broken connection in this way
+  for (let next = current, tries = 5; tries > 0; tries--) {
+    const { data: body, node, isRead } = await tryNodes((api) => open(api, options), next);
+    // Without an id, a tool would run again.
+    const canReopen = () => isRead || "Last-Event-ID" in options.headers;
+    const events = untilBroken(body!).pipeThrough(new TextDecoderStream()).pipeThrough(new EventSourceParserStream());
+    for await (const { event, id, data } of events) {
+      const value = JSON.parse(data);
+      if (id) [options.headers["Last-Event-ID"], tries] = [id, 5];
+      if (event === "gap" || (event === "restart" && !on.restart)) throw new Error(`the job's stream has a ${event}`);
+      if (event === "end" && value.error) throw new Error(value.error.detail, { cause: value.error });
+      if (event === "end") return;
+      if (event === "problem" && !(canReopen() && ["unavailable", "unknown", "fell_behind"].includes(value.kind)))
+        throw new Error(value.detail, { cause: value });
+      if (event === "job" || event === "restart") on[event]?.(value);
+      if (!event) yield value as T;
     }
+    if (!canReopen()) break;
+    next = (node + 1) % urls.length;
   }
   throw new Error("the stream has broken", { cause: { maybe_done: true } });
+}
+
+/** The bytes of a response, until its connection breaks or falls silent. */
+function untilBroken(body: ReadableStream): ReadableStream {
+  const reader = body.getReader();
+  const cancel = () => reader.cancel().catch(() => {});
+  return new ReadableStream({
+    cancel,
+    async pull(stream) {
+      const timer = setTimeout(cancel, SILENCE_MS);
+      const chunk = await reader
+        .read()
+        .catch((error) => {
+          if (!(error instanceof TypeError)) throw error; // fetch reports a broken connection in this way
+        })
+        .finally(() => clearTimeout(timer));
+      if (chunk && !chunk.done) stream.enqueue(chunk.value);
+      else stream.close();
+    },
+  });
 }

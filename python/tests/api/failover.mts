@@ -52,9 +52,16 @@ assert.equal(readFileSync(path, "utf8"), "ran");
 // A browser does not say why a connection has failed, and a new watch must try another node anyway.
 let failures = 1;
 const inBrowser = (request: Request) => (failures-- > 0 ? Promise.reject(new TypeError("Failed to fetch")) : fetch(request));
-const again = follow<Schemas["Update"]>(
-  (api, options) => api.GET("/v1/watch", { ...options, fetch: inBrowser, params: { query: { ...query, initial: true } } }),
-  true,
+const again = follow<Schemas["Update"]>((api, options) =>
+  api.GET("/v1/watch", { ...options, fetch: inBrowser, params: { query: { ...query, initial: true } } }),
 );
 assert.equal((await again.next()).value?.value, 3);
 await again.return();
+
+// A call whose outcome is unknown runs once, without a key and with a new key in each attempt.
+for (const header of [() => ({}), () => ({ "Idempotency-Key": crypto.randomUUID() })]) {
+  writeFileSync(path, "");
+  const call = () => ({ params: { query: { ...query, timeout_ms: 3000 }, header: header() }, body: { path } });
+  await assert.rejects(send((api) => api.POST("/v1/call/hang", call())));
+  assert.equal(readFileSync(path, "utf8"), "ran");
+}

@@ -1,4 +1,4 @@
-"""The TypeScript examples of the manual, and a program that uses them while its node dies."""
+"""The TypeScript examples of the manual, and programs that use them while their node freezes or dies."""
 
 import os
 import re
@@ -7,7 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.api import failover_tools
 from tests.api.client import Api
+from tests.jobs.nodes import pool_of
 from tests.manual.examples import ROOT, examples_of, read
 from tests.mcp.clients import packages
 from tests.support.mcp_node import snakepit
@@ -32,7 +34,8 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
     assert all(map(str.startswith, PACKAGES, install.split()[2:]))
     (tmp_path / "node_modules").symlink_to(packages.npm(*PACKAGES) / "node_modules")
     (tmp_path / "web_tools.py").write_text(read(PAGE, language="python")[0].text)
-    shutil.copy(Path(__file__).with_name("failover.mts"), tmp_path)
+    for name in ("failover.mts", "frozen.mts"):
+        shutil.copy(Path(__file__).with_name(name), tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     environment = os.environ | {"PATH": f"{packages.node().parent}{os.pathsep}{os.environ['PATH']}"}
 
@@ -44,7 +47,7 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    with local_cluster(3, adapter="web_tools", workers=1) as cluster:
+    with local_cluster(3, adapter="web_tools", workers=1, quick_elections=True) as cluster:
 
         def with_ports(text):
             return re.sub(r"http://127.0.0.1:730(\d)", lambda match: Api.of(cluster, int(match[1])).url, text)
@@ -52,11 +55,20 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
         pool = ["--adapter", "tests.api.tools", "--size", "1", "--set", "journal=full"]
         pool += ["--python", sys.executable]
         snakepit("pool", "add", "full", *pool, "--endpoints", cluster.endpoints[0])
+        with cluster.connect() as client:
+            client.put_pool("slow", pool_of(failover_tools, 1) | {"concurrency": "thread", "slots": 8})
         wait_until(
-            lambda: any(t["name"] == "halves" and len(t["nodes"]) == 3 for t in Api.of(cluster).all("tools"))
+            lambda: (
+                {"halves", "hang"}
+                <= {t["name"] for t in Api.of(cluster).all("tools") if len(t["nodes"]) == 3}
+            )
         )
         (tmp_path / "main.mts").write_text(main.text)
         (tmp_path / "cluster.mts").write_text(with_ports((ROOT / "python/examples/cluster.mts").read_text()))
-        outputs = [run(with_ports(step).replace("main.mts", "main.mts failover.mts")) for step in steps]
+        outputs = [
+            run(with_ports(step).replace("main.mts", "main.mts failover.mts frozen.mts")) for step in steps
+        ]
         assert outputs[-1].split() == ["0.7", "1", "2", "3"]
+        run(f"node frozen.mjs {cluster.pids[0]} {tmp_path / 'restart'}")
+        snakepit("cluster", "status", "--wait", "2m", "--endpoints", cluster.endpoints[0])
         run(f"node failover.mjs {cluster.pids[0]} {tmp_path / 'go'}")

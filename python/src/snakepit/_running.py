@@ -200,6 +200,10 @@ class WorkflowStep(Protocol):
         """The answer that the workflow's function got."""
         ...
 
+    def warn_of_uncommitted_changes(self) -> None:
+        """Report that the step has succeeded without committing its database changes."""
+        ...
+
     def handle(self, method: Any, request: Any) -> Generator[Any, Any, Any]:
         """The requests that stand for one request of the step."""
         ...

@@ -200,3 +200,20 @@ def test_tools_share_the_transaction_of_a_django_test(postgres: Postgres, tmp_pa
 @pytest.mark.parametrize("start", ["step"], indirect=True)
 def test_a_step_sees_the_flask_globals_of_its_workflow(start: Start) -> None:
     assert start("flask_tools", "thread").client.submit("share_g").result(WAIT_S) == ["ann", "ann"]
+
+
+def test_a_step_that_leaves_uncommitted_changes_causes_a_warning(postgres: Postgres) -> None:
+    adapter = "tests.frameworks.uncommitted_tools"
+    warning = "uncommitted database changes after step save"
+    env = {"PYTHONPATH": f"{packages.pip('databases')}{os.pathsep}{ROOT}", "DATABASE_FOLDER": postgres.folder}
+    in_memory = [sys.executable, "-m", adapter, "adds"]
+    assert warning in subprocess.check_output(in_memory, env=os.environ | env, text=True, timeout=WAIT_S)
+
+    with local_cluster() as cluster, cluster.connect(timeout_s=WAIT_S) as client:
+        pool = {"adapter": adapter, "python": sys.executable, "size": 1, "env": env}
+        client.put_pool("main", pool | {"concurrency": "thread", "slots": 4} | FORGIVING)
+        uncommitted = ("adds", "flushes", "changes", "executes", "django")
+        for name in ("commits", "reads", "rolls_back", "teardown", *uncommitted):
+            job = client.submit("run", name=name)
+            job.result(timeout_s=WAIT_S)
+            assert (warning in job.status().reason) == (name in uncommitted), name

@@ -103,7 +103,7 @@ def test_known_keys_stay_out_of_output_errors_previews_and_logs():
             nodes.client.call("ordinary", session.id)
         assert "url: /***?key=blue products-2027" in str(caught.value)
         assert search.in_events(nodes.client) == {"output", "child_error"}
-        [log] = nodes.cluster.dir.rglob("node.log")
+        log = nodes.cluster.dir / "node-1/log"
         wait_until(lambda: b"tool ordinary raised" in log.read_bytes())
         assert search.markers(log.read_bytes()) == {"output", "child_error", "thread_output"}
 

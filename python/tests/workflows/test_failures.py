@@ -78,12 +78,20 @@ def test_groups_and_causes_are_kept():
     assert replayed(ExceptionGroup("both", [member, OSError()])).exceptions[0].__cause__.code == 1
 
 
-def test_a_local_class_becomes_its_base(caplog):
+def test_a_local_class_becomes_its_base():
     class Local(LookupError):
         pass
 
-    assert type(exception_of(failure(Local("x")).value)) is LookupError
-    assert "can't be imported" in caplog.text
+    copy = exception_of(failure(Local("x")).value)
+    assert type(copy) is LookupError
+    assert "hint: catch LookupError" in copy.__notes__[-1]
+
+
+@pytest.mark.parametrize("kind", [NeedsItsLock, subprocess.SubprocessError])
+def test_one_odd_item_does_not_remove_an_attribute(kind):
+    error = kind()
+    error.details = {"code": 11000, "keys": [{"id": object()}]}
+    assert replayed(error).details == {"code": 11000, "keys": [{"id": "***"}]}
 
 
 def test_a_validation_error_keeps_its_details():

@@ -44,6 +44,20 @@ def is_in_transaction() -> bool:
     return any(connection.in_atomic_block for connection in sys.modules["django.db"].connections.all())
 
 
+def has_manual_transaction() -> bool:
+    """Whether this thread has turned off autocommit, and has left a SQLite or Postgres transaction open."""
+    if _BACKEND not in sys.modules:
+        return False
+    with contextlib.suppress(Exception):
+        connections = sys.modules["django.db"].connections.all(initialized_only=True)
+        drivers = [it.connection for it in connections if not it.autocommit and not it.in_atomic_block]
+        return any(
+            it.in_transaction if hasattr(it, "in_transaction") else it.info.transaction_status
+            for it in filter(None, drivers)
+        )
+    return False
+
+
 class _HealthChecks:
     """Lets connections recover on threads that we don't control, such as that of the async ORM.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dis
 import functools
 import sys
 from collections.abc import Callable, Iterator
@@ -27,6 +28,12 @@ def reachable(function: object, skip: Callable[[Any], bool] = lambda _: False) -
             if type(value) is not FunctionType or not skip(value):
                 found.update((id(part), part) for part in _parts(value, names))
     return list(found.values())
+
+
+def loaded_attributes(code: CodeType) -> set[str]:
+    """The names of the attributes and methods that code reads."""
+    names = {it.argval for it in dis.get_instructions(code) if it.opname in ("LOAD_ATTR", "LOAD_METHOD")}
+    return names.union(*(loaded_attributes(it) for it in code.co_consts if isinstance(it, CodeType)))
 
 
 def _parts(value: Any, names: set[str]) -> Iterator[Any]:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from types import FunctionType
 from typing import Any, Final, overload
 
+from snakepit._own_code import is_own
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._callables import is_stream
 from snakepit._tools._durable import durable, require_workflow
-from snakepit._tools._references import reachable
+from snakepit._tools._references import loaded_attributes, reachable
 from snakepit._tools._tool import F, metadata_of
 from snakepit._values._durations import to_remaining_ms
 from snakepit.errors import Invalid
@@ -67,6 +70,14 @@ def find_obstacle(function: Callable[..., Any]) -> str:
     """Why a workflow can't run with the installed libraries; empty if there is no known reason."""
     values = reachable(function, skip=_runs_outside_workflow) if obstacles else ()
     return next(filter(None, (obstacle(value) for value in values for obstacle in obstacles)), "")
+
+
+@functools.lru_cache(maxsize=1024)
+def attributes_read(function: Callable[..., Any]) -> frozenset[str]:
+    """The names of the attributes that a workflow's function and its helpers read, apart from its steps."""
+    functions = (it for it in reachable(function, skip=_runs_outside_workflow) if type(it) is FunctionType)
+    own = (it for it in functions if is_own(str(it.__globals__.get("__name__"))))
+    return frozenset().union(*(loaded_attributes(it.__code__) for it in own))
 
 
 def _runs_outside_workflow(function: Any) -> bool:

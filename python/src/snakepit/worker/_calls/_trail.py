@@ -32,6 +32,8 @@ class Trail:
     warning: str = ""
     # The first thing that a retry of its agent would get wrong.
     agent_warning: str = ""
+    # The warnings about data that a workflow has lost in any attempt, as an ordered set.
+    losses: dict[str, None] = field(default_factory=dict)
     # In a sealed job: the first tool that any attempt has submitted or called outside its subject.
     outside_tool: str = ""
     # The subjects that it has looked up, by session.

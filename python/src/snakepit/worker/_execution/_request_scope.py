@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from snakepit._running import workflow_step
 from snakepit._tools import _django, _scopes
-from snakepit.worker._execution import _children, _sqlalchemy
+from snakepit.worker._execution import _children, _sqlalchemy, _uncommitted
 from snakepit.worker._runtime._main_thread import is_main_thread
 
 _NO_SCOPE: Final = contextlib.nullcontext()
@@ -27,13 +27,19 @@ def request_scope(*, is_async: bool) -> AbstractContextManager[None]:
 def _scope(*, is_async: bool) -> Iterator[None]:
     _django.close_connections()
     _django.HEALTH_CHECKS.request()
+    step = workflow_step.get()
+    watcher = step and _uncommitted.Watcher()
     try:
         with _flask_scope(is_async=is_async):
             try:
                 yield
+                if watcher:
+                    watcher.inspect()
             finally:
                 # A forked child must not close the connections that it shares with the worker.
                 _children.end_if_child(sys.exception())
+        if step and watcher and (watcher.has_changes or _django.has_manual_transaction()):
+            step.warn_of_uncommitted_changes()
     except Exception as error:
         # Async tools share their thread, and so its sessions, with calls that are still running.
         if not is_async:

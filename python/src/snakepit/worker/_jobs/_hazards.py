@@ -1,4 +1,7 @@
-"""Warns when a job relies on a replay that only `@workflow` provides. The job itself is left alone."""
+"""Warns when a job relies on a replay that only `@workflow` provides, or when a workflow loses data.
+
+The job itself is left alone.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
 # The key in a result's metadata that nodes add to the job's status.
 WARNING: Final = "snakepit.warning"
 _NAMES_MAX: Final = 5
+_LOSSES_MAX: Final = 5
 _REMEDIES: Final = {
     "discarded": "commits them before it waits",
     "write": "makes each write once",
@@ -37,6 +41,14 @@ def warn(invocation: Invocation, kind: str, problem: str) -> None:
     warn_once(message, key=f"{kind} in {tool}")
     trail = invocation.steps.trail
     trail.warning = trail.warning or message
+
+
+def warn_of_loss(invocation: Invocation, problem: str) -> None:
+    """Report that a workflow has lost data, for as long as its job exists. `problem` has no values."""
+    message = f"the workflow {invocation.call.tool} {problem}"
+    warn_once(message)
+    if len(invocation.steps.trail.losses) < _LOSSES_MAX:
+        invocation.steps.trail.losses[message] = None
 
 
 def check(invocation: Invocation, result: Result) -> None:
@@ -61,12 +73,13 @@ def check(invocation: Invocation, result: Result) -> None:
 
 
 def early_warning(invocation: Invocation, result: Result) -> str:
-    """What will go wrong only after an erasure or in a retry, so that unit tests must point it out."""
+    """What unit tests must point out: lost data, and what goes wrong only after an erasure or in a retry."""
     trail = invocation.steps.trail
     # A warning replaces the hint in the job's status, and a blocked job needs its own.
-    if trail.outside_tool and result.error.suspension.state != "blocked":
-        return _join(trail.agent_warning, _subjects.warning(invocation, trail.outside_tool))
-    return trail.agent_warning
+    if result.error.suspension.state == "blocked":
+        return trail.agent_warning
+    outside = trail.outside_tool and _subjects.warning(invocation, trail.outside_tool)
+    return _join(trail.agent_warning, outside, *trail.losses)
 
 
 def _join(*warnings: str) -> str:

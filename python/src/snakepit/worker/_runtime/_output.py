@@ -184,9 +184,11 @@ class WorkerStream(io.TextIOWrapper):
     def write(self, text: str, /) -> int:
         """Write text. Part of the interface of text streams."""
         call = _running_call()
-        if call is None or not isinstance(text, str):
+        if not isinstance(text, str):
+            raise TypeError(f"write() argument must be str, not {type(text).__name__}")
+        if call is None:
             with _Log.lock:
-                super().write(hide_in_log(text) if isinstance(text, str) else text)
+                super().write(hide_in_log(text))
         else:
             call.write(self._stream, text)
         return len(text)

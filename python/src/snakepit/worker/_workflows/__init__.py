@@ -9,6 +9,7 @@
 - `_matching`, `_arguments` and `_branches` let changed code retrace a journal. `_cuts` applies retries.
 - `_model` has their shared types, and `_outcomes` and `_failures` the stored forms of results and exceptions.
 - `_failure_filter` keeps secrets out of those exceptions, and `_stand_ins` replaces their response objects.
+- `_losses` warns if a workflow uses what an exception has lost that way.
 - `_mistakes` warns about clocks and the like, in tests and during development.
 
 Open workflows outlive releases. So the kinds, names and arguments that make up the keys of operations must

@@ -162,6 +162,8 @@ class Attempt:
             raise
         if isinstance(value, Iterator | AsyncIterator):
             body.refuse("the workflow returns an iterator, whose items can't be recorded", "return a list")
+        if value is not None and not engine.is_repeating:
+            body.losses.check(value, "its result")
         return value
 
     def _replace_arguments(self, arguments: Submit) -> None:

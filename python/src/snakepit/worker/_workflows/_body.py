@@ -23,6 +23,7 @@ from snakepit.worker._workflows import _outcomes
 from snakepit.worker._workflows._engine import Engine
 from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._loop import ReplayLoop, timer
+from snakepit.worker._workflows._losses import Losses
 from snakepit.worker._workflows._mistakes import unwatched
 from snakepit.worker._workflows._model import NEVER, Condition, Outcome, Recorded, Wait
 from snakepit.worker._workflows._outcomes import Plan, canonical
@@ -42,7 +43,8 @@ class Body:
     def __init__(self, invocation: Invocation, journal: ClusterJournal, engine: Engine) -> None:
         self._journal = journal
         self._engine = engine
-        self._requests = Requests(invocation, journal, engine)
+        self.losses = Losses(invocation, engine)
+        self._requests = Requests(invocation, journal, engine, self.losses)
         self._retry_delay_ms = invocation.entry.retry_delay_ms
         if journal.settings.HasField("retry_delay_ms"):
             self._retry_delay_ms = journal.settings.retry_delay_ms
@@ -244,6 +246,7 @@ class Body:
 
     def restart(self, arguments: Mapping[str, Any]) -> None:
         """Begin a new round with these arguments, once the function has returned."""
+        self.losses.check(dict(arguments), "its next round")
         submit = pb.Submit()
         tools.add_arguments(submit, arguments)
         self.next_arguments = submit
@@ -253,11 +256,13 @@ class Body:
     def _perform(self, plan: Plan) -> Any:
         if self._engine.is_async and isinstance(plan.operation, Wait):
             self.refuse("an async workflow waits without await", "use AsyncSession and asyncio.sleep")
+        self.losses.check_operation(plan.operation)
         return self._unwrap(plan, self._engine.call(plan.operation))
 
     async def _perform_async(self, plan: Plan) -> Any:
         if not isinstance(asyncio._get_running_loop(), ReplayLoop):
             self.refuse("the workflow runs its own event loop", "define it with async def")
+        self.losses.check_operation(plan.operation)
         return self._unwrap(plan, await self._engine.call_async(plan.operation))
 
     def _unwrap(self, plan: Plan, outcome: Outcome) -> Any:
@@ -272,6 +277,7 @@ class Body:
             if outcome.status == "ok":
                 return plan.read(recorded)
             error = _outcomes.exception_of(recorded)
+            self.losses.note(error, recorded)
         except Exception as cause:
             what = "result" if outcome.status == "ok" else "exception"
             author = f"step {plan.operation.name}" if plan.operation.kind == "step" else "an operation"

@@ -105,13 +105,15 @@ def _map(value: Any, convert: Callable[[Any], Any], message: str = "") -> Any:
     if isinstance(value, Mapping):
         if isinstance(value.get("op"), Mapping) and "code" in value:
             # A write error of MongoDB has the whole document.
-            value = {**value, "op": {}}
+            value = {**value, "op": {HIDDEN: HIDDEN}}
         pairs = [(key, _map(item, convert, message)) for key, item in value.items()]
-        return {
+        kept = {
             _scrub_item(key): item
             for key, item in pairs
             if (item is not HIDDEN or repr(key) in message) and not _CREDENTIAL_KEY.fullmatch(str(key))
         }
+        # An empty map would pass for the real one.
+        return {HIDDEN: HIDDEN} if not kept and any(item is HIDDEN for _, item in pairs) else kept
     for kind in (list, tuple, set):
         if isinstance(value, kind):
             return kind(_map(item, convert, message) for item in value)
@@ -129,7 +131,10 @@ def _resolve_lazy(value: Any) -> Any:
 def _scrub_item(item: Any) -> Any:
     if isinstance(item, str) and not isinstance(item, Enum):
         return scrub(str(item))
-    return _snapshots.restore(redact_value(_snapshots.take(item, set())))
+    try:
+        return _snapshots.restore(redact_value(_snapshots.take(item, set())))
+    except Exception:
+        return HIDDEN
 
 
 def _is_prose(item: object) -> bool:

@@ -11,11 +11,11 @@ import io
 import json
 import pkgutil
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType, MemberDescriptorType, SimpleNamespace
 from typing import Any, Final, cast
 
-from snakepit._running import warn_once
+from snakepit._own_code import is_own
 from snakepit._values import _encoding, _snapshots
 from snakepit._values._known_secrets import HIDDEN
 from snakepit._values._redaction import redact_value
@@ -50,37 +50,19 @@ _DIAGNOSTICS: Final = re.compile(r"[a-z]+_name|sqlstate|severity|message_\w+")
 
 
 def describe(error: BaseException, depth: int = 0) -> Stored:
-    """The stored form. Attributes that can't be encoded are left out."""
+    """The stored form."""
     message = message_of(error, scrub)
-
-    def encode(name: str, value: Any) -> Stored | None:
-        with contextlib.suppress(Exception):
-            # Filtering is slow, so skip what wouldn't fit anyway.
-            if _size_min(value) > _VALUE_BYTES_MAX and not _holds_errors(value):
-                return None
-            encoded = _encode(keep(error, message, name, value), depth)
-            if encoded and (kind := _HEADER_MAPS.get(type(value).__name__)):
-                encoded["headers"] = kind
-                _decode(encoded)
-            return encoded
-        return None
+    stored: Stored = {"message": message, "attributes": {}}
 
     def as_text(value: Any) -> Stored:
         text = message_of(value, scrub)
         return {"value": text if text in message else HIDDEN}
 
-    stored: Stored = {"message": message, "attributes": {}}
-    stored["args"] = [encode("", it) or as_text(it) for it in error.args]
+    stored["args"] = [_encode_member(error, message, "", it, depth) or as_text(it) for it in error.args]
     with contextlib.suppress(Exception):
         stored |= _live_state(error)
     for name, value in _attributes(error).items():
-        if type(value) is list and len(value) == 1 and value[0] is error:
-            # Django's `ValidationError` lists itself.
-            stored["attributes"][name] = _ITSELF
-        elif (encoded := encode(name, value)) is not None:
-            stored["attributes"][name] = encoded
-        if (fields := _encode_stand_in(name, value, stored["attributes"].get(name), depth)) is not None:
-            stored.setdefault("stand_ins", {})[name] = fields
+        _store_attribute(stored, error, name, value, depth)
     if isinstance(error, BaseExceptionGroup):
         stored["args"] = [{"value": scrub(error.message)}]
         stored["members"] = [describe(it, depth + 1) for it in error.exceptions[:_MEMBERS_MAX]]
@@ -91,11 +73,7 @@ def describe(error: BaseException, depth: int = 0) -> Stored:
             if isinstance(rebuild(stored), kind):
                 break
     if kind is not type(error):
-        warn_once(
-            f"a workflow gets the exception {type(error).__qualname__} as {kind.__qualname__}, because it "
-            "can't be imported by name or rebuilt; "
-            "hint: define it at the top level of a module, or catch it in the step"
-        )
+        stored["lost_class"] = type(error).__name__
     if stored["details"] is not None:
         stored.update(args=[], attributes={})
     elif _native_base(kind) is not _built_in_base(kind):
@@ -124,12 +102,85 @@ def rebuild(stored: Stored) -> BaseException:
     return _instantiate(type(kind.__name__, (kind,), members), stored)
 
 
+def lost_classes(stored: Stored) -> Iterator[str]:
+    """Which classes an `except` clause can't match, as the end of a sentence about the workflow."""
+    if "lost_class" in stored:
+        base = (stored.get("extension") or stored["class"]).removeprefix("builtins:").replace(":", ".")
+        yield (
+            f"gets the exception {stored['lost_class']} as {base}, because its class can't be imported "
+            f"by name or rebuilt; hint: catch {base}, or handle it in the step"
+        )
+    for member in stored.get("members", ()):
+        yield from lost_classes(member)
+
+
+def contents(error: Any) -> dict[str, Any]:
+    """What a handler can read from a rebuilt exception, by attribute."""
+    if f"{type(error).__module__}:{type(error).__qualname__}" == _VALIDATION_ERROR:
+        return {"errors": error.errors()}
+    return {"args": error.args, **_attributes(error)}
+
+
 def message_of(value: object, clean: Callable[[str], str] = str) -> str:
     """`str`, shortened, valid as UTF-8, and without the exceptions of a broken `__str__`."""
     try:
         return clean(str(value))[:_VALUE_BYTES_MAX].encode(errors="backslashreplace").decode()
     except Exception:
         return f"<{type(value).__name__}>"
+
+
+def _store_attribute(stored: Stored, error: BaseException, name: str, value: Any, depth: int) -> None:
+    """`incomplete` lists the attributes that have lost something without getting a placeholder."""
+    if type(value) is list and len(value) == 1 and value[0] is error:
+        # Django's `ValidationError` lists itself.
+        stored["attributes"][name] = _ITSELF
+        return
+    encoded = _encode_member(error, stored["message"], name, value, depth)
+    if encoded is not None:
+        stored["attributes"][name] = encoded
+    if (fields := _encode_stand_in(name, value, encoded, depth)) is not None:
+        stored.setdefault("stand_ins", {})[name] = fields
+    elif not name.startswith("__"):
+        if encoded is None or _has_lost_items(value, _decode(encoded)):
+            stored.setdefault("incomplete", []).append(name)
+        if not is_own(type(error).__module__):
+            # A library's properties expect the attribute to exist.
+            stored["attributes"].setdefault(name, {"value": None})
+
+
+def _encode_member(error: BaseException, message: str, name: str, value: Any, depth: int) -> Stored | None:
+    """An attribute, or an argument if `name` is empty."""
+    with contextlib.suppress(Exception):
+        # Filtering is slow, so skip what wouldn't fit anyway.
+        if _size_min(value) > _VALUE_BYTES_MAX and not _holds_errors(value):
+            return None
+        kept = keep(error, message, name, value)
+        encoded = _encode(kept, depth)
+        if encoded is None and isinstance(kept, dict | list | tuple | set):
+            encoded = _encode(_encodable(kept, depth), depth)
+        if encoded and (kind := _HEADER_MAPS.get(type(value).__name__)):
+            encoded["headers"] = kind
+            _decode(encoded)
+        return encoded
+    return None
+
+
+def _encodable(value: Any, depth: int) -> Any:
+    """A container with a placeholder for each item that can't be encoded, such as an `ObjectId`."""
+    if isinstance(value, dict):
+        return {_encodable(key, depth): _encodable(item, depth) for key, item in value.items()}
+    for kind in (list, tuple, set):
+        if isinstance(value, kind):
+            return kind(_encodable(item, depth) for item in value)
+    return value if _encode(value, depth) else HIDDEN
+
+
+def _has_lost_items(original: Any, copy: Any) -> bool:
+    if isinstance(original, dict) and isinstance(copy, dict):
+        return _has_lost_items([*original.values()], [*copy.values()])
+    if isinstance(original, list | tuple) and isinstance(copy, list | tuple):
+        return len(copy) < len(original) or any(map(_has_lost_items, original, copy))
+    return copy is None and original is not None
 
 
 def _instantiate(kind: Any, stored: Stored) -> BaseException:
@@ -322,6 +373,11 @@ def _encode_http(message: Any, package: str) -> Stored:
             _headers(message.headers, message.url),
             body[:_VALUE_BYTES_MAX].decode("latin-1"),
         ]
+        if package == "requests":
+            stored["fields"] = {
+                "reason": message.reason and message_of(message.reason, scrub),
+                "encoding": message.encoding,
+            }
     return stored
 
 
@@ -337,6 +393,7 @@ def _decode_http(stored: Stored) -> Any:
     vars(response).update(
         status_code=status, url=stored["url"], request=request, _content=body.encode("latin-1")
     )
+    vars(response).update(stored.get("fields", {}))
     response.headers.update(headers)
     return response
 

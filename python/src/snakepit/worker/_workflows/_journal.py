@@ -66,6 +66,7 @@ _STATE_FIELDS: Final = (
     "is_polling",
     "release",
     "outside_tool",
+    "losses",
     "origin",
     "digests",
     "saw_stop",
@@ -99,6 +100,7 @@ class ClusterJournal:
         self._failure: Verdict | None = None
         self._staged: list[tuple[Entry, bytes]] = []
         self._staged_bytes = 0
+        self._stored_losses: set[str] = set()
         self._set_clock(invocation.call.job.now_ms)
         self.transport = invocation.callbacks.transport(invocation)
         self.history = History(release=release, can_cut=invocation.call.job.cluster_version >= CUTS_SINCE)
@@ -125,6 +127,8 @@ class ClusterJournal:
             for entry in map(_decode, page.entries):
                 if entry.outside_tool:
                     self._invocation.steps.trail.outside_tool = entry.outside_tool
+                self._stored_losses.update(entry.losses)
+                self._invocation.steps.trail.losses.update(dict.fromkeys(entry.losses))
                 if entry.phase == "retry":
                     self.history.retries[entry.start] = entry
                 else:
@@ -233,6 +237,8 @@ class ClusterJournal:
             problem = f"its journal has reached limits.journal_entries_max, which is {entries_max}"
             raise Abort(Verdict("blocked", f"{problem}; hint: raise the limit, and {hint}"))
         entry.outside_tool = self._invocation.steps.trail.outside_tool
+        if entry.number and (losses := self._invocation.steps.trail.losses):
+            entry.losses = [it for it in losses.copy() if entry.number == 1 or it not in self._stored_losses]
         entry.release = self.history.release
         if entry.number == 1:
             invocation = self._invocation
@@ -257,6 +263,8 @@ class ClusterJournal:
             if _outcomes.is_transient(error):
                 self._failure = self._abort(error).verdict
             raise
+        for entry, _ in entries:
+            self._stored_losses.update(entry.losses)
         self._length += sum(entry.phase != "retry" for entry, _ in entries)
         self._staged = []
         self._staged_bytes = 0

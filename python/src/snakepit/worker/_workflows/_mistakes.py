@@ -52,7 +52,7 @@ _DRIVERS: Final = frozenset(("sqlite3", "psycopg", "psycopg2", "MySQLdb"))
 _QUERIES: Final = frozenset(("execute", "executemany", "executescript", "callproc", "commit"))
 # Most calls go to these packages, which have nothing to look for.
 _RUNTIME: Final = ("snakepit.worker.", "snakepit._client.", "snakepit._values.")
-_EXEMPTION: Final = ("default", re.compile("the workflow at "), RuntimeWarning, None, 0)
+_EXEMPTION: Final = ("default", re.compile("the workflow "), RuntimeWarning, None, 0)
 # Python forgets these warnings whenever its filters change, as they do for each test.
 _shown: Final[dict[Any, Any]] = {}
 

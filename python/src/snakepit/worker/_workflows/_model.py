@@ -159,6 +159,8 @@ class Operation:
     options: Sequence[Any] = ()
     # Whether it only submits jobs. They outlive a cut, so it isn't repeated.
     is_submit: bool = False
+    # The arguments of a function, as the workflow has passed them.
+    passed: object = None
 
     # The engine sets the rest.
     key: str = ""
@@ -248,6 +250,8 @@ class Entry:
     release: str = ""
     # In a sealed job: a tool that it has used outside its subject by now.
     outside_tool: str = ""
+    # The warnings about lost data since the previous entry. A restart repeats all of them.
+    losses: Sequence[str] = ()
     # In the first entry: the job's caller and due time, which `Job.retry` would otherwise change.
     origin: Sequence[Any] = ()
     # In the start of a step: see `Inputs`. 0.6.0 has stored no digests, but small arguments in full.

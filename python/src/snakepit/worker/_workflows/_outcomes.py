@@ -60,6 +60,8 @@ def exception_of(recorded: Recorded) -> BaseException:
     error = _failures.rebuild(stored)
     if "traceback" in stored:
         vars(error).setdefault("__notes__", []).append(f"Raised in a step:\n{stored['traceback'].rstrip()}")
+    for problem in _failures.lost_classes(stored):
+        vars(error).setdefault("__notes__", []).append(f"The workflow {problem}")
     return error
 
 

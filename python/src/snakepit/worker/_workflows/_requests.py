@@ -30,6 +30,7 @@ from snakepit.worker._workflows import _outcomes, _writes
 from snakepit.worker._workflows._arguments import Arguments
 from snakepit.worker._workflows._engine import Engine
 from snakepit.worker._workflows._journal import ClusterJournal, outside_body, record_job
+from snakepit.worker._workflows._losses import Losses
 from snakepit.worker._workflows._model import (
     Abort,
     Changes,
@@ -78,7 +79,10 @@ _POLL_DELAY_S_MAX: Final = 600.0
 class Requests:
     """Plans the requests of one attempt."""
 
-    def __init__(self, invocation: Invocation, journal: ClusterJournal, engine: Engine) -> None:
+    def __init__(
+        self, invocation: Invocation, journal: ClusterJournal, engine: Engine, losses: Losses
+    ) -> None:
+        self._losses = losses
         self._invocation = invocation
         self._journal = journal
         self._engine = engine
@@ -221,11 +225,14 @@ class Requests:
                 problem = f"the transaction {name} changes an argument, which a replay would skip"
                 raise Abort(Verdict("blocked", f"{problem}; hint: return the new value"))
             transaction.draft.warn_of_lost_changes()
+            if request is not None and self._losses:
+                self._losses.check(_describe_commit(request), "session.transact")
             changes = None if request is None else Changes(request, attempts)
             return Outcome("ok", Recorded(values.encode(value)[0]), changes=changes)
 
         arguments = Arguments(values, (None, *positional), named)
         operation = self.session_operation("transact", {name: list(arguments.forms.values())}, run)
+        operation.passed = (positional, named)
         # The first parameter is the transaction.
         operation.preview = lambda: preview({name: dict([*arguments.shown().items()][1:])}).text
         return Plan(operation, lambda recorded: values.read(recorded.result or sessions.StepResult()))

@@ -18,10 +18,16 @@ class StandIn(dict[Any, Any]):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or name not in self:
             raise AttributeError(f"the stored copy has no attribute {name!r}; hint: read it in the step")
-        return StandIn(self[name]) if type(self[name]) is dict else self[name]
+        return _wrap(self[name])
 
     def __bool__(self) -> bool:
         return bool(len(self) or vars(self))
+
+
+def _wrap(value: Any) -> Any:
+    if type(value) is list:
+        return list(map(_wrap, value))
+    return StandIn(value) if type(value) is dict else value
 
 
 def fields_of(name: str, value: object) -> dict[str, Any] | None:

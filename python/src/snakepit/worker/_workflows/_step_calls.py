@@ -44,7 +44,15 @@ def step_call(
 
     is_threaded = not step.is_async and (is_threaded or step.timeout_s is not None)
     code = StepCode(run, record, step.is_async, is_threaded, step.timeout_s)
-    return StepCall("step", name, arguments.text, arguments, lambda: arguments.preview().text, code=code)
+    return StepCall(
+        "step",
+        name,
+        arguments.text,
+        arguments,
+        lambda: arguments.preview().text,
+        passed=(positional, named),
+        code=code,
+    )
 
 
 def _store(step: Step, value: object) -> Recorded:

@@ -17,6 +17,7 @@ from snakepit._values import _encoding
 from snakepit._values._codec import type_name
 from snakepit.errors import Invalid, Refused
 from snakepit.worker._calls._invocation import Invocation
+from snakepit.worker._jobs._hazards import warn_of_loss
 from snakepit.worker._workflows import _writes
 from snakepit.worker._workflows._journal import ClusterJournal
 from snakepit.worker._workflows._model import StepCall
@@ -32,6 +33,7 @@ class StepSession:
     ) -> None:
         self._answers = answers
         self._journal = journal
+        self._name = step.name
         self._key = step.effect_key
         self._invocation = invocation
         self.stop_request = None if step.is_cleanup else invocation.stop_request
@@ -64,6 +66,14 @@ class StepSession:
             return self._journal.is_stopped()
         request.cuts += request.is_set
         return request.is_set
+
+    def warn_of_uncommitted_changes(self) -> None:
+        """Report that the step has succeeded without committing its database changes."""
+        warn_of_loss(
+            self._invocation,
+            f"has uncommitted database changes after step {self._name}, which are discarded when the step "
+            "ends or the job is interrupted; hint: commit in the step that makes them",
+        )
 
     def close(self) -> sessions.CommitRequest | None:
         """End the try, and return its changes."""

@@ -1,0 +1,70 @@
+"""Finds the changes that a workflow's step leaves uncommitted in SQLAlchemy's sessions.
+
+They are lost with the step's Flask context or thread, and otherwise whenever a replay skips the step.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import sys
+from contextvars import ContextVar
+from typing import Any, Final
+from weakref import WeakSet
+
+_WRITE: Final = re.compile(r"(?i)\s*+(?:insert|update|delete|merge|replace)\b")
+_watcher: Final[ContextVar[Watcher | None]] = ContextVar("snakepit_database_watcher", default=None)
+
+
+class Watcher:
+    """Watches the try of a step in whose context it is created."""
+
+    def __init__(self) -> None:
+        # Strong references would keep the connections of abandoned sessions out of their pool.
+        self.sessions: WeakSet[Any] = WeakSet()
+        self.write_transactions: WeakSet[Any] = WeakSet()
+        self.has_changes = False
+        if hasattr(sys.modules.get("sqlalchemy.orm"), "Session"):
+            _listen()
+        _watcher.set(self)
+
+    def inspect(self) -> None:
+        """Set `has_changes`. A later commit, as in a teardown function, clears it."""
+        # A warning must not cost the step its result.
+        with contextlib.suppress(Exception):
+            self.has_changes = any(it.is_active for it in self.write_transactions) or any(
+                it.new or it.deleted or any(map(it.is_modified, it.dirty)) for it in self.sessions
+            )
+
+
+@functools.cache
+def _listen() -> None:
+    listen, session = sys.modules["sqlalchemy.event"].listen, sys.modules["sqlalchemy.orm"].Session
+    for event in ("after_transaction_create", "after_attach"):
+        listen(session, event, _on_use)
+    listen(session, "after_begin", _on_begin)
+    listen(session, "after_commit", _on_commit)
+
+
+def _on_use(session: Any, _: object) -> None:
+    if (watcher := _watcher.get()) is not None:
+        watcher.sessions.add(session)
+
+
+def _on_begin(_session: object, _transaction: object, connection: Any) -> None:
+    events = sys.modules["sqlalchemy.event"]
+    if _watcher.get() is not None and not events.contains(connection, "after_cursor_execute", _on_statement):
+        events.listen(connection, "after_cursor_execute", _on_statement)
+
+
+def _on_statement(connection: Any, _cursor: object, statement: str, *_: object) -> None:
+    with contextlib.suppress(Exception):
+        is_write = _WRITE.match(statement) and not connection._is_autocommit_isolation()
+        if is_write and (watcher := _watcher.get()) is not None:
+            watcher.write_transactions.add(connection.get_transaction())
+
+
+def _on_commit(_session: object) -> None:
+    if (watcher := _watcher.get()) is not None:
+        watcher.has_changes = False

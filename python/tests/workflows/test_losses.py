@@ -1,0 +1,116 @@
+"""A workflow that uses what its copy of an exception has lost gets a warning, and no other one does."""
+
+import contextlib
+import subprocess
+import warnings
+from operator import setitem
+
+import pydantic
+import pytest
+
+from snakepit import Session, current_job, sleep, step, testing, tool, workflow
+
+pytestmark = pytest.mark.filterwarnings("ignore:the workflow ")
+
+
+@step(retries=0)
+def fail(message):
+    # An installed class, like one from a company's package index.
+    error = subprocess.SubprocessError(message)
+    vars(error).update(
+        booked=["hotel-17"],
+        scan=b"hotel-17",
+        missing={"hotel-17": 3},
+        partial={"tea": 2, "hotel-17": 3},
+        details=object(),
+        code="busy",
+    )
+    raise error
+
+
+@step(ignore=["prompt"])
+def use(value=None, prompt=""):
+    pass
+
+
+@tool
+def child(value) -> None:
+    pass
+
+
+def reason(handler, message="2 problems"):
+    """The status of a job that handles the failure, and then sleeps and restarts."""
+
+    @workflow
+    def run(session: Session, is_first: bool = True):
+        if not is_first:
+            return sleep(60)
+        try:
+            fail(message)
+        except subprocess.SubprocessError as error:
+            if result := handler(session, error):
+                return result
+        sleep(60)
+        return current_job().restart(is_first=False)
+
+    with testing.connect([run, child]) as client:
+        job = client.create_session("s").submit("run")
+        client.run_jobs(advance_s=600)
+        assert job.status().state == "succeeded"
+        return job.status().reason
+
+
+@pytest.mark.parametrize(
+    ("handler", "warning"),
+    [
+        (lambda _, e: use(e.booked[0]), "booked to step use"),
+        (lambda _, e: use(f"/bookings/{e.booked[0]}"), "booked to step use"),
+        (lambda _, e: use(prompt=e.booked), "booked to step use"),
+        (lambda _, e: any(map(use, e.missing)), "missing to step use"),
+        (lambda _, e: use(e.partial), "partial to step use"),
+        (lambda _, e: use(e.details), "details to step use"),
+        (lambda s, e: setitem(s, "x", e.booked), "booked to session.set"),
+        (lambda s, e: setitem(s, "x", e.scan), "scan to session.set"),
+        (lambda s, e: setitem(s, "x", [e.scan]), "scan to session.set"),
+        (lambda s, e: s.transact(lambda it: setitem(it, "x", e.booked)), "booked to session.transact"),
+        (lambda s, e: s.submit("child", value=e.booked).result(), "booked to session.submit"),
+        (lambda s, e: s.ask(e.booked, by="*", timeout_s=1, default=False), "booked to its question"),
+        (lambda _, e: {"cancelled": e.booked}, "booked to its result"),
+    ],
+)
+def test_passing_a_lost_value_names_its_attribute(handler, warning):
+    with pytest.warns(RuntimeWarning, match=warning):
+        status = reason(handler)
+    assert f"warning: the workflow run passes SubprocessError.{warning}" in status
+    assert "hotel-17" not in status
+
+
+@pytest.mark.parametrize(
+    "handler",
+    [
+        lambda _, e: use([e.code, None, {}, "***bold***"]),
+        lambda _, e: use([str(e), len(e.booked)]),
+        lambda _, e: use(pydantic.SecretStr(e.code)),
+    ],
+)
+@pytest.mark.parametrize("message", ["busy", "wrong password=hunter2"])
+def test_other_values_cause_no_warning(handler, message):
+    assert "warning" not in reason(handler, message)
+
+
+def test_a_lost_class_is_reported_without_failing_a_strict_test():
+    class Local(LookupError):
+        pass
+
+    @step(retries=0)
+    def find():
+        raise Local
+
+    @workflow
+    def run():
+        with contextlib.suppress(LookupError):
+            find()
+
+    with warnings.catch_warnings(record=True, action="error") as shown, testing.connect([run]) as client:
+        assert "Local as LookupError" in client.submit("run").status().reason
+    assert "hint: catch LookupError" in str(shown[0].message)

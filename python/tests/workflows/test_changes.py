@@ -237,3 +237,44 @@ def test_a_step_gets_the_answer_of_its_workflow(shop):
     report = step(lambda: do(changed("it")), name="report")
     shop.deploy(lambda _: [do("new" if changed("it") else "old"), sleep(60), report()]).finish()
     assert done == ["old", False]
+
+
+def test_jitter_does_not_send_a_new_job_down_the_old_path(shop):
+    runs = []
+
+    def run(_session):
+        runs.append(changed("provider"))
+        # Only the first run, and any run on the old path, draw the recorded duration.
+        sleep(60 if len(runs) == 1 or not runs[-1] else 120)
+        do(runs[-1])
+
+    shop.deploy(run).submit()
+    shop.finish()
+    assert done == [True]
+    assert all(runs)
+
+
+def test_a_job_that_a_rollback_has_put_on_the_old_path_stays_there(shop, start):
+    def run(is_new):
+        sleep(60)
+        do(is_new)
+        sleep(DAY)
+        do(is_new)
+
+    shop.deploy(lambda _: run(changed("it"))).submit()
+    shop.deploy(lambda _: run(False))
+    start.client.run_jobs(advance_s=600)
+    shop.deploy(lambda _: run(changed("it"))).finish()
+    assert done == [False, False]
+
+
+def test_a_cut_drops_the_answer_with_its_entry(shop, start):
+    def run(is_new):
+        do("begin")
+        sleep(30 * DAY if is_new else DAY)
+
+    job = shop.deploy(lambda _: run(changed("it"))).submit()
+    shop.deploy(lambda _: run(False))
+    job.retry(from_step=1)
+    shop.deploy(lambda _: run(changed("it"))).finish()
+    assert job.status().state == "succeeded"

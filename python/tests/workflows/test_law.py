@@ -41,6 +41,7 @@ class Trial:
         self.world.may_ignore = variation == "loose calls" or (variation == "cut" and seed % 2 == 0)
         self.world.has_jitter = variation == "loose calls" or (variation == "safe deploy" and seed % 2 == 1)
         self.seen = []
+        self.is_on_new_branch = False
         self.counts = Counter(runs=1)
 
     def run(self):
@@ -48,7 +49,9 @@ class Trial:
         for _ in range(900):
             is_new = self.deploy()
             position = world.position
+            length = len(world.entries)
             verdict = with_best_guess(self.replay)
+            self.check_branch(has_recorded=len(world.entries) > length)
             if verdict.state == "blocked":
                 if not is_new or self.variation != "deploy" or self.program == self.original:
                     raise Violation(f"stuck: {verdict.reason}") from verdict.value
@@ -73,6 +76,11 @@ class Trial:
         self.guess = guess
         self.engine = _engine.Engine(self.world.history(), self.world, self.world, guess)
         return self.world.run_attempt(self.engine, self.program, self.seen, self.is_async)
+
+    def check_branch(self, *, has_recorded):
+        if self.is_on_new_branch and False in self.guess.answers.values():
+            raise Violation("the job has left the new branch")
+        self.is_on_new_branch |= has_recorded and True in self.guess.answers.values()
 
     def deploy(self):
         has_crashed = any(at <= self.world.boundaries for at in self.world.crashes)

@@ -109,9 +109,10 @@ def now() -> datetime:
 def changed(name: str) -> bool:
     """Guard a change to a workflow that has open jobs, as the condition of an `if`.
 
-    It returns True, unless the job's journal fits the code better with False. Each name has one answer per
-    run. Nothing is recorded, so you can add it after a deploy has blocked jobs, and remove it once the old
-    jobs have finished. A step gets the answer of its workflow. Outside workflows, it returns True.
+    It returns False only if the calls that the job has recorded fit the old code better, so the two branches
+    must differ in such a call. Once it has returned True, that answer stands for as long as the journal
+    replays with it. You can add it after a deploy has blocked jobs, and remove it once the old jobs have
+    finished. A step gets the answer of its workflow. Outside workflows, it returns True.
     """
     scope = workflow_body.get() or workflow_step.get()
-    return scope is None or scope.changed(name)
+    return scope is None or scope.changed(str(name))

@@ -20,10 +20,16 @@ class Guess:
     is_chosen: bool = False
     unmatched_entries: int = 0
     loose_matches: int = 0
+    # The names that were True according to the journal. After a rollback, a job can still take the old path.
+    recorded: set[str] = field(default_factory=set)
 
-    def misfit(self) -> tuple[int, int]:
+    def misfit(self) -> tuple[int, int, int]:
         """Lower is better."""
-        return self.unmatched_entries, self.loose_matches
+        return self.unmatched_entries, len(self.recorded & self.old_branches()), self.loose_matches
+
+    def unrecorded(self) -> list[str]:
+        """The names whose answer is True, but isn't in the journal yet."""
+        return [name for name, answer in self.answers.items() if answer and name not in self.recorded]
 
     def old_branches(self) -> frozenset[str]:
         """The names whose answer is False."""
@@ -31,15 +37,17 @@ class Guess:
 
     def choose_if_best(self) -> bool:
         """At the end of a replay: choose this guess, unless another one might fit better."""
-        if not self.answers or not (self.unmatched_entries or self.loose_matches):
+        unmatched, contradictions, loose = self.misfit()
+        is_settled = not loose or self.recorded.issuperset(self.answers)
+        if not self.answers or (is_settled and not unmatched and not contradictions):
             self.is_chosen = True
         return self.is_chosen
 
 
 def with_best_guess(run: Callable[[Guess], T]) -> T:
-    """Run with the answers that need the fewest loose matches, preferring True.
+    """Run with the recorded answers if they fit, and otherwise with the fewest loose matches.
 
-    If none fit, the run with those that get furthest explains why.
+    True wins a tie. If no answers fit, the run with those that get furthest explains why.
     """
     tried: list[Guess] = []
     guess: Guess | None = Guess()
@@ -56,8 +64,11 @@ def with_best_guess(run: Callable[[Guess], T]) -> T:
 def _next_guess(tried: list[Guess]) -> Guess | None:
     """The best guess so far with one more False, starting from the name that it has used last."""
     seen = {guess.old_branches() for guess in tried}
+    has_fit = any(not guess.unmatched_entries for guess in tried)
     for guess in sorted(tried, key=Guess.misfit):
         for name in reversed(guess.answers):
+            if has_fit and name in guess.recorded:
+                continue
             if (names := guess.old_branches() | {name}) not in seen:
                 return Guess(dict.fromkeys(names, False))
     return None

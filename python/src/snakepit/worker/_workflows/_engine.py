@@ -75,7 +75,7 @@ class Engine:
         self._replay = self.remainder.entries
         self._matcher = Matcher(self.pending, self._replay)
         self._recorder = Recorder(
-            history, self.remainder, self.pending, journal, steps, check_open=self.check_open
+            history, self.remainder, self.pending, journal, steps, guess=guess, check_open=self.check_open
         )
         self._unwinder = Unwinder()
         self._state = State.REPLAYING
@@ -83,6 +83,7 @@ class Engine:
         self._cancel_main: Callable[[], object] | None = None
         self._knows_stop = False
         guess.unmatched_entries = len(self._replay)
+        guess.recorded = {name for entry in self._replay for name in entry.new_branches}
 
         self.thread = threading.get_ident()
         self.cursors = self._recorder.cursors

@@ -67,6 +67,7 @@ _STATE_FIELDS: Final = (
     "release",
     "outside_tool",
     "losses",
+    "new_branches",
     "origin",
     "digests",
     "saw_stop",

@@ -252,6 +252,8 @@ class Entry:
     outside_tool: str = ""
     # The warnings about lost data since the previous entry. A restart repeats all of them.
     losses: Sequence[str] = ()
+    # The names for which `changed` has returned True since the previous entry.
+    new_branches: Sequence[str] = ()
     # In the first entry: the job's caller and due time, which `Job.retry` would otherwise change.
     origin: Sequence[Any] = ()
     # In the start of a step: see `Inputs`. 0.6.0 has stored no digests, but small arguments in full.

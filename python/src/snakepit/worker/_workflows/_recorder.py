@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, NoReturn
 
+from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._cuts import Remainder
 from snakepit.worker._workflows._model import (
     CANCELLED,
@@ -50,8 +51,10 @@ class Recorder:
         journal: Journal,
         steps: StepExecutor,
         *,
+        guess: Guess,
         check_open: Callable[[], None],
     ) -> None:
+        self._guess = guess
         self._history = history
         self._remainder = remainder
         self._pending = pending
@@ -284,6 +287,8 @@ class Recorder:
         entry.time_ms = self._history.began_ms if self._is_first else self._journal.now_ms()
         entry.resumed_ms = self._resumed_ms
         entry.number = 0 if entry.phase == "retry" else self._length + 1
+        if entry.number and self._guess.answers:
+            entry.new_branches = self._guess.unrecorded()
         if operation is not None:
             entry.key = operation.key
             entry.kind = operation.kind
@@ -295,6 +300,7 @@ class Recorder:
         else:
             entry = self._journal.commit(entry, operation, changes)
         if entry.number:
+            self._guess.recorded.update(entry.new_branches)
             self._is_first = False
             self._resumed_ms = 0
             self._length = entry.number

@@ -136,9 +136,31 @@ def test_a_rollback_finishes_newer_jobs(shop, change):
 )
 def test_a_block_names_the_argument_but_not_its_value(shop, old, new, name):
     shop.deploy(lambda _: named("pay")(*old)).submit()
-    with pytest.raises(Refused, match=rf"other arguments \({name}\)\n.*ignore") as caught:
+    with pytest.raises(Refused, match=rf"other arguments \({name}\)\n.*changed") as caught:
         shop.deploy(lambda _: named("pay")(*new)).finish()
     assert "40" not in str(caught.value)
+
+
+def test_the_hint_for_a_reordered_loop_pays_everybody_once(shop):
+    def pay_all(sellers):
+        for seller in sellers:
+            do(seller)
+            sleep(60)
+
+    job = shop.deploy(lambda _: pay_all("cab")).submit()
+    with pytest.raises(Refused, match="changed") as caught:
+        shop.deploy(lambda _: pay_all("abc")).finish()
+    assert "ignore" not in caught.value.hint
+    shop.deploy(lambda _: pay_all("abc" if changed("order") else "cab"))
+    job.retry()
+    shop.finish()
+    assert done == ["c", "a", "b"]
+
+
+def test_the_hint_for_a_renamed_parameter_suggests_its_old_name(shop):
+    shop.deploy(lambda _: step(lambda amount: amount, name="pay")(40)).submit()
+    with pytest.raises(Refused, match="its old name"):
+        shop.deploy(lambda _: step(lambda cents: cents, name="pay")(40)).finish()
 
 
 def test_without_a_deploy_a_block_blames_the_code(shop):
@@ -276,5 +298,6 @@ def test_a_cut_drops_the_answer_with_its_entry(shop, start):
     job = shop.deploy(lambda _: run(changed("it"))).submit()
     shop.deploy(lambda _: run(False))
     job.retry(from_step=1)
+    start.client.run_jobs()
     shop.deploy(lambda _: run(changed("it"))).finish()
     assert job.status().state == "succeeded"

@@ -6,11 +6,12 @@ import threading
 
 import pytest
 
-from snakepit import Session, _running, current_job, step
+from snakepit import RetryLater, Session, _running, current_job, step
 from snakepit._testing._jobs import Jobs
 from snakepit._testing._journals import Journal
 from snakepit.errors import Invalid, Refused, ToolError, Unknown
 from snakepit.worker._workflows._committer import COMMITTER
+from tests.support.waiting import wait_until
 from tests.workflows import test_guards
 from tests.workflows.test_guards import DAY, do, do_async, done
 
@@ -242,3 +243,35 @@ def test_an_object_of_another_loop_blocks_the_job_even_if_errors_are_caught(star
     with pytest.raises(Refused, match="another event loop"):
         start(run)
     assert "is blocked by RuntimeError" in caplog.text
+
+
+def test_a_sync_step_that_has_timed_out_sees_stopped(start):
+    @step(timeout_s=0.05, retries=0)
+    def charge():
+        wait_until(lambda: current_job().stopped)
+        done.append("gave up")
+
+    def run():
+        with pytest.raises(TimeoutError):
+            charge()
+        return current_job().stopped
+
+    assert start(run).result() is False
+    wait_until(lambda: done == ["gave up"])
+
+
+@pytest.mark.parametrize("is_threaded", [False, True])
+def test_a_polling_sync_step_gets_a_stop_or_causes_a_warning(start, caplog, is_threaded):
+    @step(name=f"poll {is_threaded}")
+    def poll():
+        raise RetryLater(60)
+
+    async def run():
+        try:
+            await asyncio.to_thread(poll) if is_threaded else poll()
+        finally:
+            do("cleanup")
+
+    start(run).stop()
+    start.client.run_jobs(advance_s=60)
+    assert (done == ["cleanup"], "can't interrupt" in caplog.text) == (is_threaded, not is_threaded)

@@ -102,6 +102,7 @@ def step(
     - `timeout_s`: fail a try with `TimeoutError`. An async step is cancelled. A sync one runs on another
       thread, which is abandoned: its session writes are discarded, but its effect may still happen.
     - `ignore`: parameters that may differ in a replay, such as a prompt or a client. They aren't stored.
+      Never ignore one that tells a job's calls apart, or one call can get another's result.
     """
     if function is None:
         return functools.partial(

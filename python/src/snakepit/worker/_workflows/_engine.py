@@ -16,7 +16,7 @@ import contextlib
 import enum
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from snakepit.worker._jobs import _collector
@@ -297,7 +297,7 @@ class Engine:
             self.pending.cancel(blocker)
 
     def _diverge(
-        self, entry: Entry, instead: str, arguments: Iterable[str] = (), cause: BaseException | None = None
+        self, entry: Entry, instead: str, arguments: Sequence[str] = (), cause: BaseException | None = None
     ) -> NoReturn:
         self.block(*explain(entry, self._history.release, instead, arguments), cause)
 

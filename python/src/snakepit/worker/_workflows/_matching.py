@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import itertools
-import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from snakepit.worker._workflows._model import Entry, Operation, describe
@@ -58,7 +57,7 @@ class Matcher:
         return f"reaches {describe(reached[0])}" if reached else "waits for something else", []
 
 
-def explain(entry: Entry, release: str, instead: str, arguments: Iterable[str] = ()) -> tuple[str, str]:
+def explain(entry: Entry, release: str, instead: str, arguments: Sequence[str] = ()) -> tuple[str, str]:
     """The problem and the hint for a job whose code doesn't retrace this entry."""
     author = f"release {entry.release}" if entry.release else "an earlier run"
     recorded = "a stop" if entry.phase == "stop" else describe(entry)
@@ -66,7 +65,10 @@ def explain(entry: Entry, release: str, instead: str, arguments: Iterable[str] =
     hint = 'keep the old calls for open jobs with `if changed("…")`'
     if names := ", ".join(arguments):
         problem += f" ({names})"
-        hint += f", or use @step(ignore={json.dumps(list(arguments))}) if the difference is harmless"
+    # `ignore` is never suggested, because a journal doesn't show what tells a call from those still to come.
+    recorded_names = [name for name in arguments if name in (entry.digests or ())]
+    if 0 < len(recorded_names) < len(arguments):
+        hint += ", or give a renamed parameter its old name"
     return problem, _NOT_DETERMINISTIC if entry.is_from(release) else f"{hint}, or roll back"
 
 

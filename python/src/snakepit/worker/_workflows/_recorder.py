@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, NoReturn
 
+from snakepit._running import warn_once
 from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._cuts import Remainder
 from snakepit.worker._workflows._model import (
@@ -141,6 +142,11 @@ class Recorder:
                 if outcome.status == "unstorable" and not step.is_cancelled:
                     self._keep_successes()
                 return end
+            if retry.is_polling and self.is_async and step is blocker:
+                warn_once(
+                    f"job.stop() can't interrupt the sync step {step.name} while it polls in an async "
+                    "workflow; hint: make the step async, or call it with asyncio.to_thread"
+                )
             step.retry = self._record(retry, step)
             step.has_just_failed = True
             self._pending.idle_steps[step] = None

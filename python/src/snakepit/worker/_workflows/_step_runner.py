@@ -192,7 +192,10 @@ class StepRunner:
                     await asyncio.shield(waiting)
             # Raises if the loop is shutting down.
             waiting.result()
-        return outcome.result() if outcome.done() else self._failure(session, _timeout_error(step))
+        if outcome.done():
+            return outcome.result()
+        session.is_abandoned = True
+        return self._failure(session, _timeout_error(step))
 
     def _success(self, step: StepCall, session: StepSession, value: object) -> Outcome:
         request = session.close()

@@ -44,6 +44,8 @@ class StepSession:
         self._replaced: set[str] = set()
         self._submits: list[sessions.Submit] = []
         self._is_closed = False
+        # Whether it has timed out, while its thread goes on.
+        self.is_abandoned = False
 
     @property
     def _scope(self) -> Scope:
@@ -59,7 +61,9 @@ class StepSession:
         return self._answers.get(name, True)
 
     def is_stopped(self) -> bool:
-        """Whether the job has been asked to stop."""
+        """Whether the job has been asked to stop, or has given up on this try."""
+        if self.is_abandoned:
+            return True
         request = self._invocation.stop_request
         # Nodes before 0.7.0 don't tell a running workflow.
         if request is None or not self._journal.settings.HasField("is_stopped"):

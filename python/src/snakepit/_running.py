@@ -201,7 +201,7 @@ class WorkflowStep(Protocol):
         ...
 
     def warn_of_uncommitted_changes(self) -> None:
-        """Report that the step has succeeded without committing its database changes."""
+        """Report that the step has ended without committing or rolling back its database changes."""
         ...
 
     def handle(self, method: Any, request: Any) -> Generator[Any, Any, Any]:

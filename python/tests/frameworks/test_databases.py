@@ -212,8 +212,8 @@ def test_a_step_that_leaves_uncommitted_changes_causes_a_warning(postgres: Postg
     with local_cluster() as cluster, cluster.connect(timeout_s=WAIT_S) as client:
         pool = {"adapter": adapter, "python": sys.executable, "size": 1, "env": env}
         client.put_pool("main", pool | {"concurrency": "thread", "slots": 4} | FORGIVING)
-        uncommitted = ("adds", "flushes", "changes", "executes", "django")
-        for name in ("commits", "reads", "rolls_back", "teardown", *uncommitted):
+        uncommitted = ("adds", "flushes", "changes", "executes", "django", "carries_over")
+        for name in ("commits", "reads", "rolls_back", "no_rows", "fails", "teardown", *uncommitted):
             job = client.submit("run", name=name)
             job.result(timeout_s=WAIT_S)
             assert (warning in job.status().reason) == (name in uncommitted), name

@@ -48,6 +48,7 @@ def dump() -> None:
     for line in pem:
         print(line)
     print("." * 4090 + os.environ["SHOP_KEY"], urlsplit(os.environ["REDIS_URL"]).password)
+    print("row\n" * 1100 + "password:", mark("key_after_long_output"))
     subprocess.run(["false", f"-p{mark('key_in_command')}"], check=True)
 
 

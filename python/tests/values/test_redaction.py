@@ -110,7 +110,9 @@ def test_likely_secrets_are_hidden_only_in_journals(text: str, redacted: str) ->
         (["curl", "-u", "ann:a", "--token", "a", "b"], ["curl", "-u", "***", "--token", "***", "b"]),
         ({"secret_id": "a", "SecretId": "b"}, {"secret_id": "***", "SecretId": "***"}),
         ({"key": "wJalr/K7MDENGbPxRfiCYEXAMPLE"}, {"key": "***"}),
-        (("X-Api-Key", "a1b2"), ("X-Api-Key", "***")),
+        (("X-Api-Key", "abc"), ("X-Api-Key", "***")),
+        ({"passwords_by_name": {"ann": "a"}}, {"passwords_by_name": "***"}),
+        ({"license_key": "9f86d081884c7d659a2f.us21"}, {"license_key": "***"}),
         ({"redis://:a@db": [b"password=a"]}, {"redis://:***@db": [b"password=***"]}),
     ],
 )
@@ -153,8 +155,13 @@ def test_other_data_is_unchanged() -> None:
         ("SLACK_WEBHOOK_URL", "https://chat.test/services/T0/B0/abc", "/services/T0/B0/abc", True),
         ("WEBHOOK", "https://chat.test/hooks/a1b2c3d4e5f6", "a1b2c3d4e5f6", True),
         ("WEBHOOK", "https://chat.test/?code=a1b2c3d4e5f6%3D", "a1b2c3d4e5f6=", True),
+        ("ROUTING_KEY_2", "a1b2c3d4e5f6", "a1b2c3d4e5f6", True),
+        ("DB_PASSWORD", 'a1b2c3"d4e5f6', r"a1b2c3\"d4e5f6", True),
         ("REDIS_URL", "redis://:p%40ssw0rd@db/0", "p@ssw0rd", True),
         ("KMS_KEY_ID_PROD", "a1b2c3d4e5f6", "a1b2c3d4e5f6", False),
+        ("KMS_KEY_REGION", "ap-southeast-2", "ap-southeast-2", False),
+        ("TOKEN_COUNT_MODEL", "gpt-4o-mini-2024-07-18", "gpt-4o-mini-2024-07-18", False),
+        ("WEBHOOK", "https://chat.test/?api-version=2024-02-15-preview", "2024-02-15-preview", False),
         ("S3_KEY_PREFIX", "uploads-2027", "uploads-2027", False),
         ("TOKEN_URL", "https://id.test/oauth2/token", "https://id.test/oauth2/token", False),
         ("WEBHOOK_URL", "https://shop.test/api/v1/webhooks/stripe", "/api/v1/webhooks/stripe", False),
@@ -188,6 +195,10 @@ def test_a_json_message_stays_json(details, indent, clean):
     cleaned = clean(json.dumps({"details": details, "code": "invalid"}, indent=indent))
     assert json.loads(cleaned)["code"] == "invalid"
     assert "hunter2" not in cleaned
+
+
+def test_a_question_mark_in_a_password_does_not_begin_a_query():
+    assert scrub_job_error("url: http://u:pa?ss@h/x") == "url: http://***@h/x"
 
 
 def test_redaction_takes_linear_time() -> None:

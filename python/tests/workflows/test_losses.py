@@ -68,7 +68,6 @@ def reason(handler, message="2 problems"):
         (lambda _, e: use(prompt=e.booked), "booked to step use"),
         (lambda _, e: any(map(use, e.missing)), "missing to step use"),
         (lambda _, e: use(e.partial), "partial to step use"),
-        (lambda _, e: use(e.details), "details to step use"),
         (lambda s, e: setitem(s, "x", e.booked), "booked to session.set"),
         (lambda s, e: setitem(s, "x", e.scan), "scan to session.set"),
         (lambda s, e: setitem(s, "x", [e.scan]), "scan to session.set"),
@@ -80,7 +79,7 @@ def reason(handler, message="2 problems"):
 )
 def test_passing_a_lost_value_names_its_attribute(handler, warning):
     with pytest.warns(RuntimeWarning, match=warning):
-        status = reason(handler)
+        status = reason(handler, "2 wrong password=a")
     assert f"warning: the workflow run passes SubprocessError.{warning}" in status
     assert "hotel-17" not in status
 
@@ -96,6 +95,50 @@ def test_passing_a_lost_value_names_its_attribute(handler, warning):
 @pytest.mark.parametrize("message", ["busy", "wrong password=hunter2"])
 def test_other_values_cause_no_warning(handler, message):
     assert "warning" not in reason(handler, message)
+
+
+def test_reading_a_dropped_attribute_causes_a_warning():
+    assert "reads SubprocessError.details" in reason(lambda _, e: any(map(use, e.details or [])))
+
+
+class Moved(Exception):
+    pass
+
+
+def test_a_known_secret_inside_an_own_attribute_causes_a_warning(monkeypatch):
+    monkeypatch.setenv("SHOP_KEY", "a1b2c3d4e5f6")
+
+    @step(retries=0)
+    def fetch():
+        error = Moved()
+        error.target = "/a1b2c3d4e5f6/orders"
+        raise error
+
+    def handler(*_):
+        try:
+            fetch()
+        except Moved as error:
+            use(error.target)
+
+    assert "passes Moved.target" in reason(handler)
+
+
+def test_catching_only_the_base_class_ends_the_warning():
+    kind = type("Throttled", (subprocess.SubprocessError,), {})
+
+    @step(retries=0)
+    def fetch():
+        raise kind
+
+    def catching(*classes):
+        def handler(*_):
+            with contextlib.suppress(*classes):
+                fetch()
+
+        return reason(handler)
+
+    assert "Throttled as subprocess.SubprocessError" in catching(kind, subprocess.SubprocessError)
+    assert "warning" not in catching(subprocess.SubprocessError)
 
 
 def test_a_lost_class_is_reported_without_failing_a_strict_test():

@@ -8,9 +8,9 @@ import functools
 import sys
 from collections.abc import Callable, Iterator
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from snakepit._own_code import is_library
+from snakepit._own_code import is_library, is_own
 
 # Larger containers hold data, and not code.
 _ITEMS_MAX: Final = 100
@@ -30,10 +30,24 @@ def reachable(function: object, skip: Callable[[Any], bool] = lambda _: False) -
     return list(found.values())
 
 
-def loaded_attributes(code: CodeType) -> set[str]:
-    """The names of the attributes and methods that code reads."""
-    names = {it.argval for it in dis.get_instructions(code) if it.opname in ("LOAD_ATTR", "LOAD_METHOD")}
-    return names.union(*(loaded_attributes(it) for it in code.co_consts if isinstance(it, CodeType)))
+class Names(NamedTuple):
+    """The attributes that code reads, and all its names, with its strings and the classes it uses."""
+
+    attributes: set[str]
+    everything: set[str]
+
+
+def own_names(values: list[Any]) -> Names:
+    """The names in the program's own functions among these values."""
+    names = Names(set(), {it.__name__ for it in values if issubclass(type(it), type)})
+    functions = (it for it in values if type(it) is FunctionType)
+    codes = [it.__code__ for it in functions if is_own(str(it.__globals__.get("__name__")))]
+    for code in codes:
+        codes += [it for it in code.co_consts if isinstance(it, CodeType)]
+        loads = (it for it in dis.get_instructions(code) if it.opname in ("LOAD_ATTR", "LOAD_METHOD"))
+        names.attributes.update(it.argval for it in loads)
+        names.everything.update(code.co_names, (it for it in code.co_consts if isinstance(it, str)))
+    return names
 
 
 def _parts(value: Any, names: set[str]) -> Iterator[Any]:

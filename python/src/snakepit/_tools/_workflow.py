@@ -5,14 +5,12 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from types import FunctionType
 from typing import Any, Final, overload
 
-from snakepit._own_code import is_own
 from snakepit._running import workflow_body, workflow_step
 from snakepit._tools._callables import is_stream
 from snakepit._tools._durable import durable, require_workflow
-from snakepit._tools._references import loaded_attributes, reachable
+from snakepit._tools._references import Names, own_names, reachable
 from snakepit._tools._tool import F, metadata_of
 from snakepit._values._durations import to_remaining_ms
 from snakepit.errors import Invalid
@@ -73,11 +71,9 @@ def find_obstacle(function: Callable[..., Any]) -> str:
 
 
 @functools.lru_cache(maxsize=1024)
-def attributes_read(function: Callable[..., Any]) -> frozenset[str]:
-    """The names of the attributes that a workflow's function and its helpers read, apart from its steps."""
-    functions = (it for it in reachable(function, skip=_runs_outside_workflow) if type(it) is FunctionType)
-    own = (it for it in functions if is_own(str(it.__globals__.get("__name__"))))
-    return frozenset().union(*(loaded_attributes(it.__code__) for it in own))
+def names_in(function: Callable[..., Any]) -> Names:
+    """The names that a workflow's function and its helpers use, apart from its steps."""
+    return own_names(reachable(function, skip=_runs_outside_workflow))
 
 
 def _runs_outside_workflow(function: Any) -> bool:

@@ -18,16 +18,17 @@ from weakref import WeakValueDictionary
 from snakepit._running import current
 
 HIDDEN: Final = "***"
-_VARIABLE: Final = re.compile(
-    r"(?i)(?:key|token|secret|pass(?:word|wd|phrase)?)(?:_\d+)?$|(?:^|_)(?:(?:api)?key|token|secret|password)_"
-)
-_PUBLIC_VARIABLE: Final = re.compile(
-    r"(?i)(?:cache|idempotency|object|partition|public|routing|sort)_?key(?!.*(?:key|token|secret|pass))"
-    r"|_(?:(?<!secret_)id|name|arn|file|path|dir|url|uri|endpoint|host|address|prefix|header|version|algorithm)"
-    r"(?![a-z])(?!.*(?:key|token|secret|pass))"
+_VARIABLE: Final = re.compile(r"(?i)(?:key|token|secret|pass(?:word|wd|phrase)?)(?:_\d+)?$")
+_PUBLIC_VARIABLE: Final = re.compile(r"(?i)(?:cache|idempotency|object|partition|public|routing|sort)_?key$")
+# Such as `API_KEY_PROD`. Some suffixes only refer to a key, but Vault's `SECRET_ID` is one.
+_SUFFIXED_VARIABLE: Final = re.compile(
+    r"(?i)(?:^|(?<!public)_)(?:(?:api)?key|token|secret|password)_"
+    r"(?!(?:.*_)?(?:id|name|arn|file|path|url|uri|address|prefix|version)(?![a-z]))|secret_id$"
 )
 # Unlike a word, a number or a path, this doesn't occur in other text by chance.
 _DISTINCTIVE: Final = re.compile(r"(?=.*\d)(?=.*[A-Za-z])(?!/|[\w.~/-]*\.[a-z]{2,7}$)[^\s\"\\]{12,}")
+# Unlike a region, a model or an API version.
+_GENERATED: Final = re.compile(r"^(?=.*[a-z])(?=.*[A-Z]).{20}|(?<![^\W_])(?=[A-Za-z]*+\d)[^\W_]{12}")
 _PATH: Final = re.compile(r"/[^\s\"\\]{11,}")
 # Such as the service's own `/api/v1/webhooks/stripe`.
 _PATH_OF_WORDS: Final = re.compile(r"(?:[/_.-](?:v\d|[a-z]{0,15}+))*+")
@@ -60,10 +61,7 @@ def remember(arguments: object) -> None:
     if (call := current.get()) is not None:
         for secret in _secrets_in(arguments):
             if len(secret) >= _CHARS_MIN:
-                call.secrets.update(
-                    (secret, repr(secret)[1:-1], json.dumps(secret, ensure_ascii=False)[1:-1])
-                )
-                call.secrets.update(_url_password(secret), _url_keys(secret))
+                call.secrets.update(_spellings(secret), _url_password(secret), _url_keys(secret))
                 _by_call[id(call.secrets)] = call.secrets
 
 
@@ -125,10 +123,23 @@ def _environment_keys() -> list[str]:
 
 def _variable_keys(name: str, value: str) -> list[str]:
     keys = _url_password(value)
-    is_key = _VARIABLE.search(name) and not _PUBLIC_VARIABLE.search(name) and _DISTINCTIVE.fullmatch(value)
+    if _VARIABLE.search(name):
+        unquoted = re.sub(r'["\\]', "", value)
+        is_key = not _PUBLIC_VARIABLE.search(name) and bool(_DISTINCTIVE.fullmatch(unquoted))
+    else:
+        is_key = bool(_SUFFIXED_VARIABLE.search(name)) and _is_generated(value)
     if is_key or "WEBHOOK" in name.upper():
         keys += [key for key in _url_keys(value) if not _PATH_OF_WORDS.fullmatch(key)]
-    return [value, *keys] if is_key else keys
+    return [*_spellings(value), *keys] if is_key else keys
+
+
+def _spellings(secret: str) -> set[str]:
+    quoted = (repr(secret), json.dumps(secret), json.dumps(secret, ensure_ascii=False))
+    return {secret, *(text[1:-1] for text in quoted)}
+
+
+def _is_generated(text: str) -> bool:
+    return bool(_DISTINCTIVE.fullmatch(text) and _GENERATED.search(text))
 
 
 def _url_password(url: str) -> list[str]:
@@ -151,7 +162,9 @@ def _url_keys(url: str) -> list[str]:
         if parts.scheme in ("http", "https", "ws", "wss"):
             path = unquote(parts.path)
             words = [parts.username or "", *path.split("/"), *(value for _, value in parse_qsl(parts.query))]
-            return [*filter(_PATH.fullmatch, [path]), *filter(_DISTINCTIVE.fullmatch, words)]
+            keys = list(filter(_is_generated, words))
+            is_route = _PATH_OF_WORDS.fullmatch(path) and (parts.query or parts.username)
+            return [path, *keys] if _PATH.fullmatch(path) and not is_route else keys
     return []
 
 

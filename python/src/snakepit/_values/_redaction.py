@@ -15,6 +15,7 @@ from snakepit._values._known_secrets import HIDDEN, hide
 
 # A password in a URL extends to the last @ before the host.
 _UP_TO_HOST: Final = r"(?:@[^\s/@\"'?,;]*+(?=@))*+(?=@)"
+URL_PASSWORD: Final = re.compile(r"(://[^\s:/@\"']*+:)[^\s/@\"']++" + _UP_TO_HOST)
 # Secrets that have a recognisable form. The first group of each pattern stays visible.
 _PATTERNS: Final = (
     re.compile(
@@ -28,7 +29,7 @@ _PATTERNS: Final = (
     re.compile(r"((?<![\w-])eyJ)[\w-]{8,}+\.[\w-]{8,}+\.[\w-]++"),
     re.compile(r"(://(?:hooks\.slack\.com/|discord\.com/api/webhooks/|api\.telegram\.org/bot))[\w/:-]++"),
     re.compile(r"(/bot\d++(?::|%3A))[\w-]{20,}+"),
-    re.compile(r"(://[^\s:/@\"']*+:)[^\s/@\"']++" + _UP_TO_HOST),
+    URL_PASSWORD,
     re.compile(r"(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)[^-…]++(?=-----END|…)"),
 )
 # Likely secrets, which ordinary text can resemble.
@@ -57,11 +58,16 @@ _SECRET_KEY: Final = re.compile(
 )
 # Keys that only refer to a secret. Vault's `secret_id` is one itself.
 _REFERENCE: Final = re.compile(
-    r"(?:[_-]|(?<=[a-z])(?=[A-Z]))(?i:names?|arns?|(?<!secret)(?<!secret[_-])ids?|version|length|days|seconds)$"
+    r"(?:[_-]|(?<=[a-z])(?=[A-Z]))(?i:name|arn|(?<!secret)(?<!secret[_-])id|version|length|days|seconds)$"
+)
+_FILE_KEY_NAME: Final = re.compile(
+    r"(?i)(?:.*(?:file|s3|blob|storage|upload|image|document|source|src|dest|destination|target|put)_?)?key"
 )
 _FILE_KEY: Final = re.compile(r"[\w ./=:()-]+\.[a-z][a-z\d]{1,6}|[a-z_-]{4,}+/[a-z\d/_.=-]++")
-# Such as a role or a column.
-_IDENTIFIER: Final = re.compile(r"[a-z]{1,15}+(?:[._:-][a-z]{1,15}+)*+")
+# Such as `secrets.read`. On its own, a list of two roles isn't a name and a value.
+_ROLE: Final = re.compile(
+    r"(?i)[\w.-]{1,80}[._-](?![a-z]*(?:key|token|secret|pass|pwd|auth|cookie|cred|jwt|bearer))[a-z]+"
+)
 # Any other `…_key` is a secret if its value looks generated.
 _KEY_NAME: Final = re.compile(
     r"(?i)(?!.*(?:cache|foreign|idempotency|object|partition|primary|public|sort)).*key"
@@ -138,8 +144,7 @@ def redact_value(value: Any, *, is_in_list: bool = False) -> Any:
         return value
     items = []
     name = None
-    # Two words on their own are more likely a short list than a name and a value.
-    is_pair = len(value) == 2 and (is_in_list or not _is_identifier(value[1]))
+    is_pair = len(value) == 2 and (is_in_list or not _is_role(value[0]))
     for item in value:
         items.append(HIDDEN if _is_credential(name, item) else redact_value(item, is_in_list=True))
         is_option = isinstance(item, str) and item.startswith("-")
@@ -182,8 +187,8 @@ def _clean_data(clean: Callable[[str], str], value: Any, name: str = "") -> Any:
     return value if hide(str(value)) == str(value) else HIDDEN
 
 
-def _is_identifier(value: object) -> bool:
-    return isinstance(value, str) and bool(_IDENTIFIER.fullmatch(value))
+def _is_role(value: object) -> bool:
+    return isinstance(value, str) and bool(_ROLE.fullmatch(value))
 
 
 def _name_of(key: object, record: dict[Any, Any]) -> object:
@@ -198,19 +203,20 @@ def _is_credential(name: object, value: Any) -> bool:
         name = name.decode("latin-1")
     if value is None or isinstance(value, bool) or not isinstance(name, str) or not _NAME.fullmatch(name):
         return False
+    if isinstance(value, str | int | float) and _REFERENCE.search(name):
+        return False
     is_login = name in ("-u", "--user") and ":" in str(value)
     if is_login or (_is_secret_key(name) and _is_secret(name, str(value))):
         return True
     if not isinstance(value, str) or not _is_key_name(name):
         return False
-    return bool(_GENERATED.search(value)) and not _FILE_KEY.fullmatch(value)
+    is_file = _FILE_KEY_NAME.fullmatch(name) and _FILE_KEY.fullmatch(value)
+    return bool(_GENERATED.search(value)) and not is_file
 
 
 @functools.lru_cache(maxsize=1024)
 def _is_secret_key(name: str) -> bool:
-    if _REFERENCE.search(name) or "idempotency" in name.lower():
-        return False
-    return bool(_SECRET_NAME.search(name) or _SECRET_KEY.search(name))
+    return bool(_SECRET_NAME.search(name) or _SECRET_KEY.search(name)) and "idempotency" not in name.lower()
 
 
 def _is_key_name(name: str) -> bool:

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from snakepit._values._known_secrets import HIDDEN, hide
-from snakepit._values._redaction import keeping_json, redact, redact_message, redact_strictly
+from snakepit._values._redaction import URL_PASSWORD, keeping_json, redact, redact_message, redact_strictly
 
 # How libraries quote a request in their messages. The first group stays.
 _ECHOES: Final = (
@@ -49,8 +49,8 @@ def scrub_job_error(text: str) -> str:
 
 
 def _scrub(text: str) -> str:
-    # A pattern could remove a part of a known secret, and leave the rest unrecognisable.
+    # A pattern could remove a part of a secret, and leave the rest unrecognisable.
     text = hide(text)
-    for pattern in _ECHOES:
+    for pattern in (URL_PASSWORD, *_ECHOES):
         text = pattern.sub(rf"\1{HIDDEN}", text)
     return redact_message(text)

@@ -44,6 +44,8 @@ def _scope(*, is_async: bool) -> Iterator[None]:
         # Async tools share their thread, and so its sessions, with calls that are still running.
         if not is_async:
             _sqlalchemy.roll_back_failed_sessions(error)
+        if step and watcher and watcher.inspect():
+            step.warn_of_uncommitted_changes()
         raise
     finally:
         _django.close_connections()

@@ -1,6 +1,7 @@
 """Finds the changes that a workflow's step leaves uncommitted in SQLAlchemy's sessions.
 
 They are lost with the step's Flask context or thread, and otherwise whenever a replay skips the step.
+Those of a failed try can be committed by the next one.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from contextvars import ContextVar
 from typing import Any, Final
 from weakref import WeakSet
 
-_WRITE: Final = re.compile(r"(?i)\s*+(?:insert|update|delete|merge|replace)\b")
+_WRITE: Final = re.compile(r"(?is)(?:\s|--[^\n]*|/\*.*?\*/)*+(?:insert|update|delete|merge|replace)\b")
 _watcher: Final[ContextVar[Watcher | None]] = ContextVar("snakepit_database_watcher", default=None)
 
 
@@ -29,13 +30,14 @@ class Watcher:
             _listen()
         _watcher.set(self)
 
-    def inspect(self) -> None:
-        """Set `has_changes`. A later commit, as in a teardown function, clears it."""
+    def inspect(self) -> bool:
+        """Update and return `has_changes`. A later commit, as in a teardown function, clears it."""
         # A warning must not cost the step its result.
         with contextlib.suppress(Exception):
             self.has_changes = any(it.is_active for it in self.write_transactions) or any(
                 it.new or it.deleted or any(map(it.is_modified, it.dirty)) for it in self.sessions
             )
+        return self.has_changes
 
 
 @functools.cache
@@ -58,10 +60,12 @@ def _on_begin(_session: object, _transaction: object, connection: Any) -> None:
         events.listen(connection, "after_cursor_execute", _on_statement)
 
 
-def _on_statement(connection: Any, _cursor: object, statement: str, *_: object) -> None:
+def _on_statement(connection: Any, cursor: Any, statement: str, *_: object) -> None:
     with contextlib.suppress(Exception):
         is_write = _WRITE.match(statement) and not connection._is_autocommit_isolation()
-        if is_write and (watcher := _watcher.get()) is not None:
+        # With RETURNING, some drivers count the rows only once they are fetched.
+        has_rows = cursor.rowcount != 0 or cursor.description
+        if is_write and has_rows and (watcher := _watcher.get()) is not None:
             watcher.write_transactions.add(connection.get_transaction())
 
 

@@ -102,10 +102,10 @@ class _StreamBuffer:
             self.parts = ["".join(self.parts)[-_BUFFER_CHARS:]]
             self.chars = _BUFFER_CHARS
         self.line += text
-        if len(self.line) > _LINE_CHARS_MAX:
-            return self.pop_line()
         lines, _, rest = self.line.rpartition("\n")
-        if _UNFINISHED_KEY.search(lines):
+        if len(rest) > _LINE_CHARS_MAX:
+            return self.pop_line()
+        if len(lines) < OUTPUT_BYTES_MAX and _UNFINISHED_KEY.search(lines):
             return ""
         self.line = rest
         return lines

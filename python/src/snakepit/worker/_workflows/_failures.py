@@ -13,7 +13,7 @@ import pkgutil
 import re
 from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType, MemberDescriptorType, SimpleNamespace
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from snakepit._own_code import is_own
 from snakepit._values import _encoding, _snapshots
@@ -47,6 +47,20 @@ _URLLIB_ERROR: Final = "urllib.error:HTTPError"
 # What the errors of gRPC and psycopg read from a live call or result.
 _GRPC_METHODS: Final = ("code", "details", "initial_metadata", "trailing_metadata")
 _DIAGNOSTICS: Final = re.compile(r"[a-z]+_name|sqlstate|severity|message_\w+")
+
+
+class LostClass(NamedTuple):
+    """The name of an exception's class, and the path of the base class that its copy has instead."""
+
+    name: str
+    base: str
+
+    def explain(self) -> str:
+        """The end of a sentence about the workflow."""
+        return (
+            f"gets the exception {self.name} as {self.base}, because its class can't be imported by name or "
+            f"rebuilt; hint: catch {self.base} instead, or handle it in the step"
+        )
 
 
 def describe(error: BaseException, depth: int = 0) -> Stored:
@@ -102,14 +116,11 @@ def rebuild(stored: Stored) -> BaseException:
     return _instantiate(type(kind.__name__, (kind,), members), stored)
 
 
-def lost_classes(stored: Stored) -> Iterator[str]:
-    """Which classes an `except` clause can't match, as the end of a sentence about the workflow."""
+def lost_classes(stored: Stored) -> Iterator[LostClass]:
+    """The classes of an exception and its members that an `except` clause can't match."""
     if "lost_class" in stored:
         base = (stored.get("extension") or stored["class"]).removeprefix("builtins:").replace(":", ".")
-        yield (
-            f"gets the exception {stored['lost_class']} as {base}, because its class can't be imported "
-            f"by name or rebuilt; hint: catch {base}, or handle it in the step"
-        )
+        yield LostClass(stored["lost_class"], base)
     for member in stored.get("members", ()):
         yield from lost_classes(member)
 
@@ -157,7 +168,8 @@ def _encode_member(error: BaseException, message: str, name: str, value: Any, de
         kept = keep(error, message, name, value)
         encoded = _encode(kept, depth)
         if encoded is None and isinstance(kept, dict | list | tuple | set):
-            encoded = _encode(_encodable(kept, depth), depth)
+            # Beside a file or a client, there are often the headers of a request.
+            encoded = _encode(redact_value(_encodable(kept, depth)), depth)
         if encoded and (kind := _HEADER_MAPS.get(type(value).__name__)):
             encoded["headers"] = kind
             _decode(encoded)

@@ -6,12 +6,13 @@ Values aren't traced. They are only compared with the placeholders in the except
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from snakepit._tools._workflow import attributes_read
+from snakepit._tools._workflow import names_in
 from snakepit._values._known_secrets import HIDDEN, nested
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs._hazards import warn_of_loss
@@ -25,6 +26,10 @@ _PLACEHOLDERS: Final = frozenset(
     (HIDDEN, base64.b64encode(_BYTES).decode(), hashlib.sha256(_BYTES).hexdigest())
 )
 _NAMES_MAX: Final = 4
+_REMOVED: Final = (
+    "but the stored exception has lost that value; "
+    "hint: catch it in the step, and return what the workflow needs"
+)
 
 
 class Losses:
@@ -35,22 +40,33 @@ class Losses:
         self._engine = engine
         # The attributes with a placeholder.
         self._hidden: set[str] = set()
-        # What remains of those that were dropped, or have lost items.
+        # What remains of those that have lost a part.
         self._remains: dict[str, object] = {}
-        self._has_redacted_message = False
+        self._redacted_messages: set[str] = set()
 
     def __bool__(self) -> bool:
         return bool(self._hidden or self._remains)
 
     def note(self, error: BaseException, recorded: Recorded) -> None:
         """Examine an exception that the function is about to get."""
-        stored = json.loads(recorded.data)
-        self._has_redacted_message |= HIDDEN in stored["message"]
+        # This searches the program's objects, and a warning must not change how its job ends.
+        with contextlib.suppress(Exception):
+            self._note(error, json.loads(recorded.data))
+
+    def _note(self, error: BaseException, stored: _failures.Stored) -> None:
+        if HIDDEN in stored["message"]:
+            self._redacted_messages.add(stored["message"])
         self._hidden.update(_hidden_attributes(error))
         for name in stored.get("incomplete", ()):
-            self._remains[_label(error, name)] = vars(error).get(name)
-        for problem in _failures.lost_classes(stored):
-            warn_of_loss(self._invocation, problem)
+            label = _label(error, name)
+            if (rest := vars(error).get(name)) is not None:
+                self._remains[label] = rest
+            elif self._read_by_code([label]):
+                # Nothing would tell this None from any other.
+                warn_of_loss(self._invocation, f"reads {label}, {_REMOVED}")
+        for lost in _failures.lost_classes(stored):
+            if not self._expects(lost):
+                warn_of_loss(self._invocation, lost.explain())
 
     def check_operation(self, operation: Operation) -> None:
         """Check the arguments of a new operation. The journal has the warnings about replayed ones."""
@@ -60,25 +76,37 @@ class Losses:
 
     def check(self, value: object, target: str) -> None:
         """Warn if a value contains what stands for a lost one."""
-        if self and (names := self._find(list(nested(value)))):
-            warn_of_loss(
-                self._invocation,
-                f"passes {' or '.join(sorted(names)[:_NAMES_MAX])} to {target}, but that value was removed "
-                "from the stored exception; hint: catch it in the step, and return what the workflow needs",
-            )
+        with contextlib.suppress(Exception):
+            if self and (names := self._find(list(nested(value)))):
+                shown = " or ".join(sorted(names)[:_NAMES_MAX])
+                warn_of_loss(self._invocation, f"passes {shown} to {target}, {_REMOVED}")
 
     def _find(self, values: list[Any]) -> set[str]:
         if self._hidden and any(map(_is_placeholder, values)):
             return self._read_by_code(self._hidden) or self._hidden
         # Ordinary data can look like the following, so the code must also read the attribute.
         suspects = {name for name, rest in self._remains.items() if any(_equals(rest, it) for it in values)}
-        if not self._has_redacted_message and any(type(it) is str and HIDDEN in it for it in values):
+        if any(map(self._quotes_placeholder, values)):
             suspects |= self._hidden
         return self._read_by_code(suspects)
 
+    def _quotes_placeholder(self, value: object) -> bool:
+        """Whether a text has a placeholder that isn't from a redacted message."""
+        if type(value) is not str or HIDDEN not in value:
+            return False
+        for message in self._redacted_messages:
+            value = "" if value in message else value.replace(message, "")
+        return HIDDEN in value
+
+    def _expects(self, lost: _failures.LostClass) -> bool:
+        """Whether the code follows the warning's hint already, by naming only the library's base class."""
+        names = names_in(self._invocation.entry.function).everything
+        library, _, base = lost.base.rpartition(".")
+        return bool(library) and base in names and lost.name not in names
+
     def _read_by_code(self, names: Iterable[str]) -> set[str]:
         function = self._invocation.entry.function
-        return {name for name in names if name.rpartition(".")[2] in attributes_read(function)}
+        return {name for name in names if name.rpartition(".")[2] in names_in(function).attributes}
 
 
 def _hidden_attributes(error: BaseException) -> Iterator[str]:

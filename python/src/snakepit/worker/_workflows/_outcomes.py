@@ -47,6 +47,9 @@ def failure(error: BaseException, retry: Retry | None = None, *, with_traceback:
     if with_traceback:
         stored["traceback"] = scrub("".join(format_error(error)))[-_TRACEBACK_CHARS_MAX:]
     summary = f"{type(error).__name__}: {stored['message']}"
+    for name, encoded in stored["attributes"].items():
+        if "snapshot" in encoded and hide_distinctive(encoded["snapshot"]) != encoded["snapshot"]:
+            stored.setdefault("incomplete", []).append(name)
     data = hide_distinctive(json.dumps(stored))
     for credential in credentials(error):
         summary = summary.replace(credential, HIDDEN)
@@ -60,8 +63,8 @@ def exception_of(recorded: Recorded) -> BaseException:
     error = _failures.rebuild(stored)
     if "traceback" in stored:
         vars(error).setdefault("__notes__", []).append(f"Raised in a step:\n{stored['traceback'].rstrip()}")
-    for problem in _failures.lost_classes(stored):
-        vars(error).setdefault("__notes__", []).append(f"The workflow {problem}")
+    for lost in _failures.lost_classes(stored):
+        vars(error).setdefault("__notes__", []).append(f"The workflow {lost.explain()}")
     return error
 
 

@@ -26,7 +26,8 @@ class StandIn(dict[Any, Any]):
 
 def _wrap(value: Any) -> Any:
     if type(value) is list:
-        return list(map(_wrap, value))
+        # In place, because a handler may sort or pop it.
+        value[:] = map(_wrap, value)
     return StandIn(value) if type(value) is dict else value
 
 

@@ -72,11 +72,11 @@ class StepSession:
         return request.is_set
 
     def warn_of_uncommitted_changes(self) -> None:
-        """Report that the step has succeeded without committing its database changes."""
+        """Report that the step has ended without committing or rolling back its database changes."""
         warn_of_loss(
             self._invocation,
-            f"has uncommitted database changes after step {self._name}, which are discarded when the step "
-            "ends or the job is interrupted; hint: commit in the step that makes them",
+            f"has uncommitted database changes after step {self._name}, which can be discarded, or "
+            "committed by other work; hint: commit or roll back in the step that makes them",
         )
 
     def close(self) -> sessions.CommitRequest | None:

@@ -24,6 +24,7 @@ MODULES = {
     "deploy_check": "the time and memory of a deploy's check of many open workflows",
     "round_trips": "the network round trips of a job; needs root",
     "shared_sessions": "an atomic tool beside a plain one, and a long chat",
+    "shop": "read-only commands and console pages with ten times the orders",
     "waiting": "idle CPU, writes and wakes beside many jobs that wait for a variable",
     "web": "calls over HTTP and MCP, and the pages of the console",
     "workflows": "the time of a workflow with ten times the steps or children",

@@ -1,0 +1,155 @@
+"""Measure the read-only commands and console pages of one node while a shop grows, and check their answers.
+
+Each order has a session and a workflow, of which 70% sleep and the rest have finished. The 40 with the
+highest ids ask or have failed. Each figure is one run, so pages are not cached. Memory is that of a command.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from snakepit import Client, LocalCluster
+
+from bench_lib.singles import add_binary
+from bench_lib.singles.backlog import TIMEOUT_S, wait_for_jobs
+from bench_lib.systems.snakepit import PROJECT
+from bench_lib.systems.talk import SCRIPTS
+
+UNUSUAL = 40
+# Commands and pages, each with a text that its answer must have. {first}, {asking} and {failed} are sessions.
+QUESTIONS = {
+    "log replay --session {first}": "paid",
+    "calls --session {first}": "track",
+    "log diff {before} 0s": "shipped",
+    "log state --at 0s --session {first}": "shipped",
+    "log state --at 0s": "{failed}",
+    "log verify": "",
+    "session ls --limit 100": "{first}",
+    "session ls": "{failed}",
+    "session show {first}": "{first}",
+    "var ls --session {first}": "shipped",
+    "var blame status --session {first}": "paid",
+    "job ls": "{failed}",
+    "job ls --state failed": "{failed}",
+    "job ls --state asking": "{asking}",
+    "job show order@{failed}": "ConnectionError",
+    "job retry --all --dry-run": "{failed}",
+    "cluster status": "leader",
+    "pool stats": "shop",
+    "doctor": "failed in the last",
+    "/": "state=failed",
+    "/jobs": "order",
+    "/jobs?state=failed": "{failed}",
+    "/job?session={failed}&name=order": "ConnectionError",
+    "/schedules": "nightly",
+    "/session?id={first}": "shipped",
+    "/variable?session={first}&name=status": "paid",
+    "/log": "shipped",
+    "/log?session={first}": "paid",
+    "/calls?session={first}": "track",
+    "/tools": "track",
+}
+
+
+class Answer(NamedTuple):
+    """What a command or a page has answered."""
+
+    is_right: bool
+    memory_mb: int = 0
+
+
+def session_id(number: int) -> str:
+    """Return an id that sorts by its number."""
+    return f"order-{number:07}"
+
+
+def grow(client: Client, numbers: range) -> dict[str, str]:
+    """Place these orders, and return the values for the gaps in `QUESTIONS`."""
+
+    def place(number: int) -> None:
+        fate = "sleeps" if number % 10 < 7 else "finishes"
+        if number in numbers[-UNUSUAL:]:
+            fate = "fails" if number in numbers[-UNUSUAL // 2 :] else "asks"
+        client.create_session(session_id(number)).submit("order", job_name="order", fate=fate)
+
+    with ThreadPoolExecutor(32) as threads:
+        list(threads.map(place, numbers[:-UNUSUAL]))
+    for number in numbers[-UNUSUAL:]:
+        place(number)
+    wait_for_jobs(client, "order", ("ready", "running"))
+    first = client.session(session_id(0))
+    if not numbers.start:
+        client.call("track", first)
+        client.create_session("reports").submit("track", job_name="nightly", cron="0 3 * * *")
+    first["status"] = "packed"
+    # The node writes its record of calls in batches.
+    time.sleep(2)
+    before = datetime.now(UTC).isoformat()
+    time.sleep(1)
+    first["status"] = "shipped"
+    asking, failed = session_id(numbers[-UNUSUAL]), session_id(numbers[-1])
+    return {"first": first.id, "asking": asking, "failed": failed, "before": before}
+
+
+def ask(cluster: LocalCluster, binary: str, question: str, expected: str) -> Answer:
+    """Load a page, or run a command."""
+    if question.startswith("/"):
+        url = cluster.mcp_urls[0].removesuffix("/mcp") + question
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as page:  # noqa: S310
+            return Answer(expected in page.read().decode())
+    words = [binary, *question.split(), "-o", "json", "--endpoints", cluster.endpoints[0], "--timeout", "5m"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
+        assert process.stdout is not None
+        # A child's peak memory starts at that of this process, so the output must not pile up here.
+        matches = sum(expected in line for line in process.stdout)
+        _, status, usage = os.wait4(process.pid, 0)
+    return Answer(status == 0 and matches > 0, usage.ru_maxrss * 1024 // 10**6)
+
+
+def measure(binary: str, sizes: list[int]) -> dict[str, list[str]]:
+    """Return the cells of each question, one per size."""
+    cells: dict[str, list[str]] = {question: [] for question in QUESTIONS}
+    limits = {"SNAKEPIT_LIMITS__SESSIONS_MAX": str(2 * sizes[-1])}
+    pool = {"adapter": "bench_lib.programs.shop_tools", "cwd": str(SCRIPTS), "python": sys.executable}
+    with (
+        LocalCluster(1, binary=binary, environment=limits) as cluster,
+        cluster.connect(timeout_s=TIMEOUT_S) as client,
+    ):
+        client.put_pool("shop", {**PROJECT, **pool})
+        for existing, size in zip([0, *sizes], sizes, strict=False):
+            gaps = grow(client, range(existing, size))
+            for question, expected in QUESTIONS.items():
+                began = time.perf_counter()
+                answer = ask(cluster, binary, question.format_map(gaps), expected.format_map(gaps))
+                cell = f"{1000 * (time.perf_counter() - began):,.0f} ms"
+                cell += f", {answer.memory_mb} MB" if answer.memory_mb else ""
+                cells[question].append(cell if answer.is_right else f"{cell}, WRONG")
+    return cells
+
+
+def main(parser: argparse.ArgumentParser) -> None:
+    """Measure each program at each size, and print one table."""
+    add_binary(parser)
+    parser.add_argument("other", nargs="?", metavar="OTHER", help="a program to compare it with")
+    parser.add_argument("--orders", default="4000,40000", help="numbers of orders (4000,40000)")
+    options = parser.parse_args()
+    sizes = sorted(map(int, options.orders.split(",")))
+    sides = {"": measure(options.binary, sizes)}
+    if options.other:
+        sides[", other"] = measure(options.other, sizes)
+    columns = [f"{size:,} orders{side}" for side in sides for size in sizes]
+    print("| |", " | ".join(columns), "|\n|---|" + "--:|" * len(columns))
+    for question in QUESTIONS:
+        print(
+            f"| `{question}` |", " | ".join(cell for cells in sides.values() for cell in cells[question]), "|"
+        )
+    if any(cell.endswith("WRONG") for cells in sides[""].values() for cell in cells):
+        raise SystemExit("error: some answers are wrong")

@@ -13,7 +13,7 @@
 //! | `reads` | Barriers, and reads of rows |
 //! | `events`, `versions`, `last_rules` | Read and tail the event log |
 //! | `errors` | Adds the leader's address and expiry details to errors |
-//! | `sealing`, `subjects`, `key_sync` | Encrypt sealed sessions, and manage their keys |
+//! | `sealing`, `subjects`, `key_sync`, `key_ledger` | Encrypt sealed sessions, and manage their keys |
 //! | `completeness`, `segments` | Track missing keys and segments, and copy segments |
 //! | `integrity` | Detects and repairs a corrupt log |
 //! | `health` | Defines when the node is ready, and releases waiting clients when it isn't |
@@ -28,6 +28,7 @@ pub(crate) mod events;
 mod health;
 pub(crate) mod integrity;
 pub(crate) mod job_effects;
+mod key_ledger;
 mod key_sync;
 pub(crate) mod last_rules;
 mod machine_version;

@@ -6,12 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use snakepit_keys::{Key, KeyId};
+use snakepit_keys::{Key, KeyId, KeyStore};
 use snakepit_machine::{Body, Context, EraseSubject, PutSubject, Rejection, RowsExt as _};
 use snakepit_proto::session::EraseSubjectResponse;
+use snakepit_storage::StateStore;
 
+use super::key_ledger::KeyLedger;
 use super::sealing::is_sealed;
 use crate::failure::Failure;
+use crate::locks::Locked as _;
+use crate::peers::KEYS_PER_REQUEST_MAX;
 use crate::replica::Replica;
 use crate::request::RequestContext;
 use crate::tasks;
@@ -22,6 +26,7 @@ pub(crate) struct Subjects {
     pub(super) replica: Arc<Replica>,
     /// Keys that belong to no subject, and when each was first seen unused.
     pub(super) unused_keys: Mutex<BTreeMap<KeyId, Instant>>,
+    ledger: Arc<Mutex<KeyLedger>>,
 }
 
 impl Subjects {
@@ -29,6 +34,7 @@ impl Subjects {
         Self {
             replica,
             unused_keys: Mutex::default(),
+            ledger: Arc::default(),
         }
     }
 
@@ -112,11 +118,11 @@ impl Subjects {
         let body = Body::EraseSubject(EraseSubject { name });
         let (index, erased) = replica.propose_and_check_existed(context, body).await?;
         replica.wait_until_applied(context, index).await?;
-        self.destroy_erased_keys().await?;
         let row = replica.state.rows().subject(&subject)?;
         let id = row.and_then(|row| row.key_id.parse::<KeyId>().ok());
         let mut pending_nodes = Vec::new();
         if let Some(id) = id {
+            self.destroy_if_erased(id.clone()).await?;
             for member in replica.group.status().members {
                 if member.id != replica.id() && !replica.peers.drop_key(member.id, &id).await {
                     pending_nodes.push(member.id);
@@ -141,7 +147,43 @@ impl Subjects {
         if !is_sealed(session_id) || replica.session_key(context, session_id).await?.is_some() {
             return Ok(());
         }
-        // The session has ended, so its subject is unknown: copy all missing keys.
-        self.sync_keys().await.map(drop)
+        // The session has ended, so its subject is unknown. Usually no key is missing.
+        let mut unresponsive = BTreeSet::new();
+        for batch in self.missing_keys().await?.chunks(KEYS_PER_REQUEST_MAX) {
+            replica
+                .fetch_keys(batch.to_vec(), &mut unresponsive)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Destroys this node's copy of a key, if the log shows that its subject was erased.
+    pub(crate) async fn destroy_if_erased(&self, id: KeyId) -> Result<(), Failure> {
+        let destroy = self.with_ledger(move |ledger, state, keys| {
+            ledger.catch_up(state, keys)?;
+            if ledger.is_erased(&id) {
+                keys.destroy(&id)?;
+            }
+            Ok(())
+        });
+        destroy.await
+    }
+
+    pub(super) async fn missing_keys(&self) -> Result<Vec<KeyId>, Failure> {
+        self.with_ledger(|ledger, state, keys| {
+            Ok(ledger.catch_up(state, keys)?.iter().cloned().collect())
+        })
+        .await
+    }
+
+    /// Uses the ledger on a blocking thread.
+    pub(super) async fn with_ledger<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut KeyLedger, &StateStore, &KeyStore) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (ledger, keys) = (self.ledger.clone(), self.replica.keys.clone());
+        self.replica
+            .read_blocking(move |state| work(&mut ledger.locked(), state, &keys))
+            .await
     }
 }

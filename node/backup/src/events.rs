@@ -151,6 +151,12 @@ impl Remote {
             let (first, last) = (gap.first, gap.last);
             tell!(notes, "accepted the loss of the events {first} to {last}");
         }
+        if !outcome.accepted.is_empty() && source.status.archive.is_none() {
+            tell!(
+                notes,
+                "warning: only this backup goes on without these events; the nodes have no archive.url, so `snakepit doctor` and `snakepit log verify` keep reporting any segments that they lack"
+            );
+        }
         if outcome.lost > 0 {
             tell!(
                 notes,

@@ -183,7 +183,7 @@ impl Remote {
         urls.retain(|url| !url.is_empty());
         urls.dedup();
         let place = urls.first().cloned().unwrap_or_default();
-        let failure = |cause: &str| unreachable(&place, cause, (false, false));
+        let failure = |cause: &str| unreachable(&place, cause, false);
         let name = IndexName::parse(index);
         let permit = self.admit().map_err(|cause| failure(&cause))?;
         let (index, (sender, receiver)) = (index.to_owned(), mpsc::sync_channel(1));
@@ -231,8 +231,14 @@ impl Remote {
                 name.iter()
                     .any(|own| own.first <= it.last && it.first <= own.last)
             };
-            let is_accepted = self.lost().iter().any(|it| it.is_accepted && overlaps(it));
-            unreachable(&place, &error.to_string(), (is_missing, is_accepted))
+            match self
+                .lost()
+                .iter()
+                .rfind(|it| it.is_accepted && overlaps(it))
+            {
+                Some(loss) if is_missing => given_up(loss),
+                _ => unreachable(&place, &error.to_string(), is_missing),
+            }
         })
     }
 
@@ -283,7 +289,22 @@ impl Remote {
     }
 }
 
-fn unreachable(place: &str, cause: &str, (is_missing, is_accepted): (bool, bool)) -> io::Error {
+fn given_up(loss: &Loss) -> io::Error {
+    let message = format!(
+        "the events {} to {} are lost, and were given up with --accept-loss; hint: the log is readable again from position {}",
+        loss.first,
+        loss.last,
+        loss.last + 1
+    );
+    let error = Unreachable {
+        message,
+        is_missing: true,
+        is_accepted: true,
+    };
+    io::Error::new(ErrorKind::NotFound, error)
+}
+
+fn unreachable(place: &str, cause: &str, is_missing: bool) -> io::Error {
     let (cause, hint) = split_hint(cause);
     let hint = hint.filter(|hint| !crate::error::DAMAGE_HINT.ends_with(hint));
     let hint = hint.unwrap_or("check that this node can reach the archive, and that none of its files is missing or damaged");
@@ -295,7 +316,7 @@ fn unreachable(place: &str, cause: &str, (is_missing, is_accepted): (bool, bool)
         Unreachable {
             message,
             is_missing,
-            is_accepted,
+            is_accepted: false,
         },
     )
 }

@@ -227,9 +227,12 @@ fn a_damaged_segment_is_reported_until_its_loss_is_accepted_and_later_sessions_a
         state.session_events("new", 1, 9, usize::MAX).unwrap().len(),
         2
     );
-    assert!(is_lost(
-        &state.session_events("a", 1, 999, usize::MAX).unwrap_err()
-    ));
+    let error = state.session_events("a", 1, 999, usize::MAX).unwrap_err();
+    let message = error.to_string();
+    assert!(is_lost(&error) && message.contains("given up"), "{message}");
+    let (_, readable) = message.rsplit_once("from position ").unwrap();
+    let readable: u64 = readable.parse().unwrap();
+    assert!(state.event(readable).is_ok() && state.event(readable - 1).is_err());
 }
 
 #[test]

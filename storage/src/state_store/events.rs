@@ -262,6 +262,41 @@ pub(super) fn read_one(db: &StateDb, position: u64) -> io::Result<StoredEvent> {
     archived.ok_or_else(|| damaged(format_args!("event {position} is missing")))
 }
 
+/// Like [`read_one`], but `None` if that would need the archive, or a segment that cannot be read.
+pub(super) fn read_local(db: &StateDb, position: u64) -> io::Result<Option<StoredEvent>> {
+    match read_pinned(db, position)? {
+        None if position > db.dropped() => Ok(read_one(db, position).ok()),
+        pinned => Ok(pinned),
+    }
+}
+
+/// Position of the first event that has not left the state.
+pub(super) fn first_held(db: &StateDb) -> io::Result<Option<u64>> {
+    let mut items = db.raw().raw_iterator_cf(db.column(columns::EVENTS)?);
+    items.seek_to_first();
+    items.status().map_err(rocksdb_error("read events"))?;
+    Ok(items
+        .key()
+        .map(|key| keys::decode_number("event", key))
+        .transpose()?)
+}
+
+/// The first pinned event from a position on.
+pub(super) fn next_pinned(db: &StateDb, position: u64) -> io::Result<Option<StoredEvent>> {
+    let Ok(family) = db.column(columns::PINNED) else {
+        return Ok(None);
+    };
+    let mut items = db.raw().raw_iterator_cf(family);
+    items.seek(keys::number(position));
+    items
+        .status()
+        .map_err(rocksdb_error("read pinned events"))?;
+    items
+        .item()
+        .map(|(key, value)| decode(keys::decode_number("event", key)?, value))
+        .transpose()
+}
+
 /// The pinned event at a position.
 fn read_pinned(db: &StateDb, position: u64) -> io::Result<Option<StoredEvent>> {
     // A state of an earlier release lacks the column while it is only read.

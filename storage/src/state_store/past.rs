@@ -145,10 +145,23 @@ impl StateStore {
             Ok(is_early(event.time_ms, event.raft_index))
         };
         let (mut low, mut high, dropped) = (after, self.head().position + 1, db.dropped());
+        let held = events::first_held(&db)?.unwrap_or(high);
+        if low + 1 < held {
+            if held < high && is_early_at(held)? {
+                low = held;
+            } else {
+                (low, high) = narrow_by_pins(&db, low, high.min(held), |event| {
+                    is_early(event.time_ms, event.raft_index)
+                })?;
+            }
+        }
+        if low + 1 >= high {
+            return Ok(low);
+        }
         if low < dropped && dropped + 1 < high && is_early_at(dropped + 1)? {
             low = dropped + 1;
         } else if low < dropped {
-            high = dropped + 1;
+            high = high.min(dropped + 1);
             for span in Directory::of(&db)?.spans(dropped)? {
                 let end = span.files.outline;
                 match is_early(end.time_ms, end.raft_index) {
@@ -193,7 +206,7 @@ pub(crate) fn last_at(
 }
 
 /// The last early position. `low` counts as early, and `high` does not.
-fn last_between(
+pub(super) fn last_between(
     mut low: u64,
     mut high: u64,
     is_early: impl Fn(u64) -> io::Result<bool>,
@@ -207,6 +220,26 @@ fn last_between(
         }
     }
     Ok(low)
+}
+
+/// Move the bounds of a search to the last early pin and the first late pin between them.
+pub(super) fn narrow_by_pins(
+    db: &StateDb,
+    mut low: u64,
+    mut high: u64,
+    is_early: impl Fn(&Event) -> bool,
+) -> io::Result<(u64, u64)> {
+    // There are no pins from here up to `high`.
+    let mut end = high;
+    while low + 1 < end {
+        let middle = low + (end - low) / 2;
+        match events::next_pinned(db, middle)?.filter(|pin| pin.position < end) {
+            Some(pin) if is_early(&decode(&pin)?) => low = pin.position,
+            Some(pin) => (end, high) = (middle, pin.position),
+            None => end = middle,
+        }
+    }
+    Ok((low, high))
 }
 
 /// Whether an event belongs to the same request as an earlier one. The last event of a request has its answer.

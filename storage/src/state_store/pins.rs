@@ -1,14 +1,18 @@
 //! Keeps what live work needs of the events that leave the state, so that it depends on no segment and no bucket: copies
-//! of the events of jobs, and the *cut*, the chain hash and the peaks of the tree at the last of these events.
+//! of the events in `live`, and the *cut*, the chain hash and the peaks of the tree at the last of these events.
 //!
-//! Pins are no rows, and can differ between nodes. An event that is no longer needed is never needed again.
+//! Pins are no rows, and can differ between nodes.
+
+mod live;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use rocksdb::{IteratorMode, WriteBatch};
+use snakepit_machine::Event;
 
 use super::db::StateDb;
+use super::past::{decode, narrow_by_pins};
 use super::{StateStore, StateView, columns, events};
 use crate::codec::meta::{CUT_KEY, ChainMeta};
 use crate::codec::{self, StoredEvent, keys, stored_event};
@@ -22,24 +26,12 @@ pub fn is_unavailable(error: &io::Error) -> bool {
 }
 
 impl StateView<'_> {
-    /// The positions of the events that jobs still need. The steps of a failed job count too, because it can be retried.
-    pub fn live_positions(&self) -> io::Result<BTreeSet<u64>> {
-        let mut positions = BTreeSet::new();
-        for job in self.open_jobs(None, None)? {
-            let job = job?;
-            let result = job.ending.as_ref().map_or(0, |end| end.call_position);
-            positions.extend([job.submitted, job.last_event, result]);
-        }
-        for steps in self.step_positions()? {
-            positions.extend(steps?);
-        }
-        positions.remove(&0);
-        Ok(positions)
-    }
-
     fn pinned_positions(&self) -> io::Result<BTreeSet<u64>> {
         let (db, options) = self.reader();
-        let family = db.column(columns::PINNED)?;
+        // A state of an earlier release lacks the column while it is only read.
+        let Ok(family) = db.column(columns::PINNED) else {
+            return Ok(BTreeSet::new());
+        };
         let items = db
             .raw()
             .iterator_cf_opt(family, options, IteratorMode::Start);
@@ -60,12 +52,17 @@ impl StateStore {
     /// `StorageFull` if the pins do not fit.
     pub(super) fn pin_events(&self, db: &StateDb, first: u64, last: u64) -> io::Result<()> {
         let view = StateView::new(db);
-        let (live, pinned) = (view.live_positions()?, view.pinned_positions()?);
+        let live = view.live_positions_before_moving(first)?;
+        let pinned = view.pinned_positions()?;
         drop(view);
         release(db, &pinned, &live)?;
         let mut room = self.room();
         for position in live.range(first..=last).filter(|it| !pinned.contains(it)) {
-            let event = events::read_one(db, *position)?;
+            let event = match events::read_one(db, *position) {
+                // Its segment went missing before anything needed it.
+                Err(error) if is_unavailable(&error) => continue,
+                event => event?,
+            };
             room = room.checked_sub(event.bytes.len() as u64).ok_or_else(|| {
                 let message = "the disk has no room for the events of unfinished jobs";
                 io::Error::new(ErrorKind::StorageFull, message)
@@ -98,7 +95,8 @@ impl StateStore {
             return Ok(());
         }
         let view = StateView::new(&db);
-        let (live, pinned) = (view.live_positions()?, view.pinned_positions()?);
+        let live = view.live_positions_before_moving(u64::MAX)?;
+        let pinned = view.pinned_positions()?;
         drop(view);
         release(&db, &pinned, &live)?;
         // Compacting writes the remaining pins again, which a full disk may not allow.
@@ -112,13 +110,23 @@ impl StateStore {
     /// Position of the last event that has left the state, for a segment or a bucket; 0 if there is none.
     pub fn last_moved(&self) -> io::Result<u64> {
         let (db, position) = (self.db(), self.head().position);
-        let mut items = db.raw().raw_iterator_cf(db.column(columns::EVENTS)?);
-        items.seek_to_first();
-        items.status().map_err(rocksdb_error("read events"))?;
-        match items.key() {
-            Some(key) => Ok(keys::decode_number("event", key)? - 1),
-            None => Ok(position),
+        Ok(events::first_held(&db)?.map_or(position, |first| first - 1))
+    }
+
+    /// The pinned events of one millisecond.
+    pub fn pinned_at(&self, time_ms: u64) -> io::Result<Vec<Event>> {
+        let (db, end) = (self.db(), self.head().position + 1);
+        let (mut after, _) = narrow_by_pins(&db, 0, end, |event| event.time_ms < time_ms)?;
+        let mut found = Vec::new();
+        while let Some(stored) = events::next_pinned(&db, after + 1)? {
+            let event = decode(&stored)?;
+            if event.time_ms > time_ms {
+                break;
+            }
+            after = event.position;
+            found.push(event);
         }
+        Ok(found)
     }
 
     /// Position of the last event that is neither in the state nor in a segment file of this node; 0 if there is none.

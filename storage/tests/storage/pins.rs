@@ -4,7 +4,7 @@ use std::path::Path;
 
 use snakepit_machine::{
     ArchiveEvents, Body, ChangeAction, Commit, JobRows as _, ListChange, ListItems, ListKey,
-    PutStep, RowsExt as _, SubmitJob, VariableChange,
+    PutStep, PutSubject, RowsExt as _, SubmitJob, VariableChange,
 };
 use snakepit_storage::state_store::{ListCursor, is_unavailable};
 use snakepit_storage::{EntryPayload, StateStorage as _, StateStore};
@@ -103,6 +103,48 @@ fn the_events_of_jobs_are_pinned_while_they_are_needed() {
     accept(&state, vec![cancel("s", &["waits"]), delete("s")]);
     archive_all(&state);
     assert_eq!(pinned(), [0; 0]);
+}
+
+#[test]
+fn pins_find_subjects_and_never_change_the_position_of_a_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = StateStore::open(&dir.path().join("source")).unwrap();
+    // Two events share each time. The squares leave runs and gaps of several lengths.
+    let is_subject = |position: u64| position * position % 13 < 5;
+    for position in 1..=60 {
+        let name = position.to_string();
+        let key_id = "a".repeat(32);
+        let body = match is_subject(position) {
+            true => Body::PutSubject(PutSubject { name, key_id }),
+            false => create(&name, 60_000),
+        };
+        source
+            .apply(vec![at_latest_version(
+                position,
+                NOW_MS + position / 2,
+                vec![body],
+            )])
+            .unwrap();
+    }
+    archive_all(&source);
+    archive_all(&source);
+    let state = without_segments(&source, &dir.path().join("target"));
+    state.free_space().unwrap();
+    for offset in 1..30 {
+        let (time_ms, last) = (NOW_MS + offset, 2 * offset + 1);
+        let pinned = state.pinned_at(time_ms).unwrap();
+        let expected = Vec::from_iter((last - 1..=last).filter(|it| is_subject(*it)));
+        assert_eq!(
+            Vec::from_iter(pinned.iter().map(|it| it.position)),
+            expected
+        );
+        assert_eq!(source.position_at(time_ms).unwrap(), last);
+        let is_between_pins = is_subject(last) && is_subject(last + 1);
+        assert_eq!(
+            state.position_at(time_ms).ok(),
+            is_between_pins.then_some(last)
+        );
+    }
 }
 
 #[test]

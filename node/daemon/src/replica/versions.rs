@@ -164,6 +164,22 @@ pub(crate) fn find(state: &StateStore, row: &VariableRow, target: u64) -> io::Re
     }
 }
 
+/// The number of the first version that is, or will be, written after a position. Reads no event up to that position,
+/// because those may be archived.
+pub(crate) fn first_after(state: &StateStore, row: &VariableRow, position: u64) -> io::Result<u64> {
+    let is_later = |link: &u64| *link > position;
+    let mut first = row.version + 1;
+    let mut next = row.chain.iter().copied().rfind(is_later);
+    while let Some(link) = next {
+        let version = Version::read(state, link)?;
+        first = version.number;
+        next = [version.past.skip, version.past.previous]
+            .into_iter()
+            .find(is_later);
+    }
+    Ok(first)
+}
+
 /// Returns the event position at which to start searching for `target`. `row.chain` holds the positions of the current
 /// version and of the versions that its skip links lead to, and this picks the lowest one that is at least `target`.
 fn start_position(row: &VariableRow, target: u64) -> Option<u64> {

@@ -1,10 +1,6 @@
 //! Finds the oldest write that a wait for a variable hasn't consumed, even if the variable was deleted since.
 
-use std::io;
-
-use snakepit_machine::{
-    Event, JobRow, JobRows as _, OpenWait, Payload, RowsExt as _, Value, VariableRow,
-};
+use snakepit_machine::{Event, JobRow, JobRows as _, OpenWait, Payload, RowsExt as _, Value};
 use snakepit_proto::session::StepResult;
 use snakepit_storage::{StateStore, StateView};
 
@@ -56,7 +52,7 @@ impl SignalSearch<'_> {
         let id = &self.job.session_id;
         let mut found = None;
         if let Some(row) = self.rows.variable_named(id, &self.wait.variable)? {
-            for number in first_version_after(self.state, &row, after)?..=row.version {
+            for number in versions::first_after(self.state, &row, after)?..=row.version {
                 let version = versions::find(self.state, &row, number)?;
                 if version.event.position > last {
                     break;
@@ -70,12 +66,17 @@ impl SignalSearch<'_> {
         // The versions of a deleted variable are only in the session's events.
         let last = found
             .as_ref()
-            .map_or(last, |version| version.event.position);
+            .map_or(last, |version| version.event.position - 1);
         let last = last.min(self.rows.last_deletion(id)?.unwrap_or(0));
+        let after = after.max(self.job.submitted);
+        // A session's first journal entry counts as a deletion too, which alone must not make a wait need old events.
+        if after >= last || (after < self.state.last_moved()? && !self.has_deleted_versions()?) {
+            return Ok(found);
+        }
         let deleted = find_first(
             self.state,
             id,
-            after.max(self.job.submitted),
+            after,
             last,
             |event| match Version::from_event(event) {
                 Some(version) if self.is_signal(&version)? => Ok(Some(version)),
@@ -83,6 +84,19 @@ impl SignalSearch<'_> {
             },
         )?;
         Ok(deleted.or(found))
+    }
+
+    /// Whether the session has ever deleted a variable. Each of its updates has created one version.
+    fn has_deleted_versions(&self) -> Result<bool, Failure> {
+        let id = &self.job.session_id;
+        let mut versions = 0;
+        for variable in self.rows.find_variables(id, "*", "")? {
+            versions += variable?.version;
+        }
+        Ok(self
+            .rows
+            .session(id)?
+            .is_none_or(|session| session.updates != versions))
     }
 
     fn is_signal(&self, version: &Version) -> Result<bool, Failure> {
@@ -113,25 +127,6 @@ impl SignalSearch<'_> {
             .view
             .readable_under(id, &self.wait.variable, &[&rules])?)
     }
-}
-
-/// The number of the first version that is, or will be, written after a position. The search gallops back from the newest
-/// version, because old ones may be archived.
-fn first_version_after(state: &StateStore, row: &VariableRow, position: u64) -> io::Result<u64> {
-    let mut first = row.version + 1;
-    if row.position() <= position {
-        return Ok(first);
-    }
-    let mut stride = 1;
-    while stride > 0 {
-        if stride < first && versions::find(state, row, first - stride)?.event.position > position {
-            first -= stride;
-            stride *= 2;
-        } else {
-            stride /= 2;
-        }
-    }
-    Ok(first)
 }
 
 /// Searches a session's events after the position `after`, up to `last`.

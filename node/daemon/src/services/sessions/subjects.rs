@@ -1,7 +1,7 @@
 //! Lists and erases the data subjects of sealed sessions.
 
 use snakepit_machine::{
-    ID_BYTES_MAX, Payload, Principal, Rejection, RejectionKind, RowsExt as _, SEALED_PREFIX,
+    Event, ID_BYTES_MAX, Payload, Principal, Rejection, RejectionKind, RowsExt as _, SEALED_PREFIX,
     SubjectRow,
 };
 use snakepit_proto::session::*;
@@ -78,12 +78,20 @@ fn check_owner(
 
 /// The principal of the event that created a subject. Its row has only the time of that event.
 fn creator(state: &StateStore, subject: &SubjectRow) -> Result<Option<Principal>, Failure> {
+    let is_creation = |event: &Event| matches!(&event.payload, Payload::SubjectPut(put) if put.name == subject.name);
+    if let Some(event) = state
+        .pinned_at(subject.created_ms)?
+        .into_iter()
+        .find(is_creation)
+    {
+        return Ok(Some(event.principal));
+    }
     for position in (1..=state.position_at(subject.created_ms)?).rev() {
         let event = event_at(state, position)?;
         if event.time_ms < subject.created_ms {
             break;
         }
-        if matches!(&event.payload, Payload::SubjectPut(put) if put.name == subject.name) {
+        if is_creation(&event) {
             return Ok(Some(event.principal));
         }
     }

@@ -8,9 +8,12 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
-use snakepit_machine::{Answer, Body, COMMITS_SINCE, Rows, SessionRow};
+use snakepit_machine::{
+    Answer, Body, COMMITS_SINCE, JobRows as _, Origin, Rows, SessionRow, attempt_of,
+};
 use snakepit_proto::headers;
 use snakepit_storage::StateStore;
+use snakepit_storage::state_store::{is_lost, is_unavailable};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -190,6 +193,7 @@ struct InFlight {
     correlation_id: CorrelationId,
     /// `None` if the request was not admitted.
     trail: Option<Arc<Trail>>,
+    origin: Option<Arc<Origin>>,
 }
 
 impl InFlight {
@@ -215,6 +219,19 @@ impl InFlight {
         metadata
     }
 
+    /// Tells a job's worker that its request needs old events that may come back, and whether the job is safe to repeat.
+    fn reason_to_postpone(&self, node: &Node, failure: &Failure) -> Option<&'static str> {
+        if !matches!(failure, Failure::Storage(error) if is_unavailable(error) && !is_lost(error)) {
+            return None;
+        }
+        let call_id = attempt_of(&self.origin.as_ref()?.call_id)?;
+        let attempt = node.replica.state.rows().attempt(call_id).ok()??;
+        Some(match attempt.rules.repeatable {
+            true => "archived_repeatable",
+            false => "archived",
+        })
+    }
+
     async fn fail(self, node: &Node, failure: Failure) -> Status {
         let failure = match self.method.name {
             "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StopJob" | "StreamJob"
@@ -223,7 +240,11 @@ impl InFlight {
             }
             _ => node.replica.explain_expiry(failure).await,
         };
+        let reason = self.reason_to_postpone(node, &failure);
         let mut status = node.replica.status(failure);
+        if let Some(reason) = reason {
+            headers::insert_text(status.metadata_mut(), headers::REASON, reason);
+        }
         match &self.trail {
             // The node that has received the client's request records the denial.
             _ if self.method.is_for_peers() => {}
@@ -254,9 +275,11 @@ impl Node {
         let span = method.start_span(headers);
         let peer = Remote::address_in(&extensions);
         let mut trail = None;
+        let mut origin = None;
         let (correlation_id, reply) = match self.admit(method, headers, user, peer, &span).await {
             Ok(context) => {
                 trail.clone_from(&context.trail);
+                origin = Some(context.origin.clone());
                 let correlation_id = context.correlation_id.clone();
                 let reads = context.response_reads.clone();
                 let node = self.clone();
@@ -279,6 +302,7 @@ impl Node {
             span,
             correlation_id,
             trail,
+            origin,
         };
         match reply {
             Ok((index, message)) => {

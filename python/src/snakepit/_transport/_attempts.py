@@ -126,6 +126,7 @@ class Attempts:
         "_busy_backoff",
         "_clock",
         "_feature",
+        "_final_reasons",
         "_is_bound",
         "_is_deduplicated",
         "_maybe_done",
@@ -152,6 +153,7 @@ class Attempts:
         runs_tool: bool = False,
         is_bound: bool = False,
         feature: str = "",
+        final_reasons: tuple[str, ...] = (),
         request: Message | None = None,
         absence: Absence | None = None,
         add_targets: Callable[[], None] | None = None,
@@ -169,6 +171,7 @@ class Attempts:
         self._is_deduplicated = deduplicated
         self._is_bound = is_bound and more_time_s is None
         self._feature = feature
+        self._final_reasons = final_reasons
         self._request = request
         self._attempt = self._broken = 0
         self._maybe_done = self._was_late = False
@@ -222,6 +225,7 @@ class Attempts:
         depends_on_node = isinstance(exception, CircuitOpen) or _status.is_untrusted(exception)
         tried_all_nodes = depends_on_node and self._attempt >= len(self._targets)
         is_given_up = self._is_bound and exception.reason == _status.NOT_READY
+        is_given_up = is_given_up or exception.reason in self._final_reasons
         has_outcome = tried_all_nodes or is_given_up or isinstance(exception, _status.OUTCOMES)
         is_unanswered = exception.maybe_done and _status.DONE not in _status.read_trailers(error)
         # A proxy resets the stream if its node dies within the response.

@@ -54,7 +54,8 @@ class Method(Generic[Q, A]):
     If it is not `deduplicated`, a request is repeated only if it has certainly not begun, or if the method is
     `repeatable`. `metadata` is sent with each request, on any transport. `runs_tool`: if the client sets no
     time limit, the pool has one. `waits`: such a request is repeated while no worker is free.
-    `feature` is what a node lacks if it does not know the method.
+    `feature` is what a node lacks if it does not know the method. An error with one of `final_reasons` is
+    not retried.
     """
 
     name: str
@@ -67,6 +68,7 @@ class Method(Generic[Q, A]):
     runs_tool: bool = False
     waits: bool = True
     feature: str = ""
+    final_reasons: tuple[str, ...] = ()
 
     @property
     def path(self) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import threading
 import time
@@ -14,14 +15,16 @@ from typing import Final, Literal
 
 from snakepit._client._draft import Operation
 from snakepit._client._transaction import AsyncTransaction, Transaction
-from snakepit._proto.snakepit_bridge_pb2 import ToolError
+from snakepit._proto.snakepit_bridge_pb2 import ToolError, WorkflowSuspension
 from snakepit._proto.worker_v1_pb2 import JobAttempt
-from snakepit._running import current
+from snakepit._running import WORKFLOWS_SINCE, current
 from snakepit._tools import _scopes
-from snakepit.errors import Refused
+from snakepit._transport._methods import A, Method, Q
+from snakepit.errors import Refused, SnakepitError
+from snakepit.worker._calls import _archived
 from snakepit.worker._calls._step_writes import StepWrites
 from snakepit.worker._calls._stored_steps import StoredSteps
-from snakepit.worker._calls._suspension import is_unwinding, suspension
+from snakepit.worker._calls._suspension import Suspended, is_unwinding, suspension
 from snakepit.worker._calls._trail import Effect, Trail
 
 # How long a failed attempt or task group waits for its running steps.
@@ -73,7 +76,9 @@ class StepRuns:
     """The state that the steps of an attempt share, across threads and tasks."""
 
     def __init__(self, job: JobAttempt | None = None, received: float = 0.0) -> None:
-        self.stored = StoredSteps(job or JobAttempt(), received)
+        self._job = job or JobAttempt()
+        self._received = received
+        self.stored = StoredSteps(self._job, received)
         self.running: set[StepRun] = set()
         self.trail = Trail()
         self._keys: set[bytes] = set()
@@ -195,6 +200,23 @@ class StepRuns:
         self.wait, self._has_failed = self.wait or wait, True
         for run in enclosing_steps():
             run.is_suspended = True
+
+    @contextlib.contextmanager
+    def postponing(self, method: Method[Q, A], reasons: tuple[str, ...]) -> Iterator[Method[Q, A]]:
+        """Suspend the job if a request of the yielded method needs archived events that can't be read."""
+        if self._job.cluster_version < WORKFLOWS_SINCE:
+            reasons = ()
+        try:
+            yield _archived.failing_fast(method, reasons)
+        except SnakepitError as error:
+            if error.reason not in reasons:
+                raise
+            now_ms = self._job.now_ms + int((time.monotonic() - self._received) * 1000)
+            pause = WorkflowSuspension(state="waiting", wake_ms=now_ms + _archived.pause_ms(self._job))
+            self.suspend(
+                ToolError(type=Suspended.__name__, message=_archived.WAITS, postpone=True, suspension=pause)
+            )
+            raise suspension(_archived.WAITS) from None
 
     def check_write(self) -> None:
         """Raise the suspension again if the tool has swallowed it. Cleanup and running steps may write."""

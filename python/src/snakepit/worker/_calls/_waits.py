@@ -19,6 +19,7 @@ from snakepit._client._scope import Scope, Steps
 from snakepit._proto.session_v1_pb2 import StepResult
 from snakepit._proto.snakepit_bridge_pb2 import (
     GetVariableHistoryRequest,
+    GetVariableHistoryResponse,
     ToolError,
     VariableHistoryEntry,
     VariableWait,
@@ -29,6 +30,7 @@ from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
 from snakepit._values import _encoding
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
+from snakepit.worker._calls import _archived
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._suspension import Suspended, suspension
 
@@ -136,16 +138,25 @@ def _is_behind(call: Attempt, scope: Scope, name: str, answer: VariableHistoryEn
     if not snapshot.has_read(name):
         return False
     read = snapshot.found(name)
-    return read is None or (yield from _position(scope, read.id, read.version)) < answer.position
+    return read is None or (yield from _position(call, scope, read.id, read.version)) < answer.position
 
 
-def _position(scope: Scope, variable_id: str, version: int) -> Steps[int]:
+def _history(
+    call: Attempt, scope: Scope, request: GetVariableHistoryRequest
+) -> Steps[GetVariableHistoryResponse]:
+    # Any job may be suspended in a wait, even one that isn't safe to repeat.
+    with call.steps.postponing(_methods.GET_VARIABLE_HISTORY, _archived.REASONS) as method:
+        page: GetVariableHistoryResponse = yield scope.call(method, request, lambda response: response)
+    return page
+
+
+def _position(call: Attempt, scope: Scope, variable_id: str, version: int) -> Steps[int]:
     """The log position of a version, or 0 if its variable no longer exists."""
     request = GetVariableHistoryRequest(
         session_id=scope.id, variable_identifier=variable_id, limit=1, before_version=version + 1
     )
     try:
-        entries = yield scope.call(_methods.GET_VARIABLE_HISTORY, request, lambda page: page.entries)
+        entries = (yield from _history(call, scope, request)).entries
     except VariableNotFoundError:
         return 0
     return int(entries[0].position) if entries else 0
@@ -156,7 +167,7 @@ def _find_answer(
 ) -> Steps[tuple[VariableHistoryEntry | None, int]]:
     """The oldest version that answers a wait, and the log position of the newest version."""
     consumed = call.steps.consumed.get(name)
-    after = 0 if consumed is None else (yield from _position(scope, *consumed))
+    after = 0 if consumed is None else (yield from _position(call, scope, *consumed))
     answer: VariableHistoryEntry | None = None
     seen = before = 0
     while True:
@@ -164,7 +175,7 @@ def _find_answer(
             session_id=scope.id, variable_identifier=name, limit=HISTORY_PAGE, before_version=before
         )
         try:
-            page = yield scope.call(_methods.GET_VARIABLE_HISTORY, request, lambda response: response)
+            page = yield from _history(call, scope, request)
         except VariableNotFoundError:
             return None, seen
         for entry in page.entries:

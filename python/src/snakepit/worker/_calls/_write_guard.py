@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._transport._methods import Method
+from snakepit.worker._calls import _archived
 from snakepit.worker._calls._step_runs import StepRuns
 
 # Every other method counts as a write, including the call of a tool.
 _HARMLESS: Final = ("Export", "Get", "Heartbeat", "List", "Ping", "PutStep", "Read", "Watch")
+_MAY_READ_ARCHIVE: Final = ("GetJob", "GetVariableHistory")
 _RANDOM_NAME: Final = re.compile("[0-9a-f]{32}")
 
 
@@ -27,12 +30,18 @@ class WriteGuard:
     def unary(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request."""
         self._check(method, request)
-        return self._transport.unary(method, request, **options)
+        with self._postponing(method) as sent:
+            return self._transport.unary(sent, request, **options)
 
     def stream(self, method: Method[Any, Any], request: Any, **options: Any) -> Any:
         """Send a request and return its responses."""
         self._check(method, request)
         return self._transport.stream(method, request, **options)
+
+    def _postponing(self, method: Method[Any, Any]) -> AbstractContextManager[Method[Any, Any]]:
+        if method.name in _MAY_READ_ARCHIVE:
+            return self._runs.postponing(method, (_archived.REPEATABLE,))
+        return nullcontext(method)
 
     def _check(self, method: Method[Any, Any], request: Any) -> None:
         if not method.name.startswith(_HARMLESS):
@@ -49,7 +58,9 @@ class AsyncWriteGuard(WriteGuard):
         if self._runs.wait is not None:
             # A coroutine that was resumed with an error can't see which exceptions its callers are handling.
             await asyncio.sleep(0)
-        return await super().unary(method, request, **options)
+        self._check(method, request)
+        with self._postponing(method) as sent:
+            return await self._transport.unary(sent, request, **options)
 
 
 def _describe(request: Any) -> Iterator[str]:

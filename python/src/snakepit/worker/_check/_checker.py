@@ -53,7 +53,7 @@ class _JournalOnly:
         return self
 
     def unary(self, method: object, _request: object, **_options: object) -> LoadJournalResponse:
-        if method is not _methods.LOAD_JOURNAL:
+        if method.name != _methods.LOAD_JOURNAL.name:
             self._guard.refuse("sends a request to the cluster")
         return self.journal
 

@@ -23,6 +23,7 @@ from snakepit._transport import _methods, _status
 from snakepit._transport._methods import A, Method, Q
 from snakepit._values._encoding import URL_PREFIX
 from snakepit.errors import Conflict, DataLoss, Invalid, SnakepitError
+from snakepit.worker._calls import _archived
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._workflows import _mistakes, _outcomes
 from snakepit.worker._workflows._committer import COMMITTER
@@ -35,6 +36,7 @@ from snakepit.worker._workflows._model import (
     Entry,
     Event,
     History,
+    NeedsArchive,
     Operation,
     Outcome,
     Poll,
@@ -299,9 +301,19 @@ class ClusterJournal:
         reason = f"waits before its next attempt, because it was interrupted by {type(error).__name__}"
         return Abort(Verdict("interrupted", reason, seen=NEVER, wake_ms=self.now_ms() + _INTERRUPTION_MS))
 
+    def read(self, method: Method[Q, A], request: Q) -> A:
+        """Send a request that changes nothing. Raises `NeedsArchive` instead of waiting for old events."""
+        try:
+            return self.transport.unary(_archived.failing_fast(method), request)
+        except SnakepitError as error:
+            if error.reason not in _archived.REASONS:
+                raise
+        wake_ms = self.now_ms() + _archived.pause_ms(self._invocation.call.job)
+        raise NeedsArchive(Verdict("waiting", _archived.WAITS, seen=NEVER, wake_ms=wake_ms))
+
     def _request(self, method: Method[Q, A], request: Q) -> A:
         try:
-            return outside_body(lambda: self.transport.unary(method, request))
+            return outside_body(lambda: self.read(method, request))
         except SnakepitError as error:
             raise self._abort(error) from None
 

@@ -46,6 +46,10 @@ class Abort(BaseException):
         self.verdict = verdict
 
 
+class NeedsArchive(Abort):
+    """A read needs archived events that the node can't read now. It had no effect, so it may be repeated."""
+
+
 @dataclass(frozen=True, slots=True)
 class Verdict:
     """How an attempt ends. `value` is the result, or the exception behind it. `reason` quotes no values."""
@@ -161,6 +165,8 @@ class Operation:
     is_submit: bool = False
     # The arguments of a function, as the workflow has passed them.
     passed: object = None
+    # Whether a try in this attempt has needed archived events that the node can't read.
+    needs_archive: bool = False
 
     # The engine sets the rest.
     key: str = ""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from snakepit._running import warn_once
+from snakepit.worker._calls import _archived
 from snakepit.worker._workflows._branches import Guess
 from snakepit.worker._workflows._cuts import Remainder
 from snakepit.worker._workflows._model import (
@@ -20,6 +21,7 @@ from snakepit.worker._workflows._model import (
     Event,
     History,
     Journal,
+    NeedsArchive,
     Operation,
     Outcome,
     Poll,
@@ -130,8 +132,14 @@ class Recorder:
 
     def _execute(self, request: Request) -> Entry:
         while True:
-            with contextlib.suppress(Rejected):
-                return self._record_end(request, request.run())
+            try:
+                with contextlib.suppress(Rejected):
+                    return self._record_end(request, request.run())
+            except NeedsArchive:
+                # The steps' ends can't overtake this entry, and a suspension would repeat them.
+                if not self._has_active_steps():
+                    raise
+                self._collect(POLL_INTERVAL_MS)
 
     def _record_finished_step(self, blocker: Operation | None) -> Entry | None:
         while (step := first(self._finished_steps, blocker)) is not None:
@@ -193,7 +201,13 @@ class Recorder:
         )
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
-        poll = self._fresh_poll(waits)
+        try:
+            poll = self._fresh_poll(waits)
+        except NeedsArchive:
+            # A suspension would repeat the running steps.
+            if self._has_active_steps():
+                return None
+            raise
         endings = [(event, wait) for wait in waits if (event := _ending(wait, poll)) is not None]
         if poll.stop is not None:
             # Nothing overtakes a stop. But the steps that it waits for keep their timeouts.
@@ -274,6 +288,8 @@ class Recorder:
     def _suspend(self, awaited: list[Wait | StepCall], poll: Poll, due_ms: int) -> NoReturn:
         reasons = {WAITS_FOR.get(it.kind, f"the next try of {describe(it)}") for it in awaited}
         reason = f"waits for {' or '.join(sorted(reasons)[:3])}"
+        if any(it.needs_archive for it in awaited):
+            reason = _archived.WAITS
         raise Abort(Verdict("waiting", reason, seen=poll.position, wake_ms=due_ms))
 
     def _record_end(self, operation: Operation, outcome: Outcome) -> Entry:

@@ -24,6 +24,7 @@ from snakepit._tools._durable import RetryLater
 from snakepit._transport import _methods
 from snakepit._transport._methods import Method, Transport
 from snakepit.errors import Conflict, SessionNotFoundError, SnakepitError
+from snakepit.worker._calls import _archived
 from snakepit.worker._calls._invocation import Invocation
 from snakepit.worker._jobs._step_values import StepValues
 from snakepit.worker._workflows import _outcomes, _writes
@@ -151,7 +152,7 @@ class Requests:
 
     def _read(self, method: Method[Any, Any], request: Any) -> Plan:
         def run() -> Outcome:
-            return Outcome("ok", _record_response(self._journal.transport.unary(method, request)))
+            return Outcome("ok", _record_response(self._journal.read(method, request)))
 
         operation = self.session_operation(_READS[method.name], self._subject(request), run)
         return Plan(operation, lambda recorded: method.response.FromString(recorded.data))
@@ -320,10 +321,27 @@ class Requests:
             delay_s = min(age_ms / 4, operation.options[0] - age_ms) / 1000
             raise RetryLater(min(max(_POLL_DELAY_S_MIN, delay_s), _POLL_DELAY_S_MAX))
 
-        method = replace(_methods.GET_JOB, metadata=(_ALL_SESSIONS,))
+        @_scopes.scope
+        def polling_archive() -> Iterator[None]:
+            try:
+                yield
+            except SnakepitError as error:
+                if error.reason not in _archived.REASONS:
+                    raise
+                operation.needs_archive = True
+                raise RetryLater(_archived.pause_ms(self._invocation.call.job) / 1000) from None
+
+        method = _archived.failing_fast(replace(_methods.GET_JOB, metadata=(_ALL_SESSIONS,)))
         request = sessions.GetJobRequest(session_id=job.scope.session_id, name=job.name)
         plan = self._step(
-            "step", "result", {"job": job.id}, method, request, is_async=is_async, record=record
+            "step",
+            "result",
+            {"job": job.id},
+            method,
+            request,
+            is_async=is_async,
+            around=polling_archive,
+            record=record,
         )
         operation = plan.operation
         operation.options = [timeout_ms]

@@ -35,6 +35,8 @@ struct Files {
     keys: BTreeMap<KeyId, Arc<Key>>,
     /// The names of unrecognized files. Each is kept until the key whose id is in its name is destroyed.
     unknown: BTreeSet<String>,
+    /// The keys that must not come back. One that is being fetched during its erasure arrives after it.
+    erased: BTreeSet<KeyId>,
 }
 
 /// What a file in the directory holds.
@@ -148,7 +150,19 @@ impl KeyStore {
             let new = new.into_iter().map(|key| (key.id().clone(), key.clone()));
             self.files.lock().keys.extend(new);
         }
+        for key in keys {
+            let is_erased = self.files.lock().erased.contains(key.id());
+            if is_erased {
+                self.destroy(key.id())?;
+            }
+        }
         Ok(())
+    }
+
+    /// Like [`Self::destroy`], and also destroys any copy that is stored later.
+    pub fn erase(&self, id: &KeyId) -> io::Result<bool> {
+        self.files.lock().erased.insert(id.clone());
+        self.destroy(id)
     }
 
     /// Rewrites any key files that were lost or damaged while the node was running.

@@ -1,5 +1,5 @@
-//! Knows which keys are erased and which this node lacks. It follows the log, so that no request has to scan all
-//! subjects. Everything here blocks.
+//! Destroys erased keys, and knows which keys this node lacks. It follows the log, so that no request has to scan
+//! all subjects. Everything here blocks.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,6 @@ const READ_BYTES: usize = 4 << 20;
 pub(super) struct KeyLedger {
     /// The last event that it covers; `None` before the first scan.
     position: Option<u64>,
-    erased: BTreeSet<KeyId>,
-    /// The keys erased since the last call of [`Self::destroy_late_copies`].
-    newly_erased: Vec<KeyId>,
     missing: BTreeSet<KeyId>,
 }
 
@@ -61,7 +58,7 @@ impl KeyLedger {
                 match (row.key_id.parse::<KeyId>(), row.erased_ms) {
                     (Err(_), _) => {}
                     (Ok(id), 0) => drop(needed.insert(id)),
-                    (Ok(id), _) => self.erase(keys, &row.name, id)?,
+                    (Ok(id), _) => self.erase(keys, &row.name, &id)?,
                 }
             }
             if rows.len() < ROWS_PER_READ {
@@ -74,19 +71,6 @@ impl KeyLedger {
         self.missing = needed;
         self.position = Some(position);
         Ok(unused)
-    }
-
-    pub(super) fn is_erased(&self, id: &KeyId) -> bool {
-        self.erased.contains(id)
-    }
-
-    /// A key that was being fetched during its erasure arrives after it.
-    pub(super) fn destroy_late_copies(&mut self, keys: &KeyStore) -> Result<(), Failure> {
-        for id in self.newly_erased.iter().filter(|id| keys.get(id).is_some()) {
-            keys.destroy(id)?;
-        }
-        self.newly_erased = Vec::new();
-        Ok(())
     }
 
     fn follow(
@@ -102,13 +86,11 @@ impl KeyLedger {
             for stored in events.iter().take_while(|event| event.position <= last) {
                 match decode_event(stored)?.payload {
                     Payload::SubjectPut(subject) => {
-                        let id = subject.key_id.parse::<KeyId>().ok();
-                        self.missing
-                            .extend(id.filter(|id| !self.erased.contains(id)));
+                        self.missing.extend(subject.key_id.parse::<KeyId>());
                     }
                     Payload::SubjectErased(subject) => {
                         if let Ok(id) = subject.key_id.parse() {
-                            self.erase(keys, &subject.name, id)?;
+                            self.erase(keys, &subject.name, &id)?;
                         }
                     }
                     _ => {}
@@ -118,14 +100,11 @@ impl KeyLedger {
         Ok(())
     }
 
-    fn erase(&mut self, keys: &KeyStore, subject: &str, id: KeyId) -> Result<(), Failure> {
-        if keys.destroy(&id)? {
+    fn erase(&mut self, keys: &KeyStore, subject: &str, id: &KeyId) -> Result<(), Failure> {
+        if keys.erase(id)? {
             tracing::info!(subject, key = %id, "a key was destroyed");
         }
-        self.missing.remove(&id);
-        if self.erased.insert(id.clone()) {
-            self.newly_erased.push(id);
-        }
+        self.missing.remove(id);
         Ok(())
     }
 }
@@ -176,22 +155,21 @@ mod tests {
         erase("old");
         assert!(ledger.catch_up(&state, &keys).unwrap().is_empty());
         store(&old);
-        ledger.destroy_late_copies(&keys).unwrap();
         assert_eq!(keys.list(), [new.id().clone()]);
 
         // Only a scan would find this copy.
-        store(&old);
+        let stored = || KeyStore::open(dir.path()).unwrap();
+        stored().put(Key::from_bytes(old.bytes()).unwrap()).unwrap();
         let (absent, _) = (put("absent"), put("brief"));
         erase("brief");
         erase("new");
         let missing = ledger.catch_up(&state, &keys).unwrap();
         assert_eq!(Vec::from_iter(missing), [absent.id()]);
-        assert_eq!(keys.list(), [old.id().clone()]);
-        assert!(ledger.is_erased(old.id()) && !ledger.is_erased(absent.id()));
+        assert_eq!(stored().list(), [old.id().clone()]);
 
         store(&absent);
         assert!(ledger.catch_up(&state, &keys).unwrap().is_empty());
         assert_eq!(ledger.scan(&state, &keys).unwrap(), []);
-        assert_eq!(keys.list(), [absent.id().clone()]);
+        assert_eq!(stored().list(), [absent.id().clone()]);
     }
 }

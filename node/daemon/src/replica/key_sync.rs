@@ -47,9 +47,7 @@ impl Subjects {
             let is_check_current = match &last_check {
                 Some((lost, until)) if Instant::now() < *until => {
                     let missing = self.with_ledger(|ledger, state, keys| {
-                        let missing = ledger.catch_up(state, keys)?.clone();
-                        ledger.destroy_late_copies(keys)?;
-                        Ok(missing)
+                        ledger.catch_up(state, keys).cloned()
                     });
                     missing.await.is_ok_and(|missing| missing == *lost)
                 }

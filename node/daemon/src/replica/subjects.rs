@@ -122,7 +122,7 @@ impl Subjects {
         let id = row.and_then(|row| row.key_id.parse::<KeyId>().ok());
         let mut pending_nodes = Vec::new();
         if let Some(id) = id {
-            self.destroy_if_erased(id.clone()).await?;
+            self.destroy_erased_keys().await?;
             for member in replica.group.status().members {
                 if member.id != replica.id() && !replica.peers.drop_key(member.id, &id).await {
                     pending_nodes.push(member.id);
@@ -157,16 +157,10 @@ impl Subjects {
         Ok(())
     }
 
-    /// Destroys this node's copy of a key, if the log shows that its subject was erased.
-    pub(crate) async fn destroy_if_erased(&self, id: KeyId) -> Result<(), Failure> {
-        let destroy = self.with_ledger(move |ledger, state, keys| {
-            ledger.catch_up(state, keys)?;
-            if ledger.is_erased(&id) {
-                keys.destroy(&id)?;
-            }
-            Ok(())
-        });
-        destroy.await
+    /// Destroys this node's copies of the keys whose erasure is in its log.
+    pub(crate) async fn destroy_erased_keys(&self) -> Result<(), Failure> {
+        self.with_ledger(|ledger, state, keys| ledger.catch_up(state, keys).map(drop))
+            .await
     }
 
     pub(super) async fn missing_keys(&self) -> Result<Vec<KeyId>, Failure> {

@@ -45,7 +45,7 @@ async fn get_keys(scope: Scope, request: GetKeysRequest) -> Reply<GetKeysRespons
 async fn drop_key(scope: Scope, request: DropKeyRequest) -> Reply<DropKeyResponse> {
     let id = parse_id(&request.key_id)?;
     // A request alone can't destroy a key: the log must show that its subject was erased.
-    scope.node.subjects.destroy_if_erased(id.clone()).await?;
+    scope.node.subjects.destroy_erased_keys().await?;
     let gone = scope.node.replica.keys.get(&id).is_none();
     Ok((0, DropKeyResponse { gone }))
 }

@@ -8,12 +8,10 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use hyper::HeaderMap;
-use snakepit_machine::{
-    Answer, Body, COMMITS_SINCE, JobRows as _, Origin, Rows, SessionRow, attempt_of,
-};
+use snakepit_machine::{Answer, Body, COMMITS_SINCE, Rows, SessionRow, attempt_of};
 use snakepit_proto::headers;
 use snakepit_storage::StateStore;
-use snakepit_storage::state_store::{is_lost, is_unavailable};
+use snakepit_storage::state_store::{is_lost, is_unreachable};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -193,7 +191,7 @@ struct InFlight {
     correlation_id: CorrelationId,
     /// `None` if the request was not admitted.
     trail: Option<Arc<Trail>>,
-    origin: Option<Arc<Origin>>,
+    is_from_job: bool,
 }
 
 impl InFlight {
@@ -219,19 +217,6 @@ impl InFlight {
         metadata
     }
 
-    /// Tells a job's worker that its request needs old events that may come back, and whether the job is safe to repeat.
-    fn reason_to_postpone(&self, node: &Node, failure: &Failure) -> Option<&'static str> {
-        if !matches!(failure, Failure::Storage(error) if is_unavailable(error) && !is_lost(error)) {
-            return None;
-        }
-        let call_id = attempt_of(&self.origin.as_ref()?.call_id)?;
-        let attempt = node.replica.state.rows().attempt(call_id).ok()??;
-        Some(match attempt.rules.repeatable {
-            true => "archived_repeatable",
-            false => "archived",
-        })
-    }
-
     async fn fail(self, node: &Node, failure: Failure) -> Status {
         let failure = match self.method.name {
             "GetJob" | "ListJobs" | "RetryJob" | "CancelJobs" | "StopJob" | "StreamJob"
@@ -240,10 +225,12 @@ impl InFlight {
             }
             _ => node.replica.explain_expiry(failure).await,
         };
-        let reason = self.reason_to_postpone(node, &failure);
+        let needs_archive =
+            matches!(&failure, Failure::Storage(error) if is_unreachable(error) && !is_lost(error));
         let mut status = node.replica.status(failure);
-        if let Some(reason) = reason {
-            headers::insert_text(status.metadata_mut(), headers::REASON, reason);
+        // The worker then postpones the job, instead of retrying in its slot.
+        if needs_archive && self.is_from_job {
+            headers::insert_text(status.metadata_mut(), headers::REASON, "archived");
         }
         match &self.trail {
             // The node that has received the client's request records the denial.
@@ -275,11 +262,11 @@ impl Node {
         let span = method.start_span(headers);
         let peer = Remote::address_in(&extensions);
         let mut trail = None;
-        let mut origin = None;
+        let mut is_from_job = false;
         let (correlation_id, reply) = match self.admit(method, headers, user, peer, &span).await {
             Ok(context) => {
                 trail.clone_from(&context.trail);
-                origin = Some(context.origin.clone());
+                is_from_job = attempt_of(&context.origin.call_id).is_some();
                 let correlation_id = context.correlation_id.clone();
                 let reads = context.response_reads.clone();
                 let node = self.clone();
@@ -302,7 +289,7 @@ impl Node {
             span,
             correlation_id,
             trail,
-            origin,
+            is_from_job,
         };
         match reply {
             Ok((index, message)) => {

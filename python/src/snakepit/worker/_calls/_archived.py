@@ -11,19 +11,17 @@ from typing import Final
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._transport._methods import A, Method, Q
 
-# The reasons of such errors. A job that is safe to run again from its start gets the first.
-REPEATABLE: Final = "archived_repeatable"
-REASONS: Final = (REPEATABLE, "archived")
-
+# The reason of such errors.
+REASON: Final = "archived"
 WAITS: Final = "waits for archived events that its node cannot read; hint: see `snakepit doctor`"
-_PAUSE_S_MAX: Final = 60
+_PAUSE_S_MAX: Final = 600
 
 
-def failing_fast(method: Method[Q, A], reasons: tuple[str, ...] = REASONS) -> Method[Q, A]:
+def failing_fast(method: Method[Q, A]) -> Method[Q, A]:
     """The method, without retries after these errors."""
-    return replace(method, final_reasons=method.final_reasons + reasons)
+    return replace(method, final_reasons=(REASON,))
 
 
 def pause_ms(job: JobAttempt) -> int:
-    """The pause grows, because each attempt adds events to the log."""
+    """The pause grows, because each attempt adds events to the log, and counts as a postponement."""
     return 1000 * min(job.attempt, _PAUSE_S_MAX)

@@ -171,7 +171,7 @@ class Invocation:
         if self.entry.is_workflow:
             return cast(T, WorkflowTransport(transport, is_async=guard is AsyncWriteGuard))
         if self.job is not None:
-            transport = cast(T, guard(transport, self.steps))
+            transport = cast(T, guard(transport, self.steps, is_idempotent=self.entry.is_idempotent))
         return transport if self.sent is None else cast(T, _BesideTransaction(transport, self))
 
     def before_request(self) -> None:

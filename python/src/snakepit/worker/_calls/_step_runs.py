@@ -202,14 +202,15 @@ class StepRuns:
             run.is_suspended = True
 
     @contextlib.contextmanager
-    def postponing(self, method: Method[Q, A], reasons: tuple[str, ...]) -> Iterator[Method[Q, A]]:
+    def postponing(self, method: Method[Q, A]) -> Iterator[Method[Q, A]]:
         """Suspend the job if a request of the yielded method needs archived events that can't be read."""
         if self._job.cluster_version < WORKFLOWS_SINCE:
-            reasons = ()
+            yield method
+            return
         try:
-            yield _archived.failing_fast(method, reasons)
+            yield _archived.failing_fast(method)
         except SnakepitError as error:
-            if error.reason not in reasons:
+            if error.reason != _archived.REASON:
                 raise
             now_ms = self._job.now_ms + int((time.monotonic() - self._received) * 1000)
             pause = WorkflowSuspension(state="waiting", wake_ms=now_ms + _archived.pause_ms(self._job))

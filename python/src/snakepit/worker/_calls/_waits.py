@@ -30,7 +30,6 @@ from snakepit._tools._durable import mark_final
 from snakepit._transport import _methods
 from snakepit._values import _encoding
 from snakepit.errors import Invalid, Refused, VariableNotFoundError
-from snakepit.worker._calls import _archived
 from snakepit.worker._calls._step_runs import StepRuns
 from snakepit.worker._calls._suspension import Suspended, suspension
 
@@ -145,7 +144,7 @@ def _history(
     call: Attempt, scope: Scope, request: GetVariableHistoryRequest
 ) -> Steps[GetVariableHistoryResponse]:
     # Any job may be suspended in a wait, even one that isn't safe to repeat.
-    with call.steps.postponing(_methods.GET_VARIABLE_HISTORY, _archived.REASONS) as method:
+    with call.steps.postponing(_methods.GET_VARIABLE_HISTORY) as method:
         page: GetVariableHistoryResponse = yield scope.call(method, request, lambda response: response)
     return page
 

@@ -11,8 +11,7 @@ from typing import Any, Final
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.session_v1_pb2 import CommitRequest
 from snakepit._transport._methods import Method
-from snakepit.worker._calls import _archived
-from snakepit.worker._calls._step_runs import StepRuns
+from snakepit.worker._calls._step_runs import StepRuns, enclosing_steps
 
 # Every other method counts as a write, including the call of a tool.
 _HARMLESS: Final = ("Export", "Get", "Heartbeat", "List", "Ping", "PutStep", "Read", "Watch")
@@ -23,7 +22,8 @@ _RANDOM_NAME: Final = re.compile("[0-9a-f]{32}")
 class WriteGuard:
     """Wraps the blocking transport of a job's tool."""
 
-    def __init__(self, transport: Any, runs: StepRuns) -> None:
+    def __init__(self, transport: Any, runs: StepRuns, *, is_idempotent: bool) -> None:
+        self._is_idempotent = is_idempotent
         self._transport = transport
         self._runs = runs
 
@@ -39,8 +39,9 @@ class WriteGuard:
         return self._transport.stream(method, request, **options)
 
     def _postponing(self, method: Method[Any, Any]) -> AbstractContextManager[Method[Any, Any]]:
-        if method.name in _MAY_READ_ARCHIVE:
-            return self._runs.postponing(method, (_archived.REPEATABLE,))
+        # `retries` permits only a few repeats, while an outage can cause any number.
+        if method.name in _MAY_READ_ARCHIVE and self._is_idempotent and not enclosing_steps():
+            return self._runs.postponing(method)
         return nullcontext(method)
 
     def _check(self, method: Method[Any, Any], request: Any) -> None:

@@ -69,6 +69,7 @@ class Entry:
     has_rate: bool = False
     # A workflow always runs on a thread, so it counts as sync even if its function is async.
     is_workflow: bool = False
+    is_idempotent: bool = False
     retry_delay_ms: int | None = None
     idle_timeout_s: float | None = None
     # Has the readers for typed calls.
@@ -220,6 +221,7 @@ def _entry(marked: _Marked, signature: Signature, results: Results) -> Entry:
         attribute=marked.attribute,
         is_async=is_async(function) and not is_workflow,
         is_workflow=is_workflow,
+        is_idempotent=metadata.idempotent or is_atomic(function),
         retry_delay_ms=metadata.retry_delay_ms if isinstance(metadata, DurableMetadata) else None,
         thread_sensitive=metadata.thread_sensitive,
         supports_streaming=metadata.supports_streaming,

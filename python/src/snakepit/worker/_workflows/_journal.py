@@ -306,7 +306,7 @@ class ClusterJournal:
         try:
             return self.transport.unary(_archived.failing_fast(method), request)
         except SnakepitError as error:
-            if error.reason not in _archived.REASONS:
+            if error.reason != _archived.REASON:
                 raise
         wake_ms = self.now_ms() + _archived.pause_ms(self._invocation.call.job)
         raise NeedsArchive(Verdict("waiting", _archived.WAITS, seen=NEVER, wake_ms=wake_ms))

@@ -205,9 +205,10 @@ class Recorder:
             poll = self._fresh_poll(waits)
         except NeedsArchive:
             # A suspension would repeat the running steps.
-            if self._has_active_steps():
-                return None
-            raise
+            if not self._has_active_steps():
+                raise
+            self._collect(POLL_INTERVAL_MS)
+            return None
         endings = [(event, wait) for wait in waits if (event := _ending(wait, poll)) is not None]
         if poll.stop is not None:
             # Nothing overtakes a stop. But the steps that it waits for keep their timeouts.

@@ -326,7 +326,7 @@ class Requests:
             try:
                 yield
             except SnakepitError as error:
-                if error.reason not in _archived.REASONS:
+                if error.reason != _archived.REASON:
                     raise
                 operation.needs_archive = True
                 raise RetryLater(_archived.pause_ms(self._invocation.call.job) / 1000) from None

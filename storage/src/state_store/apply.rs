@@ -3,13 +3,14 @@
 use std::io;
 use std::sync::{Arc, RwLockWriteGuard};
 
+use rocksdb::WriteBatch;
 use snakepit_machine::{Outcome, Row, RowKey, Rows, RowsExt as _};
 
 use super::cache::{ReadThrough, RowCache};
 use super::db::StateDb;
 use super::past::{self, PendingPoint};
 use super::rows::UndecodedRows;
-use super::{StateStore, commit};
+use super::{StateStore, commit, job_index};
 use crate::codec::StoredEvent;
 use crate::error::rows_error;
 use crate::fold::{self, Effects};
@@ -51,7 +52,7 @@ impl StateStore {
         context.write_points(&db, true)?;
         let mut cache = write(db.cache());
         let effects = self.compute_effects(&mut cache, &*db, entries)?;
-        db.write(commit::batch(&db, &effects)?, true)?;
+        db.write(batch(&db, &*db, &effects)?, true)?;
         let outcomes = self.publish(&mut context, cache, &db, effects)?;
         context.write_points(&db, true)?;
         Ok(outcomes)
@@ -78,7 +79,14 @@ impl StateStore {
             effects => effects?,
         };
         // Clearing a prefix reads the rows under it, possibly from disk.
-        if !effects.changes.cleared.is_empty() || !db.write(commit::batch(&db, &effects)?, false)? {
+        if !effects.changes.cleared.is_empty() {
+            return Ok(None);
+        }
+        let batch = match batch(&db, &rows, &effects) {
+            Err(_) if rows.missed() => return Ok(None),
+            batch => batch?,
+        };
+        if !db.write(batch, false)? {
             return Ok(None);
         }
         self.publish(&mut context, cache, &db, effects).map(Some)
@@ -96,7 +104,7 @@ impl StateStore {
         let mut cache = write(db.cache());
         let rows = ReadThrough::new(&mut cache, &*db);
         let effects = fold::replay_events(rows, &self.summary(), events)?;
-        db.write(commit::batch(&db, &effects)?, true)?;
+        db.write(batch(&db, &*db, &effects)?, true)?;
         self.publish(&mut context, cache, &db, effects)?;
         context.write_points(&db, true)?;
         Ok(())
@@ -126,6 +134,7 @@ impl StateStore {
             Some(_) => None,
             None => self.summary().nodes.clone(),
         };
+        db.hints().note_deadlines(&effects.changes);
         let job_rows = watched_rows(&effects.changes);
         cache.write(effects.changes);
         let row = if effects.events.is_empty() {
@@ -145,6 +154,13 @@ impl StateStore {
         self.shared.job_listener.tell(&job_rows);
         Ok(effects.outcomes)
     }
+}
+
+/// The whole write of an apply. `rows` are those before it.
+fn batch(db: &StateDb, rows: &impl Rows, effects: &Effects) -> io::Result<WriteBatch> {
+    let mut batch = commit::batch(db, effects)?;
+    job_index::update(db, rows, &mut batch, effects)?;
+    Ok(batch)
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub(super) const EVENT_BY_CALL: &str = "event_by_call";
 pub(super) const SESSION_POINTS: &str = "session_points";
 pub(super) const PINNED: &str = "pinned_events";
 pub(super) const META: &str = "meta";
+/// Every RocksDB instance has this column, so all earlier releases open a state with the index. They store nothing in it.
+pub(super) const JOB_INDEX: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 /// The columns whose keys end with the position of an event.
 pub(super) const INDEXES: [&str; 3] = [EVENT_BY_SESSION, EVENT_BY_CALL, SESSION_POINTS];
 /// The columns that shrink when events are dropped.
@@ -54,6 +56,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
         EVENT_BY_CALL,
         SESSION_POINTS,
         PINNED,
+        JOB_INDEX,
     ];
     rows.chain(others)
 }

@@ -10,6 +10,7 @@ use snakepit_machine::RowsExt as _;
 
 use super::cache::RowCache;
 use super::columns::{self, Dropped};
+use super::hints::Hints;
 use crate::codec::keys::RowColumn;
 use crate::codec::meta::{self, ChainMeta};
 use crate::codec::segment_index::DROPPED;
@@ -28,6 +29,7 @@ pub(crate) struct StateDb {
     segments: Arc<SegmentFolder>,
     deleted_ranges: DeletedRanges,
     cache: RwLock<RowCache>,
+    hints: Hints,
     only_memory: ReadOptions,
     dropped: Dropped,
 }
@@ -94,6 +96,7 @@ impl StateDb {
             db,
             segments,
             cache: RwLock::default(),
+            hints: Hints::default(),
             only_memory,
             dropped,
             deleted_ranges: DeletedRanges::default(),
@@ -134,6 +137,10 @@ impl StateDb {
     /// The decoded rows. Whoever changes rows must hold this lock, and change them here too.
     pub(super) fn cache(&self) -> &RwLock<RowCache> {
         &self.cache
+    }
+
+    pub(super) fn hints(&self) -> &Hints {
+        &self.hints
     }
 
     /// Options for reads that fail instead of waiting for the disk.

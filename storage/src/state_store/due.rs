@@ -1,13 +1,14 @@
 //! Selects the sessions and global programs that one sweep deletes.
 
 use std::io;
+use std::ops::RangeInclusive;
 
-use rocksdb::Range;
-use snakepit_machine::RowPrefix;
+use rocksdb::{IteratorMode, Range, ReadOptions};
+use snakepit_machine::{RowKey, RowPrefix};
 
 use super::db::StateDb;
-use super::view::StateView;
 use crate::codec::keys::{self, RowColumn};
+use crate::error::rocksdb_error;
 
 /// Maximum size of the sessions that are due at once, in bytes. They end in one log entry, and a node applies nothing
 /// else meanwhile.
@@ -19,11 +20,46 @@ pub(super) fn due(
     now_ms: u64,
     limit: usize,
 ) -> io::Result<(Vec<String>, Vec<String>)> {
-    let view = StateView::new(db);
-    let mut sessions = view.due(RowColumn::Deadlines, now_ms, limit)?;
+    if limit == 0 {
+        return Ok(Default::default());
+    }
+    let mut sessions = db.hints().session_deadlines.search(now_ms, |from_ms| {
+        deadlines(db, RowColumn::Deadlines, from_ms..=now_ms, limit)
+    })?;
     sessions.truncate(count_within(db, &sessions, SESSIONS_BYTES_MAX)?);
-    let programs = view.due(RowColumn::ProgramDeadlines, now_ms, limit)?;
+    let programs = db.hints().program_deadlines.search(now_ms, |from_ms| {
+        deadlines(db, RowColumn::ProgramDeadlines, from_ms..=now_ms, limit)
+    })?;
     Ok((sessions, programs))
+}
+
+/// The earliest deadlines in a range, with the ids of their sessions or global programs.
+fn deadlines(
+    db: &StateDb,
+    column: RowColumn,
+    times_ms: RangeInclusive<u64>,
+    limit: usize,
+) -> io::Result<Vec<(u64, String)>> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_lower_bound(keys::number(*times_ms.start()));
+    if let Some(end_ms) = times_ms.end().checked_add(1) {
+        options.set_iterate_upper_bound(keys::number(end_ms));
+    }
+    let family = db.column(column.family())?;
+    let mut found = Vec::new();
+    for item in db
+        .raw()
+        .iterator_cf_opt(family, options, IteratorMode::Start)
+        .take(limit)
+    {
+        let (key, _) = item.map_err(rocksdb_error("read deadlines"))?;
+        if let RowKey::Deadline(time_ms, id) | RowKey::ProgramDeadline(time_ms, id) =
+            keys::decode_row_key(column, &key)?
+        {
+            found.push((time_ms, id));
+        }
+    }
+    Ok(found)
 }
 
 /// Number of sessions, from the first one on, that have at most these bytes together; at least one.
@@ -64,7 +100,6 @@ fn size_on_disk(db: &StateDb, session_id: &str) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use rocksdb::WriteBatch;
-    use snakepit_machine::RowKey;
 
     use super::*;
     use crate::segment::SegmentFolder;

@@ -209,29 +209,6 @@ impl<'a> StateView<'a> {
         rows.take(limit).collect()
     }
 
-    /// Ids of the sessions or the global programs whose deadline is at or before `now_ms`, the earliest first. `column`
-    /// contains the deadlines.
-    pub(super) fn due(
-        &self,
-        column: RowColumn,
-        now_ms: u64,
-        limit: usize,
-    ) -> io::Result<Vec<String>> {
-        let mut due = Vec::new();
-        for item in self.iterate(column, Vec::new(), &[])?.take(limit) {
-            let (key, _) = item.map_err(rocksdb_error("read deadlines"))?;
-            match keys::decode_row_key(column, &key)? {
-                RowKey::Deadline(deadline_ms, id) | RowKey::ProgramDeadline(deadline_ms, id)
-                    if deadline_ms <= now_ms =>
-                {
-                    due.push(id);
-                }
-                _ => break,
-            }
-        }
-        Ok(due)
-    }
-
     /// All rows in canonical order, one at a time.
     pub fn row_bytes(&self) -> impl Iterator<Item = io::Result<RowBytes>> + '_ {
         RowColumn::ALL.iter().flat_map(|column| {

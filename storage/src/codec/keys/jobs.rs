@@ -167,7 +167,7 @@ pub(super) fn decode(column: RowColumn, key: &mut KeyReader<'_>) -> Result<RowKe
 }
 
 /// Read a text up to its [`END`].
-fn inner_text(key: &mut KeyReader<'_>) -> Result<String, CodecError> {
+pub(super) fn inner_text(key: &mut KeyReader<'_>) -> Result<String, CodecError> {
     let mut text = String::new();
     loop {
         let bytes = key.rest;
@@ -181,6 +181,17 @@ fn inner_text(key: &mut KeyReader<'_>) -> Result<String, CodecError> {
             _ => return Err(key.damaged("a text has no valid end")),
         }
     }
+}
+
+/// Append a text and its [`END`].
+pub(super) fn push_text(bytes: &mut Vec<u8>, text: &str) {
+    for (index, part) in text.split('\0').enumerate() {
+        if index > 0 {
+            bytes.extend(ZERO);
+        }
+        bytes.extend_from_slice(part.as_bytes());
+    }
+    bytes.extend(END);
 }
 
 /// Writes the parts of a key in order.
@@ -205,13 +216,7 @@ impl KeyWriter {
 
     /// A text that is followed by more data.
     fn text(mut self, text: &str) -> Self {
-        for (index, part) in text.split('\0').enumerate() {
-            if index > 0 {
-                self.bytes.extend(ZERO);
-            }
-            self.bytes.extend_from_slice(part.as_bytes());
-        }
-        self.bytes.extend(END);
+        push_text(&mut self.bytes, text);
         self
     }
 

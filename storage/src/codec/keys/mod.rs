@@ -12,8 +12,9 @@
 //! | `tree` | level (1 byte), index in the level |
 //! | rows | the fields of [`RowKey`], in the column for their type ([`RowColumn`]) |
 //!
-//! The keys of jobs have their own format, which `jobs.rs` describes.
+//! The keys of jobs have their own format, which `jobs.rs` describes. `job_index.rs` has those of their local index.
 
+pub(crate) mod job_index;
 mod jobs;
 
 use snakepit_machine::{RowKey, RowPrefix};

@@ -11,6 +11,7 @@ use snakepit_storage::state_store::free_bytes;
 use snakepit_storage::{Backup, Identity, LogStore, NodeAddress, Replay};
 
 use super::*;
+use crate::job_index::assert_index_recovers;
 use crate::suite::jobs::{job, submit};
 
 impl Node {
@@ -180,6 +181,8 @@ fn a_restore_begins_at_the_last_base_before_its_moment() {
             replayed
         );
         assert_eq!(state.rows_digest().unwrap(), whole.rows_digest().unwrap());
+        assert_index_recovers(&state);
+        assert_index_recovers(&whole);
         assert_ne!(state.rows().subject("ada").unwrap().unwrap().erased_ms, 0);
         let beginnings = |state: &StateStore| {
             let all = &state.history().unwrap().unwrap().beginnings;
@@ -433,6 +436,7 @@ fn a_restore_from_a_data_directory_needs_no_dropped_events() {
     assert_eq!((restored.in_archive, restored.lost), (dropped, 0));
     let state = StateStore::open(&new).unwrap();
     assert_eq!(state.rows_digest().unwrap(), rows);
+    assert_index_recovers(&state);
     assert!(events(&state).is_err());
     fs::rename(&gone, &folder).unwrap();
     assert_eq!(events(&state).unwrap(), before);

@@ -95,6 +95,38 @@ impl BulkOrder {
         waiting.into_iter().rev().chain(others).collect()
     }
 
+    /// Split sorted jobs into sequences that can be changed concurrently. Sessions that a dependency connects share one.
+    pub fn independent<'a>(&self, jobs: &'a [Job]) -> Vec<Vec<&'a Job>> {
+        let mut neighbours = HashMap::<&str, Vec<&str>>::new();
+        for (id, awaited) in &self.awaited {
+            for other in awaited.iter().filter(|other| other.session != id.session) {
+                neighbours
+                    .entry(&id.session)
+                    .or_default()
+                    .push(&other.session);
+                neighbours
+                    .entry(&other.session)
+                    .or_default()
+                    .push(&id.session);
+            }
+        }
+        let mut sequences: Vec<Vec<&Job>> = Vec::new();
+        let mut numbers = HashMap::<&str, usize>::new();
+        for job in jobs {
+            if let Some(number) = numbers.get(job.session_id.as_str()) {
+                sequences[*number].push(job);
+                continue;
+            }
+            let mut connected = vec![job.session_id.as_str()];
+            while let Some(session) = connected.pop() {
+                numbers.insert(session, sequences.len());
+                connected.extend(neighbours.remove(session).unwrap_or_default());
+            }
+            sequences.push(vec![job]);
+        }
+        sequences
+    }
+
     /// Note that a job was not changed.
     pub fn add_failure(&mut self, id: &JobId) {
         self.failed
@@ -142,6 +174,21 @@ fn dependencies_first(mut jobs: Vec<Job>, awaited: &Dependencies) -> Vec<Job> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_unconnected_sessions_are_independent() {
+        let jobs = ["left", "alone", "right", "parent", "alone"].map(|session| {
+            let mut job = Job::default();
+            job.0.session_id = session.into();
+            job
+        });
+        let mut parent = jobs[3].clone();
+        parent.0.children = vec!["a@left".into(), "b@right".into()];
+        let mut order = BulkOrder::new(BulkAction::Retry);
+        order.add_dependencies(&parent);
+        let expected = [vec![&jobs[0], &jobs[2], &jobs[3]], vec![&jobs[1], &jobs[4]]];
+        assert_eq!(order.independent(&jobs), expected);
+    }
 
     #[test]
     fn jobs_follow_their_dependencies_even_if_those_were_submitted_later() {

@@ -1,6 +1,7 @@
 //! `snakepit job retry --all`, `job cancel --all` and `job stop --all`: change all jobs that match the filters of `job ls`.
 
 use std::cell::RefCell;
+use std::collections::HashMap;
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
@@ -36,7 +37,7 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
         jobs = plans.into_iter().map(|(job, _)| job).collect();
     }
     let report = Report::new(context, "resubmitted", order);
-    for job in &jobs {
+    let retry = async |job: &Job| {
         let id = job.id();
         let retry = async {
             match from {
@@ -46,9 +47,10 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
             Ok(true)
         };
         report.change(&id, retry).await;
-    }
+    };
+    report.in_order(&jobs, &retry).await;
     let hint = from.map_or(AGAIN_HINT, |_| RERUN_HINT);
-    report.finish(selection, hint)
+    report.finish(&jobs, selection, hint)
 }
 
 /// What a retry would repeat in each job. This leaves out the jobs that haven't reached the step `from`.
@@ -135,21 +137,20 @@ pub(super) async fn end(
         }
     };
     for jobs in jobs.chunk_by(|a, b| a.state == b.state) {
-        let at_once = if jobs[0].is(JobState::Waiting) {
-            1
+        if jobs[0].is(JobState::Waiting) {
+            report.in_order(jobs, &end).await;
         } else {
-            REQUESTS_MAX
-        };
-        stream::iter(jobs)
-            .map(&end)
-            .buffered(at_once)
-            .collect::<()>()
-            .await;
+            stream::iter(jobs)
+                .map(&end)
+                .buffered(REQUESTS_MAX)
+                .collect::<()>()
+                .await;
+        }
     }
     if is_stop && !jobs.is_empty() && !context.is_json() {
         note!("{STOP_NOTE}");
     }
-    report.finish(&args.jobs, AGAIN_HINT)
+    report.finish(&jobs, &args.jobs, AGAIN_HINT)
 }
 
 async fn find_in_order(
@@ -205,6 +206,18 @@ impl<'a> Report<'a> {
         }
     }
 
+    /// Change related jobs one at a time, and independent sessions concurrently.
+    async fn in_order(&self, jobs: &[Job], change: &impl AsyncFn(&Job)) {
+        let sequences = self.order.borrow().independent(jobs);
+        let changes =
+            stream::iter(sequences).for_each_concurrent(REQUESTS_MAX, |jobs| async move {
+                for job in jobs {
+                    change(job).await;
+                }
+            });
+        changes.await;
+    }
+
     /// Send the request for a job, unless an earlier failure is an obstacle. It returns false if the job had finished.
     async fn change(&self, id: &JobId, request: impl Future<Output = Result<bool, ClientError>>) {
         let has_outage = self.outcomes.borrow().has_outage;
@@ -238,9 +251,18 @@ impl<'a> Report<'a> {
         }
     }
 
-    fn finish(self, selection: &Selection, hint: &str) -> Result {
-        let (outcomes, verb) = (self.outcomes.into_inner(), self.verb);
+    fn finish(self, jobs: &[Job], selection: &Selection, hint: &str) -> Result {
+        let (mut outcomes, verb) = (self.outcomes.into_inner(), self.verb);
         if self.context.is_json() {
+            // Programs get the order of the dry run, whichever request has finished first.
+            let ranks: HashMap<_, usize> = jobs
+                .iter()
+                .map(|job| job.id().to_string())
+                .zip(0..)
+                .collect();
+            outcomes.changed.sort_by_key(|id| ranks.get(id));
+            outcomes.already_finished.sort_by_key(|id| ranks.get(id));
+            outcomes.failed.sort_by_key(|(id, _)| ranks.get(id));
             let failed = outcomes.failed.iter();
             let failed = failed.map(|(id, error)| json!({ "id": id, "error": error }));
             self.context.json(&json!({

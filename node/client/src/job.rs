@@ -7,6 +7,7 @@ mod id;
 mod overview;
 mod pauses;
 mod request;
+mod search;
 mod status;
 mod stream;
 
@@ -51,6 +52,10 @@ pub struct JobQuery {
     pub node: u64,
     /// Conditions on the name, the reason and the time.
     pub filter: JobFilter,
+    /// Only cron jobs.
+    pub only_cron: bool,
+    /// Ask for the newest jobs first. [`JobPage::newest_first`] says whether the node has complied.
+    pub newest_first: bool,
 }
 
 impl JobQuery {
@@ -88,6 +93,8 @@ pub struct JobPage {
     pub next: String,
     /// The tools with open jobs. Only the first page of all sessions has them, if the caller may use all.
     pub tools: Vec<ToolJobs>,
+    /// Whether the list is sorted by time instead of by id.
+    pub newest_first: bool,
 }
 
 impl Client {
@@ -292,15 +299,20 @@ impl Client {
             page_size: i32::try_from(size).unwrap_or(i32::MAX),
             page_token: token.to_owned(),
             with_submit: false,
-            only_cron: false,
+            only_cron: query.only_cron,
+            newest_first: query.newest_first,
         };
         let mut page = self.read(request, rpc!(Jobs::list_jobs)).await?.value;
         page.jobs
             .retain(|job| page.filtered || query.filter.matches(job));
+        // Earlier releases ignore this filter too.
+        page.jobs
+            .retain(|job| !query.only_cron || !job.cron.is_empty());
         Ok(JobPage {
             jobs: page.jobs.into_iter().map(Job).collect(),
             next: page.next_page_token,
             tools: page.tools,
+            newest_first: page.newest_first,
         })
     }
 

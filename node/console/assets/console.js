@@ -2,6 +2,8 @@
 // Every page also works without this script.
 
 const POLL_MS = 300;
+// After a refresh, a page waits this many times as long as that took, so that an open tab costs a node little.
+const WAIT_FACTOR = 10;
 const TIMEOUT_MS = 5000;
 const main = document.querySelector("main");
 const pause = document.getElementById("pause");
@@ -13,6 +15,7 @@ let others = [];
 let isPaused = false;
 let isDragging = false;
 let loading = null;
+let nextRefreshMs = 0;
 
 function prepare(part) {
   sent.set(part, part.innerHTML);
@@ -95,7 +98,11 @@ async function poll() {
     if (!response.ok) return showProblem("The cluster is not responding.");
     const present = await response.json();
     others = present.others;
-    if (present.version !== main.dataset.version && !loading && !isPaused) await refresh();
+    const startedMs = performance.now();
+    if (present.version === main.dataset.version || loading || isPaused || startedMs < nextRefreshMs) return;
+    await refresh();
+    // A laptop can go to sleep during a refresh.
+    nextRefreshMs = performance.now() + WAIT_FACTOR * Math.min(performance.now() - startedMs, TIMEOUT_MS);
   } catch {
     showProblem("The console is not responding.");
   }

@@ -1,4 +1,5 @@
-//! Shares the totals of jobs and the schedules between requests. Reading them scans jobs, and live pages reload often.
+//! Shares the totals of jobs and the schedules between requests. They can cover thousands of jobs, and each open page
+//! reloads them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,8 +8,8 @@ use futures_util::future::join_all;
 use snakepit_client::{Attention, Client, ClientError, JobTotals, Schedules};
 use tokio::sync::Mutex;
 
-/// An overview is reused for this multiple of the time that it took. So it is fresh in a small cluster, and cheap in a
-/// large one.
+/// An overview is reused for this multiple of the time that it took. So it is fresh if few jobs need attention, and
+/// cheap if many do.
 const REUSE_FACTOR: u32 = 10;
 const REUSE_MAX: Duration = Duration::from_secs(30);
 

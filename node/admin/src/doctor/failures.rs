@@ -29,7 +29,12 @@ pub(super) async fn check(checks: &mut Checks, client: &Client) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now_ms = now.unwrap_or_default().as_millis() as u64;
     match recent_calls(client, now_ms.saturating_sub(HOUR_MS)).await {
-        Ok(calls) => check_calls(checks, &calls),
+        Ok(Some(calls)) => check_calls(checks, &calls),
+        Ok(None) => checks.warn(
+            TOOLS,
+            "the search of the last hour stopped before it found a call",
+            "`snakepit calls` searches further",
+        ),
         Err(error) => not_checked(checks, TOOLS, &error),
     }
     match client.job_totals(Attention::Failed).await {
@@ -53,8 +58,12 @@ fn not_checked(checks: &mut Checks, name: &str, error: &ClientError) {
     }
 }
 
-/// The latest calls and job attempts that have ended, the newest one first. Waits don't count.
-async fn recent_calls(client: &Client, since_ms: u64) -> Result<Vec<ListedCall>, ClientError> {
+/// The latest calls and job attempts that have ended, the newest one first. Waits don't count. `None` if the search
+/// reached its limit without finding any.
+async fn recent_calls(
+    client: &Client,
+    since_ms: u64,
+) -> Result<Option<Vec<ListedCall>>, ClientError> {
     let query = CallQuery {
         since_ms,
         ..CallQuery::default()
@@ -67,10 +76,10 @@ async fn recent_calls(client: &Client, since_ms: u64) -> Result<Vec<ListedCall>,
         calls.extend(ended.filter(|call| !EndedAs::is_wait(call.ended_as)));
         match page.next {
             Some(next) if calls.len() < CALLS_MAX => from = next,
-            _ => break,
+            _ => return Ok(Some(calls)),
         }
     }
-    Ok(calls)
+    Ok(Some(calls).filter(|calls| !calls.is_empty()))
 }
 
 /// The items of each tool, in their order. The tool with the most items comes first.
@@ -116,11 +125,10 @@ fn check_calls(checks: &mut Checks, calls: &[ListedCall]) {
 
 fn check_failed(checks: &mut Checks, totals: &JobTotals) {
     let period = format!("in the last {} hours", Attention::FAILED_HOURS);
-    match (totals.tools.is_empty(), totals.is_complete) {
-        (true, true) => checks.ok(JOBS, format!("none {period}")),
-        (true, false) => checks.ok(JOBS, "none found, but there are too many jobs to check all"),
-        (false, _) => {}
+    if totals.tools.is_empty() && totals.is_complete {
+        checks.ok(JOBS, format!("none {period}"));
     }
+    warn_if_unfinished(checks, JOBS, Attention::Failed, totals);
     let remedy =
         "find the cause with `snakepit job show`, then run `snakepit job retry --all --tool TOOL`";
     for (found, _) in describe_totals(totals, &format!("failed {period}")) {
@@ -130,11 +138,30 @@ fn check_failed(checks: &mut Checks, totals: &JobTotals) {
 
 /// Questions are part of normal operation, so they cause no warning.
 fn report_asking(checks: &mut Checks, totals: &JobTotals) {
-    if totals.tools.is_empty() {
+    if totals.tools.is_empty() && totals.is_complete {
         checks.ok(ASKING, "none found");
     }
+    warn_if_unfinished(checks, ASKING, Attention::Asking, totals);
     for (found, _) in describe_totals(totals, "asking") {
         checks.ok(ASKING, found);
+    }
+}
+
+/// Warn of a search that stopped before its first match. After one, [`describe_totals`] gives lower bounds.
+pub(super) fn warn_if_unfinished(
+    checks: &mut Checks,
+    name: &str,
+    attention: Attention,
+    totals: &JobTotals,
+) {
+    if totals.tools.is_empty() && !totals.is_complete {
+        let state = attention.state();
+        let found = format!("the search for {state} jobs stopped early, so there may be some");
+        checks.warn(
+            name,
+            found,
+            format!("`snakepit job ls --state {state}` searches all jobs"),
+        );
     }
 }
 
@@ -185,6 +212,21 @@ mod tests {
     use snakepit_local::check::Verdict;
 
     use super::*;
+
+    #[test]
+    fn only_a_finished_search_without_matches_is_ok() {
+        for (is_complete, verdict) in [(true, Verdict::Ok), (false, Verdict::Warn)] {
+            let totals = JobTotals {
+                tools: Vec::new(),
+                is_complete,
+            };
+            let mut checks = Checks::new("cluster");
+            check_failed(&mut checks, &totals);
+            report_asking(&mut checks, &totals);
+            let verdicts: Vec<_> = checks.checks.iter().map(|check| check.verdict).collect();
+            assert_eq!(verdicts, [verdict; 2]);
+        }
+    }
 
     #[test]
     fn a_tool_is_failing_only_if_many_of_its_calls_fail() {

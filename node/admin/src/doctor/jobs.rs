@@ -8,11 +8,10 @@ use snakepit_machine::wording::{is_rate_limited, split_hint};
 use snakepit_report::format::{counted, human_ms};
 use tokio::time::sleep;
 
-use super::failures::describe_totals;
+use super::failures::{describe_totals, warn_if_unfinished};
 
 /// Maximum number of stuck tools, and of failed cron jobs, that are named.
 const TOOLS_MAX: usize = 10;
-const JOBS_PER_PAGE: u32 = 1_000;
 /// Time between two looks at the jobs. One look could come between two quick jobs, or just after a submit.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,11 +40,23 @@ pub(super) async fn check(checks: &mut Checks, client: &Client, pauses: &Pauses)
     }
 }
 
+pub(super) fn not_checked(checks: &mut Checks, what: &str, error: &ClientError) {
+    // Earlier releases lack these jobs, and the search for stuck jobs reports a missing permission.
+    if !matches!(
+        error,
+        ClientError::Denied(_) | ClientError::Invalid(_) | ClientError::Other(_)
+    ) {
+        let found = format!("not all {what} were checked: {}", error.reason());
+        checks.warn("jobs", found, "run the check again");
+    }
+}
+
 async fn blocked_workflows(checks: &mut Checks, client: &Client) {
-    // Older nodes reject this filter, and the search for stuck jobs reports other errors.
-    let Ok(totals) = client.job_totals(Attention::Blocked).await else {
-        return;
+    let totals = match client.job_totals(Attention::Blocked).await {
+        Ok(totals) => totals,
+        Err(error) => return not_checked(checks, "blocked workflows", &error),
     };
+    warn_if_unfinished(checks, "jobs", Attention::Blocked, &totals);
     for (found, hint) in describe_totals(&totals, "blocked") {
         checks.warn(
             "jobs",
@@ -57,28 +68,15 @@ async fn blocked_workflows(checks: &mut Checks, client: &Client) {
 
 /// A cron job never ends as `failed`, so nothing else shows that its runs do.
 async fn failing_cron_jobs(checks: &mut Checks, client: &Client) {
-    let query = JobQuery::in_states(&[JobState::Waiting]);
-    let has_failed =
-        |job: &Job| !job.cron.is_empty() && !["", "ok"].contains(&job.outcome.as_str());
-    let (mut failed, mut token) = (Vec::new(), String::new());
-    while failed.len() < TOOLS_MAX {
-        match client.find_jobs(&query, JOBS_PER_PAGE, &token).await {
-            Ok(page) => {
-                failed.extend(page.jobs.into_iter().filter(has_failed));
-                token = page.next;
-            }
-            // The search for stuck jobs reports this error.
-            Err(_) if token.is_empty() => {}
-            Err(error) => {
-                let found = format!("not all cron jobs were checked: {}", error.reason());
-                checks.warn("jobs", found, "run the check again");
-                break;
-            }
-        }
-        if token.is_empty() {
-            break;
-        }
-    }
+    let query = JobQuery {
+        only_cron: true,
+        ..JobQuery::in_states(&[JobState::Waiting])
+    };
+    let has_failed = |job: &Job| !["", "ok"].contains(&job.outcome.as_str());
+    let failed = match client.filter_jobs(&query, has_failed, || {}).await {
+        Ok(failed) => failed,
+        Err(error) => return not_checked(checks, "cron jobs", &error),
+    };
     for job in failed.iter().take(TOOLS_MAX) {
         let found = format!(
             "the last run of cron job {} has failed ({})",

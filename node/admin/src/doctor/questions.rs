@@ -4,6 +4,8 @@ use snakepit_client::{Client, JobQuery, User};
 use snakepit_local::check::Checks;
 use snakepit_machine::glob;
 
+use super::jobs::not_checked;
+
 /// Maximum numbers of jobs that are checked, and of questions that are named.
 const JOBS_MAX: usize = 10_000;
 const NAMED_MAX: usize = 10;
@@ -22,7 +24,19 @@ pub(super) async fn check(checks: &mut Checks, client: &Client) {
     };
     // With a principal, the inbox would have only the questions for it.
     let client = client.clone().with_principal("");
-    let jobs = client.list_jobs(&query, JOBS_MAX).await.unwrap_or_default();
+    let jobs = match client.list_jobs(&query, JOBS_MAX + 1).await {
+        Ok(jobs) => jobs,
+        Err(error) => return not_checked(checks, "questions", &error),
+    };
+    if jobs.len() > JOBS_MAX {
+        let found =
+            format!("more than {JOBS_MAX} workflows are asking, so not all questions were checked");
+        checks.warn(
+            "jobs",
+            found,
+            "`snakepit job ls --state asking --limit 0` shows who may answer each",
+        );
+    }
     let questions = jobs
         .iter()
         .flat_map(|job| job.questions.iter().map(move |question| (job, question)));

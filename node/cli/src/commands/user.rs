@@ -1,13 +1,17 @@
 //! `snakepit user`: let people and services use the cluster, and take their access back.
 
+use std::time::Instant;
+
 use serde_json::json;
 use snakepit_admin::tokens::new_access;
 use snakepit_client::{ClientError, Job, JobQuery, JobState, PutUserRequest, User};
 use snakepit_report::format::time;
+use tokio::sync::Mutex;
 
 use crate::input::{duration, millis};
 use crate::output::{Cell, Column};
 use crate::shared::bulk::{self, AffectedJobs, DELETIONS_MAX};
+use crate::shared::job_search;
 use crate::{Context, Error, Result, failed, note};
 
 #[derive(Debug, clap::Subcommand)]
@@ -153,12 +157,31 @@ async fn remove(context: &Context, names: &[String]) -> Result {
         },
     });
     let open = JobQuery::open_in("");
+    let is_of_user = |job: &Job, name: &str| {
+        job.principal_verified && job.principal.split('/').next() == Some(name)
+    };
+    let is_affected = |job: &Job| names.iter().any(|name| is_of_user(job, name));
+    // One search serves all users who were removed before it started.
+    let last_search = Mutex::new((Instant::now(), Ok(Vec::new())));
     let delete = async |name: &str| {
         if !client.remove_user(name).await?.value {
             return Ok(None);
         }
-        let jobs = match client.list_jobs(&open, usize::MAX).await {
-            Ok(jobs) => jobs,
+        let removed = Instant::now();
+        let mut search = last_search.lock().await;
+        let (started, found) = &mut *search;
+        if *started <= removed {
+            *started = Instant::now();
+            *found = client
+                .filter_jobs(&open, &is_affected, job_search::progress())
+                .await;
+        }
+        let jobs = match &*found {
+            Ok(jobs) => jobs
+                .iter()
+                .filter(|job| is_of_user(job, name))
+                .cloned()
+                .collect(),
             // The node runs a release without jobs.
             Err(ClientError::Other(_)) => Vec::new(),
             // For example, administrators can remove themselves.
@@ -170,9 +193,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
                 Vec::new()
             }
         };
-        let is_of_user =
-            |job: &Job| job.principal_verified && job.principal.split('/').next() == Some(name);
-        Ok(Some(jobs.into_iter().filter(is_of_user).collect()))
+        Ok(Some(jobs))
     };
     bulk::delete_with_jobs(context, "user", names, DELETIONS_MAX, affected, delete).await
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod blame;
 pub(crate) mod bulk;
+pub(crate) mod job_search;
 pub(crate) mod local_cluster;
 pub(crate) mod missing_session;
 mod reads;

@@ -3,16 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use snakepit_proto::session::ListJobsRequest;
-use snakepit_proto::session::jobs_client::JobsClient as Jobs;
-
 use super::status::since;
-use super::{Job, PAGE_MAX};
-use crate::call::rpc;
+use super::{Job, JobFilter, JobPage, JobQuery, PAGE_MAX};
 use crate::error::Result;
 use crate::{Client, local_user};
 
-/// Maximum number of requests for one summary. Each scans up to 10,000 jobs.
+/// Maximum number of requests for one summary. Each returns up to 1,000 matches. A node without an index also counts
+/// other jobs, and scans up to 10,000 per request.
 const PAGES_MAX: usize = 10;
 
 snakepit_machine::text_enum! {
@@ -90,25 +87,26 @@ impl Client {
             Attention::Failed => now_ms.saturating_sub(Attention::FAILED_HOURS * 3_600_000),
             Attention::Blocked | Attention::Asking => 0,
         };
-        let request = ListJobsRequest {
+        let query = JobQuery {
             states: vec![attention.state().to_owned()],
-            since_ms,
-            ..ListJobsRequest::default()
+            filter: JobFilter {
+                since_ms,
+                ..JobFilter::default()
+            },
+            // In this order, a node doesn't read older failures.
+            newest_first: true,
+            ..JobQuery::default()
         };
-        let mut tools = BTreeMap::<String, ToolTotal>::new();
         let recency = |job: &Job| job.ended_ms.max(job.started_ms);
-        let count = |job: Job| {
-            // Earlier releases ignore the filter.
-            if job.ended_ms >= since_ms {
-                let total = tools.entry(job.tool.clone()).or_default();
-                total.count += 1;
-                if recency(&job) >= recency(&total.example) {
-                    total.example = job;
-                }
+        let count = |tools: &mut BTreeMap<String, ToolTotal>, job: Job| {
+            let total = tools.entry(job.tool.clone()).or_default();
+            total.count += 1;
+            if recency(&job) >= recency(&total.example) {
+                total.example = job;
             }
         };
         let client = self.clone().with_whole_inbox();
-        let is_complete = client.scan_jobs(request, count).await?;
+        let (tools, is_complete) = client.summarize_jobs(query, count).await?;
         let mut tools: Vec<_> = tools.into_values().collect();
         tools.sort_by_key(|tool| Reverse(tool.count));
         Ok(JobTotals { tools, is_complete })
@@ -116,37 +114,27 @@ impl Client {
 
     /// The schedules in all sessions that the caller may use.
     pub async fn schedules(&self) -> Result<Schedules> {
-        let request = ListJobsRequest {
-            states: Job::OPEN.map(String::from).into(),
+        let query = JobQuery {
             only_cron: true,
-            ..ListJobsRequest::default()
+            ..JobQuery::open_in("")
         };
-        let mut jobs = Vec::new();
-        let is_complete = self.scan_jobs(request, |job| jobs.push(job)).await?;
-        // Earlier releases ignore the filter.
-        jobs.retain(|job| !job.cron.is_empty());
+        let (mut jobs, is_complete) = self.summarize_jobs(query, Vec::<Job>::push).await?;
         jobs.sort_by_key(|job| job.due_ms);
         Ok(Schedules { jobs, is_complete })
     }
 
-    /// Returns whether it has reached the end of the list.
-    async fn scan_jobs(
+    /// Also returns whether it has reached the end of the list.
+    async fn summarize_jobs<T: Default>(
         &self,
-        mut request: ListJobsRequest,
-        mut visit: impl FnMut(Job),
-    ) -> Result<bool> {
-        request.page_size = PAGE_MAX as i32;
-        for _ in 0..PAGES_MAX {
-            let page = self
-                .read(request.clone(), rpc!(Jobs::list_jobs))
-                .await?
-                .value;
-            page.jobs.into_iter().map(Job).for_each(&mut visit);
-            if page.next_page_token.is_empty() {
-                return Ok(true);
-            }
-            request.page_token = page.next_page_token;
-        }
-        Ok(false)
+        query: JobQuery,
+        add: impl Fn(&mut T, Job),
+    ) -> Result<(T, bool)> {
+        let add_page = |(summary, pages): &mut (T, usize), page: JobPage| {
+            page.jobs.into_iter().for_each(|job| add(summary, job));
+            *pages += 1;
+            *pages < PAGES_MAX
+        };
+        let ((summary, _), is_complete) = self.fold_jobs(query, PAGE_MAX, add_page).await?;
+        Ok((summary, is_complete))
     }
 }

@@ -32,12 +32,20 @@ pub(super) fn blocks(overview: &Overview) -> Vec<Block> {
     let failed = format!("Failed in {}h", Attention::FAILED_HOURS);
     let columns = ["Tool", &failed, "Blocked", "Asking"];
     let table = Table::new("Jobs that need attention", &columns, rows.chain(total));
-    let mut blocks = vec![table.or("No recently failed, blocked or asking jobs found.")];
+    let is_complete = all.iter().all(|(_, totals)| totals.is_complete);
+    let mut blocks = Vec::new();
+    if is_complete || !tools.is_empty() {
+        blocks.push(table.or("No recently failed, blocked or asking jobs found."));
+    }
     let hidden = tools.len().saturating_sub(ROWS as usize) as u64;
     blocks.extend(Block::not_shown(hidden, "more tool"));
-    if all.iter().any(|(_, totals)| !totals.is_complete) {
-        blocks.push(Block::dim(
-            "There are too many jobs to search them all, so there may be more.",
+    for (attention, _) in all.iter().filter(|(_, totals)| !totals.is_complete) {
+        let state = attention.state();
+        let text = Text::plain(format!(
+            "The search for {state} jobs stopped early, so some may be missing. "
+        ));
+        blocks.push(Block::Note(
+            text + link("List them", "/jobs", &[("state", state)]),
         ));
     }
     blocks
@@ -49,7 +57,7 @@ fn cell(attention: Attention, totals: &JobTotals, tool: &str) -> Text {
         "" => totals.total(),
         tool => totals.of(tool),
     };
-    if number == 0 {
+    if number == 0 && totals.is_complete {
         return Text::dim("0");
     }
     let (since, class) = match attention {
@@ -62,5 +70,6 @@ fn cell(attention: Attention, totals: &JobTotals, tool: &str) -> Text {
         ("tool", tool),
         ("since", &since),
     ];
-    link(count(number), "/jobs", &fields).class(class)
+    let bound = if totals.is_complete { "" } else { "≥ " };
+    link(format!("{bound}{}", count(number)), "/jobs", &fields).class(class)
 }

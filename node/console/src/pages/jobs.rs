@@ -54,6 +54,7 @@ pub(crate) async fn page(request: Request) -> Result {
             since_ms: request.time_ms("since")?,
             until_ms: request.time_ms("until")?,
         },
+        newest_first: true,
         ..JobQuery::default()
     };
     let client = match state {
@@ -78,6 +79,10 @@ pub(crate) async fn page(request: Request) -> Result {
     ];
     let list = [
         match state {
+            _ if found.jobs.is_empty() && !found.next.is_empty() => {
+                Block::note("The search is not finished. This part of the list has no match.")
+            }
+            _ if found.jobs.is_empty() && !after.is_empty() => Block::dim("No more jobs found."),
             "asking" => journal::questions(&found.jobs)?.or("No workflow has a question for you."),
             _ => table("Jobs", &found.jobs).or("No jobs found."),
         },

@@ -28,7 +28,10 @@ pub(super) fn blocks(overview: &Overview, skip: usize, rows_max: usize) -> Vec<B
         "Schedule", "Session", "Tool", "Cron", "Next run", "Last run",
     ];
     let rows = schedules.jobs.iter().skip(skip).take(rows_max).map(row);
-    let mut blocks = vec![Table::new("Schedules", &columns, rows).or("No schedules found.")];
+    let mut blocks = Vec::new();
+    if schedules.is_complete || skip < schedules.jobs.len() {
+        blocks.push(Table::new("Schedules", &columns, rows).or("No schedules found."));
+    }
     let next = skip.saturating_add(rows_max);
     blocks.push(Block::steps([
         (skip > 0).then(|| link("First schedules", "/schedules", &[])),
@@ -41,8 +44,8 @@ pub(super) fn blocks(overview: &Overview, skip: usize, rows_max: usize) -> Vec<B
         }),
     ]));
     if !schedules.is_complete {
-        blocks.push(Block::dim(
-            "There are too many open jobs to search them all, so there may be more.",
+        blocks.push(Block::note(
+            "The search for schedules stopped early, so some may be missing.",
         ));
     }
     blocks

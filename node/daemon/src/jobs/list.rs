@@ -1,22 +1,25 @@
 //! Lists jobs in pages: open jobs first, then finished ones. Each page is bounded by job count, size and rows scanned,
 //! and never reveals sessions that the caller can't access.
 
+mod cursor;
+
 use std::io;
 use std::sync::Arc;
 
-use snakepit_client::{JobFilter, JobId};
+use snakepit_client::JobFilter;
 use snakepit_machine::{
-    ID_BYTES_MAX, JOB_NAME_BYTES_MAX, JOB_REASON_BYTES_MAX, JobPlace, JobRow, JobRows as _,
-    JobState, Rejection, RowKey, RowsExt as _, attempt_node,
+    ID_BYTES_MAX, JOB_REASON_BYTES_MAX, JobPlace, JobRow, JobRows as _, JobState, Rejection,
+    RowKey, RowsExt as _, attempt_node,
 };
 use snakepit_proto::session::{Job, ListJobsRequest, ListJobsResponse, ToolJobs};
+use snakepit_storage::state_store::{JobGroup, JobIndex, JobTime};
 use snakepit_storage::{StateStorage as _, StateStore, StateView};
 
+use self::cursor::Cursor;
 use super::Jobs;
 use super::read::{job_from_row, name_awaited_variable};
 use super::workflows::Audience;
 use crate::failure::{Failure, check_length};
-use crate::jobs::parse_job_id;
 use crate::messages::pages::{ResponseBudget, page_size};
 use crate::request::{JOBS_PREFIX, RequestContext, VerifiedUser};
 
@@ -55,7 +58,7 @@ impl Jobs {
         check_length("name", &request.name, ID_BYTES_MAX)?;
         check_length("reason", &request.reason, JOB_REASON_BYTES_MAX)?;
         let inbox = (request.states == [ASKING]).then(|| Audience::of_inbox(context));
-        let index: Option<JobIndex> = match &request.states[..] {
+        let index: Option<IndexKey> = match &request.states[..] {
             [state] if state == ASKING => Some(RowKey::AskingJob),
             [state] if state == BLOCKED => Some(RowKey::BlockedJob),
             _ => None,
@@ -155,51 +158,11 @@ fn parse_states(names: &[String]) -> Result<Vec<JobState>, Failure> {
         .collect())
 }
 
-/// A job's position in the listing. A page starts after it.
-#[derive(Debug, Default, PartialEq)]
-struct Cursor {
-    /// The retention epoch of a finished job; `None` for open jobs.
-    epoch: Option<u64>,
-    session_id: String,
-    name: String,
-}
-
-impl Cursor {
-    fn token(&self) -> String {
-        let epoch = self.epoch.map_or(String::new(), |epoch| epoch.to_string());
-        format!("{epoch}/{}@{}", self.name, self.session_id)
-    }
-
-    fn from_token(token: &str) -> Option<Self> {
-        if token.is_empty() {
-            return Some(Self::default());
-        }
-        let (epoch, id) = token.split_once('/')?;
-        let JobId { name, session } = parse_job_id(id)?;
-        let epoch = (!epoch.is_empty()).then(|| epoch.parse());
-        let fits = name.len() <= JOB_NAME_BYTES_MAX && session.len() <= ID_BYTES_MAX;
-        fits.then_some(Self {
-            epoch: epoch.transpose().ok()?,
-            session_id: session,
-            name,
-        })
-    }
-
-    /// Returns a cursor that skips the rest of a session's open jobs or, with `has_ended`, its finished jobs.
-    fn after_session(session_id: &str, has_ended: bool) -> Self {
-        Self {
-            epoch: has_ended.then_some(u64::MAX),
-            session_id: session_id.to_owned(),
-            name: char::MAX.to_string().repeat(JOB_NAME_BYTES_MAX / 4),
-        }
-    }
-}
-
 /// Yields each job with its epoch, as in [`Cursor`].
 type JobIter<'a> = Box<dyn Iterator<Item = io::Result<(Option<u64>, Arc<JobRow>)>> + 'a>;
 
 /// Makes the key of a job in an index, from its session and its name.
-type JobIndex = fn(String, String) -> RowKey;
+type IndexKey = fn(String, String) -> RowKey;
 
 struct JobQuery {
     state: Arc<StateStore>,
@@ -209,8 +172,8 @@ struct JobQuery {
     size: usize,
     user: Option<Arc<VerifiedUser>>,
     bytes_max: usize,
-    /// The index that has all matching jobs, if there is one.
-    index: Option<JobIndex>,
+    /// The replicated index that has all matching jobs, if there is one.
+    index: Option<IndexKey>,
     /// If set, only jobs with questions for this audience match.
     inbox: Option<Audience>,
 }
@@ -222,13 +185,10 @@ impl JobQuery {
         now_ms: u64,
     ) -> Result<(ListJobsResponse, Vec<ArgumentSource>), Failure> {
         let (session_id, token) = (&self.request.session_id, &self.request.page_token);
-        let cursor = Cursor::from_token(token).ok_or_else(|| {
-            Failure::Invalid(
-                "page_token is invalid; hint: send the token from the previous page, or omit it"
-                    .into(),
-            )
-        })?;
+        let local_index = rows.job_index()?;
+        let cursor = self.start(local_index.is_some())?;
         let (mut page, user) = (ListJobsResponse::default(), self.user.as_ref());
+        page.newest_first = cursor.time.is_some();
         if !session_id.is_empty() {
             let session = rows.session(session_id)?;
             let is_alive = session.map(|session| rows.is_alive(&*session, now_ms));
@@ -248,36 +208,62 @@ impl JobQuery {
             }
             ResponseBudget::new(self.bytes_max / 2).truncate_to_fit(&mut page.tools);
         }
-        let sources = self.fill_page(rows, cursor, now_ms, &mut page)?;
+        let sources = self.fill_page(rows, local_index, cursor, now_ms, &mut page)?;
         Ok((page, sources))
+    }
+
+    /// Returns the cursor at which the page starts, which also decides its order.
+    fn start(&self, has_local_index: bool) -> Result<Cursor, Failure> {
+        let request = &self.request;
+        // The other requests have shorter lists of their own. In time order, they would read everybody's jobs.
+        let can_sort = has_local_index
+            && request.session_id.is_empty()
+            && request.node == 0
+            && self.index.is_none()
+            && self.states != [JobState::Running]
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| user.sessions.is_empty());
+        if request.page_token.is_empty() {
+            return Ok(Cursor::first(false, request.newest_first && can_sort));
+        }
+        let problem = match Cursor::from_token(&request.page_token) {
+            Some(cursor) if can_sort || cursor.time.is_none() => return Ok(cursor),
+            Some(_) if !has_local_index => {
+                "this node is still indexing its jobs, so it cannot continue a list sorted by time; hint: start again at the first page"
+            }
+            _ => "page_token is invalid; hint: send the token from the previous page, or omit it",
+        };
+        Err(Failure::Invalid(problem.into()))
     }
 
     fn fill_page(
         &self,
         rows: &StateView<'_>,
+        local_index: Option<JobIndex<'_>>,
         mut cursor: Cursor,
         now_ms: u64,
         page: &mut ListJobsResponse,
     ) -> Result<Vec<ArgumentSource>, Failure> {
         let (mut budget, mut scanned, mut sources) =
             (ResponseBudget::new(self.bytes_max), 0, Vec::new());
-        let mut candidates = self.jobs_after(rows, &cursor)?;
+        let mut candidates = self.jobs_after(rows, local_index, &cursor)?;
         loop {
             let Some((epoch, row)) = candidates.next().transpose()? else {
                 if cursor.epoch.is_some() {
                     return Ok(sources);
                 }
-                cursor = Cursor {
-                    epoch: Some(0),
-                    ..Cursor::default()
-                };
-                candidates = self.jobs_after(rows, &cursor)?;
+                cursor = Cursor::first(true, page.newest_first);
+                candidates = self.jobs_after(rows, local_index, &cursor)?;
                 continue;
             };
             if !self.may_list(&row.session_id) {
                 // Never end a page here, because its token would reveal another user's session.
-                let after = Cursor::after_session(&row.session_id, epoch.is_some());
-                candidates = self.jobs_after(rows, &after)?;
+                if !page.newest_first {
+                    let after = Cursor::after_session(&row.session_id, epoch.is_some());
+                    candidates = self.jobs_after(rows, local_index, &after)?;
+                }
                 continue;
             }
             let is_for_caller = match &self.inbox {
@@ -311,6 +297,7 @@ impl JobQuery {
                 epoch,
                 session_id: row.session_id.clone(),
                 name: row.name.clone(),
+                time: page.newest_first.then(|| JobTime::of(&row)),
             };
         }
     }
@@ -341,6 +328,7 @@ impl JobQuery {
     fn jobs_after<'a>(
         &self,
         rows: &'a StateView<'_>,
+        local_index: Option<JobIndex<'a>>,
         after: &Cursor,
     ) -> Result<JobIter<'a>, Failure> {
         let session_id = Some(&*self.request.session_id).filter(|id| !id.is_empty());
@@ -352,13 +340,23 @@ impl JobQuery {
                 rows.indexed_jobs(index, session_id, Some((&after.session_id, &after.name)))?;
             return Ok(Box::new(jobs.map(|job| job.map(|job| (None, job)))));
         }
+        let needs_rows = match after.epoch {
+            Some(_) => wants_any(|state| !state.is_open()),
+            None => wants_any(|state| matches!(state, JobState::Waiting | JobState::Ready)),
+        };
+        if let Some(index) = local_index
+            && (needs_rows || after.time.is_some())
+            && let Some(jobs) = self.indexed_jobs_after(index, session_id, after)?
+        {
+            return Ok(jobs);
+        }
         Ok(match after.epoch {
-            Some(epoch) if wants_any(|state| !state.is_open()) => {
+            Some(epoch) if needs_rows => {
                 let jobs =
                     rows.ended_jobs(session_id, Some((&after.session_id, epoch, &after.name)))?;
                 Box::new(jobs.map(|job| job.map(|(epoch, job)| (Some(epoch), job))))
             }
-            None if wants_any(|state| matches!(state, JobState::Waiting | JobState::Ready)) => {
+            None if needs_rows => {
                 let jobs = rows.open_jobs(session_id, Some((&after.session_id, &after.name)))?;
                 Box::new(jobs.map(|job| job.map(|job| (None, job))))
             }
@@ -368,6 +366,47 @@ impl JobQuery {
             }
             _ => Box::new(std::iter::empty()),
         })
+    }
+
+    /// Like [`Self::jobs_after`], through the local index. Returns `None` if the rows have the same jobs in the same order.
+    fn indexed_jobs_after<'a>(
+        &self,
+        index: JobIndex<'a>,
+        session_id: Option<&str>,
+        after: &Cursor,
+    ) -> io::Result<Option<JobIter<'a>>> {
+        let has_ended = after.epoch.is_some();
+        let all = if has_ended {
+            JobGroup::ENDED
+        } else {
+            JobGroup::OPEN
+        };
+        let mut groups = all.to_vec();
+        groups.retain(|group| {
+            self.states
+                .iter()
+                .any(|state| JobGroup::of(*state) == *group)
+        });
+        if self.request.only_cron && !has_ended && !groups.is_empty() {
+            groups = vec![JobGroup::Cron];
+        }
+        let with_epoch = move |job: io::Result<(u64, Arc<JobRow>)>| {
+            job.map(|(epoch, job)| (has_ended.then_some(epoch), job))
+        };
+        Ok(Some(match after.time {
+            Some(mut end) => {
+                if self.filter.until_ms > 0 {
+                    end = end.min(JobTime::start_of(self.filter.until_ms));
+                }
+                let times = JobTime::start_of(self.filter.since_ms)..end;
+                Box::new(index.newest(&groups, times)?.map(with_epoch))
+            }
+            None if groups == all => return Ok(None),
+            None => {
+                let after = (&*after.session_id, after.epoch.unwrap_or(0), &*after.name);
+                Box::new(index.by_id(&groups, session_id, after)?.map(with_epoch))
+            }
+        }))
     }
 
     /// Returns the running jobs after a cursor. There are few, so this reads the attempts instead of scanning all open
@@ -390,31 +429,5 @@ impl JobQuery {
         }
         jobs.sort_by(|a, b| (&a.session_id, &a.name).cmp(&(&b.session_id, &b.name)));
         Ok(jobs)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tokens_keep_any_name_and_session() {
-        for epoch in [None, Some(0), Some(7)] {
-            let cursor = Cursor {
-                epoch,
-                session_id: "team/a@b".into(),
-                name: "1/é".into(),
-            };
-            assert_eq!(Cursor::from_token(&cursor.token()), Some(cursor));
-        }
-        for wrong in [
-            "x",
-            "/x",
-            "x/a@b",
-            "-1/a@b",
-            &format!("/a@{}", "s".repeat(999)),
-        ] {
-            assert_eq!(Cursor::from_token(wrong), None, "{wrong}");
-        }
     }
 }

@@ -10,6 +10,7 @@ mod drain;
 
 mod heal;
 mod idle;
+mod job_index;
 
 mod servers;
 
@@ -288,6 +289,7 @@ fn start_background_tasks(node: &Arc<Node>, log: Arc<LogStore>, stop: &Cancellat
     tasks::spawn_until(stop, bootstrap::join_configured_cluster(node.clone()));
     tasks::spawn(monitor::run(replica.clone(), stop.clone()));
     tasks::spawn_until(stop, idle::release_memory(replica.clone(), log));
+    tasks::spawn_until(stop, job_index::maintain(replica.clone()));
     tasks::spawn_until(stop, node.capacity.clone().run());
     node.cluster_pools.start(stop);
     node.dispatcher.start(stop);

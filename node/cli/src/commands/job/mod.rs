@@ -5,7 +5,6 @@ mod selection;
 mod submit;
 mod tables;
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -15,11 +14,9 @@ use snakepit_client::{BulkAction, Client, ClientError, Job, JobId, Pauses};
 use self::selection::{Filters, Selection};
 use crate::input::{self, duration, or_unlimited};
 use crate::output::warn_of_pauses;
-use crate::shared::{missing_session, tool_results};
+use crate::shared::{job_search, missing_session, tool_results};
 use crate::{Context, Error, Result, failed, note};
 
-/// Nodes list jobs by name. To sort them by time, `ls` reads this many, unless its limit is higher.
-const SORTED_MAX: usize = 10_000;
 const STOP_NOTE: &str = "a workflow gets the stop only at a wait, and runs its steps until then; `snakepit job cancel` ends it at once";
 const CRON_HINT: &str =
     "`snakepit job show` shows its last and next run; to run its tool now, submit another job";
@@ -83,8 +80,8 @@ pub(crate) enum Verb {
     /// Resubmit a failed or cancelled job with the same id and arguments
     ///
     /// With --all, this resubmits every failed job that matches the filters; add `--state failed,cancelled` to include
-    /// cancelled ones. Jobs go in submission order, each after the jobs that it waits for. Exits with 1 if some jobs
-    /// were not resubmitted.
+    /// cancelled ones. The jobs of a session go in submission order, each after the jobs that it waits for. Exits with 1
+    /// if some jobs were not resubmitted.
     ///
     /// A failed workflow resumes at its failure, a blocked one gets another attempt, and a waiting one skips the backoff
     /// of its steps.
@@ -203,21 +200,14 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
 async fn list(context: &Context, client: &Client, args: ListArgs) -> Result {
     let query = args.filters.query(args.session.as_deref());
     let limit = or_unlimited(args.limit);
-    let read_max = limit.max(SORTED_MAX);
-    let jobs = client.list_jobs(&query, read_max.saturating_add(1)).await;
+    let jobs = client
+        .newest_jobs(&query, limit.saturating_add(1), job_search::progress())
+        .await;
     let session = args.session.as_deref().unwrap_or_default();
     let mut jobs = jobs.map_err(|error| missing_session::explain(error, session))?;
-    if jobs.len() > read_max {
-        note!(
-            "warning: more than {read_max} jobs match, so the newest ones may be missing from this list\nhint: filter with --state, --tool or --session, or list all with --limit 0"
-        );
-    } else if jobs.len() > limit {
-        note!(
-            "showing {limit} of {} jobs; filter with --state, or list all with --limit 0",
-            jobs.len()
-        );
+    if jobs.len() > limit {
+        note!("showing only the first {limit}; filter with --state, or list all with --limit 0");
     }
-    jobs.sort_by_key(|job| Reverse((job.is_open(), tables::time_ms(job), job.position)));
     jobs.truncate(limit);
     if query.states == ["asking"] {
         tables::inbox(context, &jobs)?;

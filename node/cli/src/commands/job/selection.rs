@@ -6,6 +6,7 @@ use snakepit_report::format::counted;
 use snakepit_report::times::time_ms;
 
 use super::Target;
+use crate::shared::job_search;
 use crate::{Error, Result};
 
 #[derive(Debug, clap::Args)]
@@ -53,6 +54,7 @@ impl Filters {
                 since_ms: self.since.unwrap_or_default(),
                 until_ms: self.until.map_or(0, |ms| ms.max(1)),
             },
+            ..JobQuery::default()
         }
     }
 }
@@ -106,7 +108,11 @@ impl Selection {
         if query.states.is_empty() {
             query.states.push(states[0].to_owned());
         }
-        Ok(client.list_jobs(&query, usize::MAX).await?)
+        // In this order, a node reads only the selected period.
+        query.newest_first = query.filter.since_ms > 0;
+        Ok(client
+            .filter_jobs(&query, |_| true, job_search::progress())
+            .await?)
     }
 
     /// A number of jobs. It names their session, which may come from the environment.

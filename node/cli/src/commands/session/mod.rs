@@ -2,10 +2,10 @@
 
 mod rollback;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use snakepit_client::{
     Client, ClientError, JobQuery, NewSession, Session, SessionQuery, export_from_json,
@@ -246,11 +246,18 @@ async fn check_knows_idle(client: &Client) -> Result {
 
 /// A session with an open job is in use, even if nothing has been written for a long time.
 async fn without_open_jobs(client: &Client, ids: Vec<String>) -> Result<Vec<String>> {
-    let jobs = client.list_jobs(&JobQuery::open_in(""), usize::MAX).await?;
-    let busy: BTreeSet<_> = jobs.iter().map(|job| &job.session_id).collect();
-    let (kept, idle): (Vec<_>, _) = ids.into_iter().partition(|id| busy.contains(id));
-    for id in kept {
-        note!("kept session {id}, because it has open jobs");
+    let reads = stream::iter(ids).map(|id| async move {
+        let jobs = client.list_jobs(&JobQuery::open_in(&id), 1).await;
+        (id, jobs)
+    });
+    let (mut reads, mut idle) = (reads.buffered(DELETIONS_MAX), Vec::new());
+    while let Some((id, jobs)) = reads.next().await {
+        match jobs {
+            Ok(jobs) if !jobs.is_empty() => note!("kept session {id}, because it has open jobs"),
+            // The deletion reports a session that is missing.
+            Ok(_) | Err(ClientError::NotFound(_)) => idle.push(id),
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(idle)
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -120,3 +121,11 @@ def test_a_removed_user_starts_no_more_jobs(nodes: Nodes, session: Session, outs
     ]
     assert "bob was removed" in session.job(waiting).status().reason
     assert outside.texts() == ["held"]
+
+
+def test_removing_several_users_names_the_open_jobs_of_each(nodes: Nodes, session: Session) -> None:
+    ids = []
+    for name in ("cat", "dan", "eve"):
+        with connect(nodes.command("user", "add", name).strip(), timeout_s=WAIT_S) as user:
+            ids.append(user.session(session.id).submit("echo", delay_s=3600).id)
+    assert json.loads(nodes.command("user", "rm", "cat", "dan", "-o", "json"))["open_jobs"] == ids[:2]

@@ -11,9 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use rocksdb::{DB, IteratorMode, Options, PerfContext, PerfMetric, PerfStatsLevel};
-use snakepit_machine::{
-    Body, ENDED_JOBS_KEPT_MS, JobRow, JobRows as _, JobState, Replace, SubmitJob,
-};
+use snakepit_machine::{Body, JobRow, JobRows as _, JobState, Replace, SubmitJob};
 use snakepit_storage::codec::keys::RowColumn;
 use snakepit_storage::state_store::{JobGroup, JobTime};
 use snakepit_storage::{DataDir, StateStorage as _, StateStore};
@@ -26,7 +24,9 @@ use crate::suite::{create, delete, touch};
 
 const SESSIONS: [&str; 3] = ["s", "ss", "t"];
 const NAMES: [&str; 4] = ["a", "aa", "b", "é"];
-const TTL_MS: u64 = 4 * ENDED_JOBS_KEPT_MS;
+/// After this time, ended jobs begin a new epoch.
+const EPOCH_MS: u64 = 8 * 24 * 3_600_000;
+const TTL_MS: u64 = 3 * EPOCH_MS;
 const FIRST: (&str, u64, &str) = ("", 0, "");
 
 /// A job with its epoch.
@@ -172,7 +172,7 @@ fn work(state: &StateStore, random: &mut StdRng) {
         let bodies = (0..3)
             .flat_map(|_| random_commands(state, random))
             .collect();
-        let pause_ms = [0, 0, 1, 1_000, ENDED_JOBS_KEPT_MS].choose(random).unwrap();
+        let pause_ms = [0, 0, 1, 1_000, EPOCH_MS].choose(random).unwrap();
         let index = state.applied().unwrap().last.map_or(1, |id| id.index + 1);
         let entries = vec![at_latest_version(
             index,

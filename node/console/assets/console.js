@@ -92,10 +92,16 @@ function showProblem(text) {
   if (offline.textContent !== whole) offline.replaceChildren(...parts);
 }
 
+function showOutage(text) {
+  // The last refresh may have been slow only because of the outage.
+  nextRefreshMs = 0;
+  showProblem(text);
+}
+
 async function poll() {
   try {
     const response = await fetch(main.dataset.poll, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (!response.ok) return showProblem("The cluster is not responding.");
+    if (!response.ok) return showOutage("The cluster is not responding.");
     const present = await response.json();
     others = present.others;
     const startedMs = performance.now();
@@ -104,7 +110,7 @@ async function poll() {
     // A laptop can go to sleep during a refresh.
     nextRefreshMs = performance.now() + WAIT_FACTOR * Math.min(performance.now() - startedMs, TIMEOUT_MS);
   } catch {
-    showProblem("The console is not responding.");
+    showOutage("The console is not responding.");
   }
 }
 

@@ -224,7 +224,7 @@ impl JobQuery {
             && self
                 .user
                 .as_ref()
-                .is_none_or(|user| user.sessions.is_empty());
+                .is_none_or(|user| user.sessions.is_empty() && user.store.is_none());
         if request.page_token.is_empty() {
             return Ok(Cursor::first(false, request.newest_first && can_sort));
         }
@@ -260,10 +260,8 @@ impl JobQuery {
             };
             if !self.may_list(&row.session_id) {
                 // Never end a page here, because its token would reveal another user's session.
-                if !page.newest_first {
-                    let after = Cursor::after_session(&row.session_id, epoch.is_some());
-                    candidates = self.jobs_after(rows, local_index, &after)?;
-                }
+                let after = Cursor::after_session(&row.session_id, epoch.is_some());
+                candidates = self.jobs_after(rows, local_index, &after)?;
                 continue;
             }
             let is_for_caller = match &self.inbox {

@@ -37,7 +37,8 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
         jobs = plans.into_iter().map(|(job, _)| job).collect();
     }
     let report = Report::new(context, "resubmitted", order);
-    let retry = async |job: &Job| {
+    // One at a time, because jobs of different sessions also start in the order of their retries.
+    for job in &jobs {
         let id = job.id();
         let retry = async {
             match from {
@@ -47,8 +48,7 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
             Ok(true)
         };
         report.change(&id, retry).await;
-    };
-    report.in_order(&jobs, &retry).await;
+    }
     let hint = from.map_or(AGAIN_HINT, |_| RERUN_HINT);
     report.finish(&jobs, selection, hint)
 }

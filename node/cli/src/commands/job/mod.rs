@@ -80,8 +80,8 @@ pub(crate) enum Verb {
     /// Resubmit a failed or cancelled job with the same id and arguments
     ///
     /// With --all, this resubmits every failed job that matches the filters; add `--state failed,cancelled` to include
-    /// cancelled ones. The jobs of a session go in submission order, each after the jobs that it waits for. Exits with 1
-    /// if some jobs were not resubmitted.
+    /// cancelled ones. Jobs go in submission order, each after the jobs that it waits for. Exits with 1 if some jobs
+    /// were not resubmitted.
     ///
     /// A failed workflow resumes at its failure, a blocked one gets another attempt, and a waiting one skips the backoff
     /// of its steps.

@@ -110,9 +110,16 @@ impl Selection {
         }
         // In this order, a node reads only the selected period.
         query.newest_first = query.filter.since_ms > 0;
-        Ok(client
+        let mut jobs = client
             .filter_jobs(&query, |_| true, job_search::progress())
-            .await?)
+            .await?;
+        if query.newest_first {
+            jobs.sort_by_cached_key(|job| {
+                let id = job.id();
+                (!job.is_open(), id.session, id.name)
+            });
+        }
+        Ok(jobs)
     }
 
     /// A number of jobs. It names their session, which may come from the environment.

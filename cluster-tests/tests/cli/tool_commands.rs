@@ -141,9 +141,11 @@ fn long_values_show_their_changes(sandbox: &Sandbox) {
             line[0] != "var" && line[1] != "replay" || table.contains("29\""),
             "{table}"
         );
+        // A value gets its 60 characters, however wide the other columns are.
+        let width_max = if line.contains(&"chat") { 180 } else { 100 };
         let widest = table.lines().map(|line| line.chars().count()).max();
         assert!(
-            widest.is_some_and(|widest| widest <= 100),
+            widest.is_some_and(|widest| widest <= width_max),
             "{line:?}:\n{table}"
         );
     }

@@ -289,7 +289,8 @@ async fn past_states_equal_the_replayed_log() {
             .collect();
         let replayed_values: BTreeMap<_, _> = replay
             .rows()
-            .without_answers()
+            .to_memory()
+            .unwrap()
             .iter()
             .filter_map(|(key, row)| match (key, row) {
                 (RowKey::Variable(_, name), Row::Variable(row)) => {

@@ -14,9 +14,8 @@ use snakepit_proto::transport::{NodeKeys, PublicKey};
 use snakepit_report::terminal::{Stream, is_control};
 
 use crate::input::{Globals, login};
-use crate::output::{
-    Cell, Column, Format, Tone, VERIFIED, line, lines, object, objects, print_note, table, titled,
-};
+use crate::output::list::List;
+use crate::output::{Cell, Column, Format, Tone, line, lines, object, print_note, table, titled};
 use crate::{Error, Result, note};
 
 /// Nodes that `snakepit cluster up` starts by default.
@@ -165,24 +164,33 @@ impl Context {
         columns: &[Column<T>],
         items: impl IntoIterator<Item = &'a T>,
     ) -> Result {
+        let mut list = self.list(titles, columns);
+        items.into_iter().try_for_each(|item| list.push(item))?;
+        list.finish()
+    }
+
+    /// Like [`Self::table`], for items that need not fit into memory.
+    pub fn stream_table<T>(
+        &self,
+        columns: &[Column<T>],
+        mut items: impl Iterator<Item = Result<T>>,
+    ) -> Result {
+        let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
+        let mut list = self.list(&titles, columns);
+        items.try_for_each(|item| list.push(&item?))?;
+        list.finish()
+    }
+
+    /// Begin a list that looks like that of [`Self::table_of`].
+    pub fn list<T>(&self, titles: &[&str], columns: &[Column<T>]) -> List<T> {
         if self.is_json() {
-            return self.json(&objects(columns, items));
+            return List::json(columns.to_vec());
         }
         let is_wide = self.globals.wide;
         let is_shown =
             |(title, ..): &&Column<T>| !title.is_empty() && (is_wide || titles.contains(title));
-        let columns: Vec<_> = columns.iter().filter(is_shown).collect();
-        let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
-        let rows = items.into_iter().map(|item| {
-            let cells = columns.iter().map(|(.., value)| value(item));
-            cells.collect()
-        });
-        let (text, has_mark) = table::render(&titles, rows.collect(), self.style());
-        table::print(&text)?;
-        if has_mark {
-            note!("{VERIFIED}");
-        }
-        Ok(())
+        let shown = columns.iter().filter(is_shown).copied();
+        List::table(shown.collect(), self.style())
     }
 
     /// Use colours if standard output is a terminal and NO_COLOR is not set.
@@ -211,7 +219,8 @@ impl Context {
             cell.short = None;
             vec![Cell::toned(name, Tone::Dim), cell]
         });
-        table::print(&table::render(&[], rows.collect(), self.style()).0)
+        let layout = &mut table::Layout::default();
+        table::print(&table::render(&[], rows.collect(), self.style(), layout))
     }
 
     /// Print indented JSON.

@@ -1,6 +1,6 @@
 //! Lists tool calls. Each node knows those that it runs, and the log has those that have ended.
 
-use snakepit_machine::{CALL_OUTCOMES, Event, JOBS_SINCE, Payload, Postponement};
+use snakepit_machine::{CALL_OUTCOMES, Event, JOBS_SINCE, Payload, Postponement, WORKFLOWS_SINCE};
 use snakepit_proto::cluster::{
     ListCallsRequest, Member, RunningCall, cluster_client::ClusterClient as Cluster,
 };
@@ -239,14 +239,21 @@ impl Client {
         limit: usize,
         from: CallCursor,
     ) -> Result<EndedCalls> {
+        let version = self.status().await?.machine_version;
         let mut kinds = vec!["CallEnded", "CallsRecorded"];
         // Nodes of earlier releases refuse a filter with events that they do not know.
-        if self.status().await?.machine_version >= JOBS_SINCE {
+        if version >= JOBS_SINCE {
             kinds.extend(["JobPostponed", "JobEnded"]);
         }
         let search = EventQuery {
             to: from.to,
             limit: EVENTS_MAX,
+            // Earlier nodes ignore `with_calls`, and would leave out the batches.
+            session: match version >= WORKFLOWS_SINCE {
+                true => query.session.clone(),
+                false => String::new(),
+            },
+            with_calls: true,
             filter: EventFilter {
                 events: kinds.into_iter().map(str::to_owned).collect(),
                 tool: query.tool.clone(),
@@ -260,11 +267,12 @@ impl Client {
     }
 
     /// Like [`Self::find_ended_calls`] from the end of the log, with as many searches as it takes. Also returns whether
-    /// there are more calls.
+    /// there are more calls. `on_progress` gets the position at which each further search begins.
     pub async fn list_ended_calls(
         &self,
         query: &CallQuery,
         limit: usize,
+        mut on_progress: impl FnMut(u64),
     ) -> Result<(Vec<ListedCall>, bool)> {
         let (mut calls, mut from) = (Vec::new(), CallCursor::default());
         loop {
@@ -277,6 +285,7 @@ impl Client {
                 Some(next) if !has_more => from = next,
                 _ => return Ok((calls, has_more)),
             }
+            on_progress(from.to);
         }
     }
 }

@@ -148,7 +148,7 @@ impl LogSource {
     }
 
     /// The bases of all histories, by position.
-    async fn bases(&self) -> io::Result<Vec<Base>> {
+    pub(crate) async fn bases(&self) -> io::Result<Vec<Base>> {
         Ok(match self {
             Self::Node(..) => Vec::new(),
             Self::Backup(backup) => {

@@ -12,7 +12,7 @@ use crate::payload::{self, Change};
 
 /// Number of characters at the end of a request id that a table shows.
 const REQUEST_CHARS: usize = 8;
-/// Maximum length of arguments or a result in a table.
+/// Maximum length of a value, arguments or a result in [`row`].
 const VALUE_CHARS: usize = 60;
 
 /// Names of the columns of [`row`].
@@ -22,7 +22,12 @@ pub const HEADERS: [&str; 7] = [
 
 /// An event as cells of a table.
 pub fn row(event: &Event) -> [String; 7] {
-    let mut change = payload::change(&event.payload);
+    row_with(event, change_text(event, VALUE_CHARS))
+}
+
+/// What an event has changed. Each value in the text has at most `chars_max` characters.
+pub fn change_text(event: &Event, chars_max: usize) -> String {
+    let mut change = payload::change(&event.payload, chars_max);
     for (name, value) in payload::values::values_of(&event.payload) {
         let text = match (name.as_str(), value) {
             ("arguments_if_declared", _) => continue,
@@ -31,9 +36,9 @@ pub fn row(event: &Event) -> [String; 7] {
             ("error", error) => error["message"].to_string(),
             (name, value) => format!("{name} {value}"),
         };
-        change = format!("{change} {}", cut_middle(&text, VALUE_CHARS));
+        change = format!("{change} {}", cut_middle(&text, chars_max));
     }
-    row_with(event, change)
+    change
 }
 
 /// Split a batch of calls into one event for each call, under its own session and caller. These events are only for
@@ -243,7 +248,10 @@ mod tests {
     use snakepit_machine::{Payload, Principal, Value, stored};
 
     use super::*;
-    use crate::payload::change;
+
+    fn change(payload: &Payload) -> String {
+        payload::change(payload, 48)
+    }
 
     fn event(payload: Payload, cause: Cause) -> Event {
         Event {
@@ -355,7 +363,7 @@ mod tests {
             text.ends_with("n: train cancelled: it was replaced"),
             "{text}"
         );
-        assert!(text.chars().count() < 80, "{text}");
+        assert!(text.chars().count() < 90, "{text}");
     }
 
     #[test]

@@ -3,10 +3,10 @@
 //! | Module | |
 //! |---|---|
 //! | `event`, `payload` | events as table rows and as JSON |
-//! | `selection`, `newest`, `filter`, `log` | which events to read, and where |
+//! | `selection`, `newest`, `filter`, `log`, `session_calls` | which events to read, and where |
 //! | `source` | events of a running cluster, a stopped node or a backup |
 //! | `bases` | states from which a replay can begin |
-//! | `journal`, `writes`, `state` | what the events say about a tool call, a variable, or a moment |
+//! | `journal`, `writes`, `state`, `diff` | what the events say about a tool call, a variable, or a moment |
 //! | `verify`, `export` | replays that are compared with the nodes, and files for auditors |
 //! | `receipt` | the events of one session with their proofs |
 //! | `resume` | checks that a reader continues the history that it has read |
@@ -16,6 +16,7 @@
 
 pub mod bases;
 pub mod checkpoint;
+pub mod diff;
 pub mod event;
 pub mod export;
 pub mod filter;
@@ -25,7 +26,10 @@ pub mod newest;
 mod payload;
 pub mod receipt;
 pub mod resume;
+#[cfg(test)]
+mod scale_tests;
 pub mod selection;
+mod session_calls;
 pub mod source;
 pub mod state;
 pub mod verify;

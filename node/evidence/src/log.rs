@@ -2,16 +2,16 @@
 
 use std::io;
 
-use snakepit_machine::{Event, Payload};
+use snakepit_machine::Event;
 use snakepit_proto::events;
 use snakepit_storage::{Backup, StateStore, StoredEvent};
+
+use crate::session_calls;
 
 /// Maximum number of events in one read.
 const READ_EVENTS: usize = 1_024;
 /// Maximum total size of the events in one read, in bytes.
 const READ_BYTES: usize = 1 << 20;
-/// For how long after a session's end its calls are searched. A call is recorded when it ends, and may outlive its session.
-const LATE_CALLS_MS: u64 = 60 * 60 * 1_000;
 
 /// A log that events are selected from. Each read returns the next events from a position on, and none only at the end.
 pub trait EventLog {
@@ -25,10 +25,9 @@ pub trait EventLog {
     fn read_session(&self, id: &str, from: u64) -> io::Result<Vec<StoredEvent>>;
     /// Read events of a tool call.
     fn read_call(&self, id: &str, from: u64) -> io::Result<Vec<StoredEvent>>;
-    /// The last position up to `to` that is within the lifetime of a session, and so may record its calls; 0 if there is
-    /// none. A log without an index returns `to`.
-    fn last_in_lifetime(&self, _id: &str, to: u64) -> io::Result<u64> {
-        Ok(to)
+    /// Read events that include those of a session and the records of its calls. Those after `to` are not needed.
+    fn read_with_calls(&self, _id: &str, from: u64, _to: u64) -> io::Result<Vec<StoredEvent>> {
+        self.read(from)
     }
 }
 
@@ -53,17 +52,8 @@ impl EventLog for StateStore {
         self.call_events(id, from, READ_EVENTS, READ_BYTES)
     }
 
-    fn last_in_lifetime(&self, id: &str, to: u64) -> io::Result<u64> {
-        let Some(last) = self.session_events_back(id, to, 1, 0)?.pop() else {
-            return Ok(0);
-        };
-        let last = decode(&last)?;
-        Ok(match last.payload {
-            Payload::SessionDeleted(_) | Payload::SessionExpired(_) => {
-                to.min(self.position_at(last.time_ms.saturating_add(LATE_CALLS_MS))?)
-            }
-            _ => to,
-        })
+    fn read_with_calls(&self, id: &str, from: u64, to: u64) -> io::Result<Vec<StoredEvent>> {
+        session_calls::oldest(self, id, from..=to)
     }
 }
 

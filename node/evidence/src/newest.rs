@@ -5,9 +5,9 @@ use std::io;
 use snakepit_proto::cluster::ReadEventsRequest;
 use snakepit_storage::{StateStore, StoredEvent};
 
-use crate::filter;
-use crate::log::{EventLog as _, decode};
-use crate::selection::scans_for_calls;
+use crate::log::decode;
+use crate::selection::includes_calls;
+use crate::{filter, session_calls};
 
 /// Maximum number and total size of the events that one search reads.
 const SEARCH_EVENTS_MAX: usize = 10_000;
@@ -47,15 +47,21 @@ pub fn check(request: &ReadEventsRequest) -> Result<(), String> {
 ///
 /// If the log cannot be read.
 pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Found> {
-    let is_scan = scans_for_calls(&request);
+    let with_calls = includes_calls(&request);
     let session = request.session_id.as_str();
     let filter = request.filter.unwrap_or_default();
     let or_unlimited = |number: u64| if number == 0 { u64::MAX } else { number };
-    let (first, limit) = (request.from_position.max(1), or_unlimited(request.limit));
+    let (mut first, limit) = (request.from_position.max(1), or_unlimited(request.limit));
     let mut to = or_unlimited(request.to_position).min(state.head().position);
     if filter.until_ms > 0 {
         to = to.min(state.position_at(filter.until_ms - 1)?);
     }
+    if with_calls && filter.since_ms > 0 {
+        // This only keeps the search out of the archive, so it doesn't matter if it fails.
+        first = first.max(state.position_at(filter.since_ms - 1).unwrap_or(0) + 1);
+    }
+    // A search for calls by their kind must also find those that ran while their session didn't exist.
+    let beyond_lifetime = !filter.events.is_empty();
     let count_max = match session {
         "" => SEARCH_EVENTS_MAX,
         _ => SESSION_EVENTS_MAX,
@@ -63,16 +69,15 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
     let (mut found, mut count, mut bytes) = (Found::default(), 0, 0);
     while to >= first {
         // One more event shows whether the search is complete.
-        let wanted = match filter::is_open(&filter) && !is_scan {
+        let wanted = match filter::is_open(&filter) {
             true => limit.min(READ_EVENTS as u64) as usize + 1,
             false => READ_EVENTS,
         };
         let events = match session {
             "" => state.events_back(to, wanted, READ_BYTES)?,
-            id if is_scan => match state.last_in_lifetime(id, to)? {
-                0 => Vec::new(),
-                last => state.events_back(last, wanted, READ_BYTES)?,
-            },
+            id if with_calls => {
+                session_calls::newest(state, id, first..=to, wanted, beyond_lifetime)?
+            }
             id => state.session_events_back(id, to, wanted, READ_BYTES)?,
         };
         to = events.last().map_or(0, |event| event.position - 1);

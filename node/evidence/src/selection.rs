@@ -13,13 +13,13 @@ use crate::log::{EventLog, decode};
 enum LogPart {
     Log,
     Session(String),
-    /// Also the calls of the session that are recorded outside it. They have no index.
+    /// Also the calls of the session that are recorded outside it.
     SessionWithCalls(String),
     Call(String),
 }
 
-/// Whether a request needs a scan for the calls of its session.
-pub fn scans_for_calls(request: &ReadEventsRequest) -> bool {
+/// Whether a request selects calls that are recorded outside its session.
+pub(crate) fn includes_calls(request: &ReadEventsRequest) -> bool {
     request.with_calls
         && !request.session_id.is_empty()
         && request.filter.as_ref().is_none_or(filter::can_match_calls)
@@ -51,7 +51,7 @@ impl Selection {
     ///
     /// A message if the filter is invalid.
     pub fn new(request: ReadEventsRequest) -> Result<Self, String> {
-        let with_calls = scans_for_calls(&request);
+        let with_calls = includes_calls(&request);
         let event_filter = request.filter.unwrap_or_default();
         filter::check(&event_filter)?;
         let or_unlimited = |number: u64| if number == 0 { u64::MAX } else { number };
@@ -102,7 +102,7 @@ impl Selection {
             LogPart::Session(id) => log.read_session(id, from),
             // A few new events are cheaper to scan than the lifetime is to look up.
             LogPart::SessionWithCalls(_) if self.has_caught_up => log.read(from),
-            LogPart::SessionWithCalls(id) => read_lifetime(log, id, from),
+            LogPart::SessionWithCalls(id) => log.read_with_calls(id, from, end),
             LogPart::Call(id) => log.read_call(id, from),
         }?;
         // The positions of a session's events are not consecutive.
@@ -127,17 +127,6 @@ impl Selection {
         self.remaining -= events.len() as u64;
         Ok(Some(events))
     }
-}
-
-/// Read the next events of the whole log, but skip the time in which a session didn't exist.
-fn read_lifetime(log: &impl EventLog, id: &str, from: u64) -> io::Result<Vec<StoredEvent>> {
-    // The lookup reads earlier events, which may be unavailable. The scan doesn't need them.
-    if log.last_in_lifetime(id, from).is_ok_and(|last| last < from) {
-        let mut events = log.read_session(id, from)?;
-        events.truncate(1);
-        return Ok(events);
-    }
-    log.read(from)
 }
 
 #[cfg(test)]

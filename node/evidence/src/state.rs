@@ -1,16 +1,19 @@
 //! The contents of sessions at past moments, and the differences between them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::{io, iter};
 
 use futures_util::StreamExt as _;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Client, ClientError, EventQuery, Moment, SessionExport};
-use snakepit_machine::{ListItems, ListKey, ListSpan, MemoryRows, Row, RowKey, Value, VariableRow};
+use snakepit_machine::{ListItems, ListKey, ListSpan, Row, RowKey, Value, VariableRow};
 use snakepit_proto::values;
 use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result};
-use snakepit_storage::StateStore;
+use snakepit_storage::replay::ReplayedSessions;
 use snakepit_storage::state_store::ListCursor;
+use snakepit_storage::{ReplayedRows, StateStore};
 
 use crate::bases::is_before;
 use crate::source::{LogSource, decode, for_replay};
@@ -21,6 +24,39 @@ pub type Key = (String, Option<String>);
 /// The sessions and variables at one moment. A variable is an object with its type, value and version. A session is an
 /// empty object.
 pub type State = BTreeMap<Key, Json>;
+/// The entries of a [`State`], in order.
+pub type Items<'a> = Box<dyn Iterator<Item = Result<(Key, Json)>> + 'a>;
+
+/// A state that need not fit into memory.
+#[derive(Debug)]
+pub enum PastState {
+    /// One session.
+    Session(State),
+    /// The result of a replay.
+    Replayed(Box<ReplayedSessions>),
+}
+
+impl PastState {
+    pub(crate) fn of(rows: ReplayedRows) -> Result<Self> {
+        let sessions = rows.into_sessions().map_err(Error::failed)?;
+        Ok(Self::Replayed(Box::new(sessions)))
+    }
+
+    /// Its sessions and variables, read one at a time.
+    pub fn items(&self) -> Items<'_> {
+        match self {
+            Self::Session(state) => Box::new(
+                state
+                    .iter()
+                    .map(|(key, item)| Ok((key.clone(), item.clone()))),
+            ),
+            Self::Replayed(sessions) => Box::new(sessions.ids().flat_map(|id| {
+                let items = id.and_then(|id| replayed_items(sessions, id));
+                items.unwrap_or_else(|error| Box::new(iter::once(Err(Error::failed(error)))))
+            })),
+        }
+    }
+}
 
 /// A difference between two states. A value is `None` if the item did not exist.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +78,8 @@ impl Change {
 
 /// The variables that have different values in two exports of a session, ordered by name.
 pub fn differences(before: &SessionExport, after: &SessionExport) -> Result<Vec<Change>> {
-    let mut changes = changes(&exported(before)?, &exported(after)?);
+    let [before, after] = [exported(before)?, exported(after)?].map(PastState::Session);
+    let mut changes = changes(&before, &after).collect::<Result<Vec<_>>>()?;
     changes
         .retain(|change| typed_value(change.before.as_ref()) != typed_value(change.after.as_ref()));
     Ok(changes)
@@ -53,16 +90,27 @@ fn typed_value(variable: Option<&Json>) -> Option<[&Json; 2]> {
 }
 
 /// The differences between two states, ordered by key.
-pub fn changes(before: &State, after: &State) -> Vec<Change> {
-    let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
-    let changes = keys.into_iter().map(|key| Change {
-        key: key.clone(),
-        before: before.get(key).cloned(),
-        after: after.get(key).cloned(),
-    });
-    changes
-        .filter(|change| change.before != change.after)
-        .collect()
+pub fn changes(before: &PastState, after: &PastState) -> impl Iterator<Item = Result<Change>> {
+    let (mut before, mut after) = (before.items().peekable(), after.items().peekable());
+    let mut next = move || -> Result<Option<Change>> {
+        loop {
+            let order = match (before.peek(), after.peek()) {
+                (Some(Ok((old, _))), Some(Ok((new, _)))) => old.cmp(new),
+                // One side has ended or failed.
+                _ => Ordering::Equal,
+            };
+            let old = before.next_if(|_| order.is_le()).transpose()?.unzip();
+            let new = after.next_if(|_| order.is_ge()).transpose()?.unzip();
+            let Some(key) = old.0.or(new.0) else {
+                return Ok(None);
+            };
+            if old.1 != new.1 {
+                let (before, after) = (old.1, new.1);
+                return Ok(Some(Change { key, before, after }));
+            }
+        }
+    };
+    iter::from_fn(move || next().transpose())
 }
 
 /// The state at a moment. Only the state of all sessions, and that of a backup, require a replay. It begins at the last base
@@ -72,22 +120,25 @@ pub async fn state_at(
     session: Option<&str>,
     at: Moment,
     notes: Notes,
-) -> Result<State> {
-    match (session, source) {
-        (None, _) => replay_until(source, at, notes).await,
-        (Some(session), LogSource::Node(state, _)) => {
-            stored_session(state, session, at).map_err(Error::failed)
+) -> Result<PastState> {
+    let Some(session) = session else {
+        return PastState::of(replay_until(source, at, notes).await?);
+    };
+    let state = match source {
+        LogSource::Node(state, _) => stored_session(state, session, at).map_err(Error::failed),
+        LogSource::Backup(_) => {
+            let all = PastState::of(replay_until(source, at, notes).await?)?;
+            let is_other = |((owner, _), _): &(Key, Json)| owner != session;
+            all.items()
+                .filter(|item| !item.as_ref().is_ok_and(is_other))
+                .collect()
         }
-        (Some(session), LogSource::Backup(_)) => {
-            let mut state = replay_until(source, at, notes).await?;
-            state.retain(|(owner, _), _| owner == session);
-            Ok(state)
-        }
-        (Some(session), LogSource::Cluster(client)) => exported_session(client, session, at).await,
-    }
+        LogSource::Cluster(client) => exported_session(client, session, at).await,
+    };
+    state.map(PastState::Session)
 }
 
-async fn replay_until(source: &LogSource, moment: Moment, notes: Notes) -> Result<State> {
+async fn replay_until(source: &LogSource, moment: Moment, notes: Notes) -> Result<ReplayedRows> {
     let mut replay = source
         .replay_from(|base| is_before(base, moment), notes)
         .await;
@@ -106,23 +157,31 @@ async fn replay_until(source: &LogSource, moment: Moment, notes: Notes) -> Resul
         replay.feed(&for_replay(stored)?).map_err(Error::failed)?;
         progress.events("replayed", replay.position(), 0);
     }
-    state_from_rows(&replay.rows().without_answers()).map_err(Error::failed)
+    Ok(replay.into_rows())
 }
 
 /// A session of a stopped node; empty if it did not exist.
-fn stored_session(store: &StateStore, session: &str, moment: Moment) -> std::io::Result<State> {
+fn stored_session(store: &StateStore, session: &str, moment: Moment) -> io::Result<State> {
     let position = match moment {
         Moment::TimeMs(time_ms) => store.position_at(time_ms)?,
         Moment::Position(position) => position,
         Moment::Now => u64::MAX,
     };
-    state_with_items(
-        &store.session_at(session, position)?.rows,
-        |_, row, span| {
-            let end = ListCursor::at_end(row.position(), span.length());
-            Ok(store.list_items(end, u64::MAX)?.unwrap_or_default())
-        },
-    )
+    let mut state = State::new();
+    for (key, row) in store.session_at(session, position)?.rows.iter() {
+        match (key, row) {
+            (_, Row::Session(session)) => drop(state.insert((session.id.clone(), None), json!({}))),
+            (RowKey::Variable(session, name), Row::Variable(row)) => {
+                let item = row_item(row, |span| {
+                    let end = ListCursor::at_end(row.position(), span.length());
+                    Ok(store.list_items(end, u64::MAX)?.unwrap_or_default())
+                })?;
+                state.insert((session.clone(), Some(name.clone())), item);
+            }
+            _ => {}
+        }
+    }
+    Ok(state)
 }
 
 /// A session of a running cluster; empty if it did not exist.
@@ -148,46 +207,37 @@ fn exported(export: &SessionExport) -> Result<State> {
     Ok(state)
 }
 
-/// The state in rows that include the items of lists.
-fn state_from_rows(rows: &MemoryRows) -> std::io::Result<State> {
-    state_with_items(rows, |session_id, row, span| {
-        let key = ListKey {
-            session_id,
+/// A session of a replay, and then its variables.
+fn replayed_items(sessions: &ReplayedSessions, id: String) -> io::Result<Items<'_>> {
+    let session = Ok(((id.clone(), None), json!({})));
+    let variables = sessions.variables(id.clone())?.map(move |row| {
+        let Row::Variable(row) = row.map_err(Error::failed)? else {
+            return Err(Error::failed("a variable's row has the wrong type"));
+        };
+        let list = ListKey {
+            session_id: &id,
             name: &row.name,
         };
-        key.items(rows, span, 0, u64::MAX, u64::MAX)
-            .map_err(std::io::Error::other)
-    })
+        let item = row_item(&row, |span| {
+            let items = list.items(sessions.rows(), span, 0, u64::MAX, u64::MAX);
+            items.map_err(io::Error::other)
+        });
+        let key = (id.clone(), Some(row.name.clone()));
+        Ok((key, item.map_err(Error::failed)?))
+    });
+    Ok(Box::new(iter::once(session).chain(variables)))
 }
 
-fn state_with_items(
-    rows: &MemoryRows,
-    read_items: impl Fn(&str, &VariableRow, ListSpan) -> std::io::Result<ListItems>,
-) -> std::io::Result<State> {
-    let mut state = State::new();
-    for (key, row) in rows.iter() {
-        match (key, row) {
-            (_, Row::Session(session)) => drop(state.insert((session.id.clone(), None), json!({}))),
-            (RowKey::Variable(session, name), Row::Variable(row)) => {
-                let items = row
-                    .value
-                    .list_span()
-                    .map(|span| read_items(session, row, span))
-                    .transpose()?;
-                // Of an encrypted list, only the length is known.
-                let items = items.filter(|items| items.sealed.is_empty());
-                let list = items.map(|items| Value::List(format!("[{}]", items.json.join(","))));
-                let item = variable_item(
-                    &row.type_name,
-                    row.version,
-                    list.as_ref().unwrap_or(&row.value),
-                );
-                state.insert((session.clone(), Some(name.clone())), item);
-            }
-            _ => {}
-        }
-    }
-    Ok(state)
+fn row_item(
+    row: &VariableRow,
+    read_items: impl FnOnce(ListSpan) -> io::Result<ListItems>,
+) -> io::Result<Json> {
+    let items = row.value.list_span().map(read_items).transpose()?;
+    // Of an encrypted list, only the length is known.
+    let items = items.filter(|items| items.sealed.is_empty());
+    let list = items.map(|items| Value::List(format!("[{}]", items.json.join(","))));
+    let value = list.as_ref().unwrap_or(&row.value);
+    Ok(variable_item(&row.type_name, row.version, value))
 }
 
 fn variable_item(type_name: &str, version: u64, value: &Value) -> Json {
@@ -236,8 +286,8 @@ mod tests {
     }
 
     /// The state after these events, each given with its session.
-    fn state_after(events: &[(&str, Payload)]) -> State {
-        let mut rows = MemoryRows::default();
+    fn state_after(events: &[(&str, Payload)]) -> PastState {
+        let mut rows = ReplayedRows::default();
         for (position, (session, payload)) in (1..).zip(events) {
             let event = Event {
                 position,
@@ -253,7 +303,7 @@ mod tests {
             };
             replay(&mut rows, &event).unwrap();
         }
-        state_from_rows(&rows).unwrap()
+        PastState::of(rows).unwrap()
     }
 
     #[test]
@@ -275,6 +325,7 @@ mod tests {
             ("c", registered("y")),
         ]);
         let after = state_after(&events);
+        let changes = |before, after| Vec::from_iter(changes(before, after).map(Result::unwrap));
         let actual = changes(&before, &after);
         let variable = |value: i64, version: u64| {
             Some(json!({ "type": "integer", "value": value, "version": version }))

@@ -1,6 +1,10 @@
 //! Replays the log of each node. The result must equal the current state of the node, and all nodes must have the same
 //! history. Events of a newer release cannot be replayed, so from the first one on only their hashes are checked.
+//! Nodes with equal chains share one replay, but the events of every node are read and hashed.
 
+mod digests;
+
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -16,9 +20,10 @@ use snakepit_report::notes::Progress;
 use snakepit_report::{Error, Notes, Result, failed, tell};
 use snakepit_storage::base::{Base, Claims};
 use snakepit_storage::replay::{Replayed, VerifiedHead, continue_in_threads};
-use snakepit_storage::{Replay, ReplayError, StoredEvent};
+use snakepit_storage::{Replay, ReplayError, ReplayedRows, RowsDigest, StoredEvent};
 use tokio::runtime::Handle;
 
+use self::digests::Digests;
 use crate::bases::is_before;
 use crate::checkpoint::{Checkpoint, NoteError, VerifyingKey};
 use crate::export::unknown_field;
@@ -250,7 +255,11 @@ pub async fn verify_all(
     // The replay must pass the positions at which hashes are compared.
     let start_max = checkpoint.map_or(common, |checkpoint| checkpoint.size.min(common));
     let mut has_checked_archive = false;
-    for (index, node) in nodes.iter_mut().enumerate() {
+    let mut digests = Digests::at(nodes.iter().map(|node| node.state.position));
+    // The replay of the longest log passes the positions of all other nodes.
+    let mut longest_first: Vec<_> = nodes.iter_mut().enumerate().collect();
+    longest_first.sort_by_key(|(_, node)| Reverse(node.state.position));
+    for (index, node) in longest_first {
         let mut files = Ok(());
         if let Some(source) = node.source.take() {
             node.fault = begin(node, &source, since, start_max, notes).await.err();
@@ -262,7 +271,7 @@ pub async fn verify_all(
             }
         }
         if let Some(events) = node.events.take() {
-            match verify(node, events, common, checkpoint).await {
+            match verify(node, events, common, checkpoint, &mut digests).await {
                 Ok(unknown) => unknown_fields.extend(unknown.map(|unknown| (index, unknown))),
                 Err(fault) => node.fault = Some(fault),
             }
@@ -334,6 +343,7 @@ async fn verify(
     events: Events,
     common: u64,
     checkpoint: Option<&Checkpoint>,
+    digests: &mut Digests,
 ) -> Result<Option<String>> {
     let mut positions = vec![common];
     if let Some(checkpoint) = checkpoint {
@@ -346,8 +356,34 @@ async fn verify(
         positions.push(size);
     }
     positions.extend(node.claims.positions());
-    let (start, claims) = (mem::take(&mut node.start), mem::take(&mut node.claims));
-    let (replayed, claims, read_error, unknown) = replay(start, claims, events, positions).await?;
+    let (start, mut claims) = (mem::take(&mut node.start), mem::take(&mut node.claims));
+    let origin = (
+        start.position(),
+        start.rows_digest().map_err(Error::failed)?.hash,
+    );
+    // Only a replay can check the claims of bases.
+    let is_shared = claims.positions().next().is_none()
+        && digests.get(origin, &node.state.chain_head).is_some();
+    let (runtime, mut found) = (Handle::current(), digests.clone());
+    let task = tokio::task::spawn_blocking(move || {
+        let mut batches = events.ready_chunks(BATCH_EVENTS);
+        let mut read_error = None;
+        let next_batch = || {
+            let batch = runtime.block_on(batches.next())?.into_iter();
+            let batch: Result<Vec<_>> = batch.map(|event| for_replay(event?)).collect();
+            batch.map_err(|error| read_error = Some(error)).ok()
+        };
+        let (replayed, unknown) = match is_shared {
+            true => (rehash(start, next_batch, &positions), None),
+            false => replay(start, next_batch, &positions, |event, rows| {
+                claims.observe(event, rows);
+                found.observe(origin, event, rows);
+            }),
+        };
+        (replayed, claims, found, read_error, unknown)
+    });
+    let (replayed, claims, found, read_error, unknown) = task.await.map_err(Error::failed)?;
+    *digests = found;
     let head_at = |position| {
         let mut heads = replayed.checked.iter();
         heads.find(|head| head.position == position)
@@ -372,60 +408,68 @@ async fn verify(
     if unknown.is_some() {
         return Ok(unknown);
     }
+    let digest = match digests.get(origin, &replay.chain_head()) {
+        Some(digest) => digest,
+        None => replay.rows_digest().map_err(Error::failed)?,
+    };
     if node.state.rows_digest.is_empty() {
         // Show the rows that a restore gives.
-        let digest = replay.rows_digest().map_err(Error::failed)?;
         (node.state.rows, node.state.rows_digest) = (digest.rows, digest.hash.to_vec());
     }
-    compare_rows(&replay, &node.state)?;
+    compare_rows(digest, &node.state)?;
     claims.finish(&replayed.checked).map_err(Error::failed)?;
     Ok(None)
 }
 
-/// Replay events in other threads. The result includes the hash and the root at `positions`, the error that ended the
-/// log early, and the first unknown field.
-async fn replay(
+/// Replay events. The result includes the hash and the root at `positions`, and the first unknown field.
+fn replay(
     start: Replay,
-    mut claims: Claims,
-    events: Events,
-    positions: Vec<u64>,
-) -> Result<(Replayed, Claims, Option<Error>, Option<String>)> {
-    let runtime = Handle::current();
-    let task = tokio::task::spawn_blocking(move || {
-        let mut batches = events.ready_chunks(BATCH_EVENTS);
-        let mut read_error = None;
-        let mut next_batch = || {
-            let batch = runtime.block_on(batches.next())?.into_iter();
-            let batch: Result<Vec<_>> = batch.map(|event| for_replay(event?)).collect();
-            batch.map_err(|error| read_error = Some(error)).ok()
-        };
-        let (mut unknown, mut rest) = (None, Vec::new());
-        let next_known_batch = || {
-            let mut batch = unknown.is_none().then(&mut next_batch)??;
-            let mut indexed = batch.iter().enumerate();
-            let found =
-                indexed.find_map(|(index, event)| Some((index, unknown_field(&event.bytes)?)));
-            if let Some((index, field)) = found {
-                unknown = Some(format!("in event {}, {field}", batch[index].position));
-                rest = batch.split_off(index);
-            }
-            Some(batch)
-        };
-        let Replayed {
-            mut checked,
-            mut end,
-        } = continue_in_threads(start, next_known_batch, &positions, |event, rows| {
-            claims.observe(event, rows)
-        });
-        if unknown.is_some() {
-            let rest = rest
-                .into_iter()
-                .chain(std::iter::from_fn(next_batch).flatten());
-            end = end.and_then(|replay| check_hashes(replay, rest, &positions, &mut checked));
+    mut next_batch: impl FnMut() -> Option<Vec<StoredEvent>>,
+    positions: &[u64],
+    observe: impl FnMut(&StoredEvent, &ReplayedRows) + Send,
+) -> (Replayed, Option<String>) {
+    let (mut unknown, mut rest) = (None, Vec::new());
+    let next_known_batch = || {
+        let mut batch = unknown.is_none().then(&mut next_batch)??;
+        let mut indexed = batch.iter().enumerate();
+        let found = indexed.find_map(|(index, event)| Some((index, unknown_field(&event.bytes)?)));
+        if let Some((index, field)) = found {
+            unknown = Some(format!("in event {}, {field}", batch[index].position));
+            rest = batch.split_off(index);
         }
-        (Replayed { checked, end }, claims, read_error, unknown)
-    });
-    task.await.map_err(Error::failed)
+        Some(batch)
+    };
+    let Replayed {
+        mut checked,
+        mut end,
+    } = continue_in_threads(start, next_known_batch, positions, observe);
+    if unknown.is_some() {
+        let rest = rest
+            .into_iter()
+            .chain(std::iter::from_fn(next_batch).flatten());
+        end = end.and_then(|replay| check_hashes(replay, rest, positions, &mut checked));
+    }
+    (Replayed { checked, end }, unknown)
+}
+
+/// Like [`replay`], but without applying the events.
+fn rehash(
+    start: Replay,
+    next_batch: impl FnMut() -> Option<Vec<StoredEvent>>,
+    positions: &[u64],
+) -> Replayed {
+    let mut checked = Vec::from_iter((start.position() > 0).then(|| head_of(&start)));
+    let events = std::iter::from_fn(next_batch).flatten();
+    let end = check_hashes(start, events, positions, &mut checked);
+    Replayed { checked, end }
+}
+
+fn head_of(replay: &Replay) -> VerifiedHead {
+    VerifiedHead {
+        position: replay.position(),
+        chain_head: replay.chain_head(),
+        root: replay.tree_root(),
+    }
 }
 
 /// Continue the chain and the tree of a replay without applying the events.
@@ -438,11 +482,7 @@ fn check_hashes(
     for event in events {
         replay.skip(&event)?;
         if positions.contains(&event.position) {
-            checked.push(VerifiedHead {
-                position: event.position,
-                chain_head: replay.chain_head(),
-                root: replay.tree_root(),
-            });
+            checked.push(head_of(&replay));
         }
     }
     Ok(replay)
@@ -466,8 +506,7 @@ fn compare_heads(replay: &Replay, state: &NodeState) -> Result {
     Ok(())
 }
 
-fn compare_rows(replay: &Replay, state: &NodeState) -> Result {
-    let digest = replay.rows_digest().map_err(Error::failed)?;
+fn compare_rows(digest: RowsDigest, state: &NodeState) -> Result {
     if digest.hash[..] != state.rows_digest || digest.rows != state.rows {
         return Err(failed!(
             "the rows of the node differ from the replay: the node has {} rows with digest {}, \

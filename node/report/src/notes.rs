@@ -49,6 +49,11 @@ impl Progress {
         });
     }
 
+    /// Report the position that a backward search has reached.
+    pub fn searched_back(&mut self, position: u64) {
+        self.tell(|| format!("searched back to event {position}"));
+    }
+
     /// Report how many bytes of a base have been read.
     pub fn base(&mut self, bytes: u64) {
         self.tell(|| format!("read {} of a base", human_bytes(bytes)));

@@ -7,8 +7,9 @@ import os
 import subprocess
 from dataclasses import dataclass
 from typing import Any
+from urllib.request import ProxyHandler, build_opener
 
-from snakepit import Session
+from snakepit import LocalCluster, Session
 from tests.support.waiting import WAIT_S
 
 
@@ -33,6 +34,11 @@ class Cli:
     def add_user(self, *words: str) -> str:
         """Returns the user's connection string."""
         return self.run("user", "add", *words).stdout.strip()
+
+
+def get(cluster: LocalCluster, path: str) -> str:
+    with build_opener(ProxyHandler({})).open(cluster.mcp_urls[0].removesuffix("/mcp") + path) as response:
+        return str(response.read().decode())
 
 
 def put_all(session: Session, values: dict[str, Any]) -> None:

@@ -8,7 +8,6 @@ import struct
 import sys
 from pathlib import Path
 from typing import Any
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from google.protobuf.any_pb2 import Any as Packed
@@ -18,7 +17,7 @@ from snakepit._proto.snakepit_bridge_pb2 import ExecuteToolRequest
 from snakepit.verify import _arguments
 from snakepit.verify._values import VALUE_FIELDS
 from tests.audit import payout_tools
-from tests.audit.commands import Cli, put_all
+from tests.audit.commands import Cli, get, put_all
 from tests.manual.examples import ROOT
 from tests.support.real_nodes import bridge_stub, local_cluster
 from tests.support.waiting import wait_until
@@ -51,11 +50,6 @@ ARGUMENTS: list[tuple[str, bytes, bytes, Any]] = [
     ("google.protobuf.BoolValue", b"", b"", False),
     ("google.protobuf.DoubleValue", b"\x09" + struct.pack("<d", 2.5), b"", 2.5),
 ]
-
-
-def get(cluster: LocalCluster, path: str) -> str:
-    with build_opener(ProxyHandler({})).open(cluster.mcp_urls[0].removesuffix("/mcp") + path) as response:
-        return str(response.read().decode())
 
 
 def test_both_decoders_have_the_same_fields() -> None:
@@ -166,6 +160,9 @@ def test_filters_split_batches(bank: LocalCluster, client: Client, cli: Cli) -> 
         for text in (table, str(cli.lines("log", "replay", f"--{name}", value)), *texts):
             assert "shop/bea" in text
             assert "shop/cem" not in text
+    assert [call["session"] for call in cli.json("calls", "-s", "of-bea", "--limit", 0)] == [
+        "of-bea"
+    ] * rounds
     own_events = json.loads(get(bank, "/v1/events?session=of-bea"))["items"]
     assert {event["session"] for event in own_events} == {"of-bea"}
     whole = cli.run("log", "export", "--principal", "shop/bea")
@@ -180,3 +177,26 @@ def test_searches_reach_old_events(bank: LocalCluster, client: Client, cli: Cli)
     assert event["change"]["name"] == "needle"
     assert "needle" in get(bank, "/log?principal=rare&since=1h")
     assert "No events found" in get(bank, "/log?principal=rare&until=1h")
+
+
+def test_tables_show_short_values_whole_and_say_when_they_shorten(client: Client, cli: Cli) -> None:
+    name, short, long = "order-" + "7" * 60, "s" * 50, "l" * 200
+    session = client.create_session(name).with_options(principal="p" * 60)
+    session["credit_limit"] = 1500000
+    session["note"] = short
+    commands = [
+        ["log", "replay", "-s", name],
+        ["log", "state", "--at", "0s", "-s", name],
+        ["log", "diff", "1", "0s", "-s", name],
+        ["log", "blame", name],
+        ["var", "ls", "-s", name],
+    ]
+    for command in commands:
+        table = cli.run(*command)
+        assert "1500000" in table.stdout
+        assert short in table.stdout
+        assert "--wide" not in table.stderr
+    session["letter"] = long
+    for command in commands:
+        assert "--wide" in cli.run(*command).stderr
+        assert long in cli.run(*command, "--wide").stdout

@@ -92,7 +92,7 @@ impl MemoryStateStore {
 
     /// Digest of all rows.
     pub fn rows_digest(&self) -> io::Result<RowsDigest> {
-        Ok(ReplayedRows::from(&lock(&self.inner).rows).digest()?)
+        ReplayedRows::from(&lock(&self.inner).rows).digest()
     }
 }
 

@@ -7,7 +7,6 @@ use snakepit_proto::hex;
 
 use crate::codec::meta::ChainMeta;
 use crate::codec::{StoredEvent, stored_event};
-use crate::error::CodecError;
 
 /// Stored events cannot be replayed.
 #[derive(Debug, thiserror::Error)]
@@ -54,9 +53,9 @@ pub enum ReplayError {
         /// What is wrong.
         source: RowsError,
     },
-    /// A row cannot be encoded.
+    /// A row cannot be encoded, or read from the temporary files.
     #[error(transparent)]
-    Row(#[from] CodecError),
+    Row(#[from] io::Error),
 }
 
 impl From<ReplayError> for io::Error {

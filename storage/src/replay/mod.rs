@@ -3,9 +3,13 @@
 mod check;
 mod lineage;
 mod rows;
+mod scratch;
+mod spill;
 mod threads;
 
-use snakepit_machine::{Event, RowsMut as _};
+use std::io;
+
+use snakepit_machine::Event;
 
 use crate::codec::meta::ChainMeta;
 use crate::codec::{self, RowBytes, RowsDigest, StoredEvent, keys};
@@ -13,7 +17,7 @@ use crate::error::CodecError;
 use crate::tree::Hash;
 pub use check::ReplayError;
 pub(crate) use check::{check_next, decode};
-pub use rows::ReplayedRows;
+pub use rows::{ReplayedRows, ReplayedSessions};
 pub use threads::{Replayed, VerifiedHead, continue_in_threads, in_threads};
 
 /// A replay of events, which are passed to [`Self::feed`] in order.
@@ -32,8 +36,7 @@ impl Replay {
     /// Add a row of a base.
     pub(crate) fn put(&mut self, row: &RowBytes) -> Result<(), CodecError> {
         let key = keys::decode_row_key(row.column, &row.key)?;
-        self.rows.put(key, codec::decode(&row.value)?);
-        Ok(())
+        self.rows.store(&key, Some(&codec::decode(&row.value)?))
     }
 
     /// Continue after the last event of the base whose rows it has.
@@ -82,8 +85,13 @@ impl Replay {
         &self.rows
     }
 
+    /// End the replay, and keep its rows.
+    pub fn into_rows(self) -> ReplayedRows {
+        self.rows
+    }
+
     /// Digest of the rows so far, the same as a node's [`crate::StateView::rows_digest`] at this position.
-    pub fn rows_digest(&self) -> Result<RowsDigest, CodecError> {
+    pub fn rows_digest(&self) -> io::Result<RowsDigest> {
         self.rows.digest()
     }
 }

@@ -21,6 +21,7 @@ pub(crate) mod lineage;
 mod lists;
 pub(crate) mod past;
 mod pins;
+mod positions;
 mod rows;
 mod scrub;
 mod snapshots;

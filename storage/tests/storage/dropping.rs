@@ -229,6 +229,14 @@ fn compare(state: &StateStore, whole: &StateStore) {
                 Vec::from_iter(state.last_session_event(id)?),
                 state.events(position, 1, 0)?,
             ];
+            let listed = state.session_events(id, position, usize::MAX, usize::MAX)?;
+            let mut expected = Vec::from_iter(listed.iter().map(|event| event.position));
+            expected.retain(|at| *at <= size);
+            for newest_first in [false, true] {
+                let found = state.session_positions(id, position..=size, newest_first, limit)?;
+                assert_eq!(found, expected[..limit.min(expected.len())]);
+                expected.reverse();
+            }
             let proofs = [
                 state.inclusion_proof(position, size)?,
                 state.consistency_proof(position, size)?,

@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 
 use clap::builder::PossibleValuesParser;
 use snakepit_client::{CallQuery, Client, ClientError, ListedCall};
+use snakepit_report::notes::Progress;
 
 use crate::input::{or_unlimited, time_ms};
-use crate::output::{Cell, Column, Tone, warn};
+use crate::output::{Cell, Column, Tone, print_note, warn};
 use crate::{Context, Error, Result, note};
 
 #[derive(Debug, clap::Args)]
@@ -103,7 +104,9 @@ async fn open(client: &Client, query: &CallQuery) -> Result<Vec<ListedCall>> {
 
 async fn ended(client: &Client, query: &CallQuery, limit: usize) -> Result<Vec<ListedCall>> {
     let limit = or_unlimited(limit);
-    match client.list_ended_calls(query, limit).await {
+    let mut progress = Progress::new(print_note);
+    let on_progress = |position| progress.searched_back(position);
+    match client.list_ended_calls(query, limit, on_progress).await {
         Ok((calls, has_more)) => {
             if has_more {
                 note!("showing only the last {limit} finished calls; --limit 0 lists all");

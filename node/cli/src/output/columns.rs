@@ -6,13 +6,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use snakepit_report::format::cut_middle;
 use snakepit_report::terminal::{Keep, escape};
 use tokio::time::timeout;
 
-use super::table::{GAP, LONG_MIN, VERIFIED_MARK, WIDTH};
-use super::{VERIFIED, print};
-use crate::{Result, note};
+use super::print;
+use super::table::Footnotes;
+use crate::Result;
 
 /// Number of rows that set the initial column widths.
 const FIRST_ROWS: usize = 200;
@@ -46,16 +45,14 @@ pub(crate) struct Columns {
     buffered: Vec<Rows>,
     /// Whether the titles are printed. After that, rows are no longer buffered.
     has_begun: bool,
-    /// The column whose texts are shortened so that the table is not wider than [`WIDTH`].
-    flexible: Option<usize>,
-    /// Whether a name has the mark of verified callers.
-    has_mark: bool,
+    is_wide: bool,
+    footnotes: Footnotes,
 }
 
 impl Columns {
-    pub fn new(titles: Vec<&'static str>, flexible: Option<&str>) -> Self {
+    pub fn new(titles: Vec<&'static str>, is_wide: bool) -> Self {
         Self {
-            flexible: titles.iter().position(|title| Some(*title) == flexible),
+            is_wide,
             widths: titles.iter().map(|title| title.len()).collect(),
             titles,
             ..Self::default()
@@ -77,12 +74,10 @@ impl Columns {
         print(&self.render())
     }
 
-    /// Print the buffered rows, and explain the mark of verified callers if there is one.
+    /// Print the buffered rows, and the footnotes.
     pub fn end(&mut self) -> Result {
         self.flush()?;
-        if self.has_mark {
-            note!("{VERIFIED}");
-        }
+        self.footnotes.print(self.is_wide);
         Ok(())
     }
 
@@ -100,23 +95,13 @@ impl Columns {
                 *widest = (*width).max(*widest);
             }
         }
-        if let Some(flexible) = self.flexible {
-            let others: usize = self.widths.iter().map(|width| width + GAP).sum();
-            let others = others - GAP - self.widths[flexible];
-            let width = WIDTH.saturating_sub(others).max(LONG_MIN);
-            self.widths[flexible] = self.widths[flexible].min(width);
-        }
         let mut text = String::new();
         for rows in &buffered {
             let mut start = 0;
             for (index, (end, width)) in rows.cells.iter().enumerate() {
                 let (cell, column) = (&rows.text[start..*end], index % columns);
                 start = *end;
-                self.has_mark |= cell.ends_with(VERIFIED_MARK);
-                let (cell, width) = match self.widths[column] {
-                    widest if *width > widest => (&*cut_middle(cell, widest), widest),
-                    _ => (cell, *width),
-                };
+                self.footnotes.observe(cell);
                 let blanks = repeat_n(' ', self.widths[column] - width);
                 // The first column contains numbers and is right-aligned.
                 if column == 0 {
@@ -137,15 +122,14 @@ impl Columns {
     }
 }
 
-/// Print a table whose rows arrive one by one. `flexible` is the title of the column that is shortened if the table is too
-/// wide.
+/// Print a table whose rows arrive one by one.
 pub(crate) async fn follow<R: IntoIterator<Item = String>>(
     titles: Vec<&'static str>,
-    flexible: Option<&str>,
+    is_wide: bool,
     rows: impl Stream<Item = Result<R>>,
 ) -> Result {
     let mut rows = pin!(rows);
-    let mut columns = Columns::new(titles, flexible);
+    let mut columns = Columns::new(titles, is_wide);
     loop {
         let row = match timeout(FLUSH_AFTER, rows.next()).await {
             Ok(row) => row,
@@ -173,7 +157,7 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_can_become_wider() {
-        let mut columns = Columns::new(vec!["n", "name", "z"], None);
+        let mut columns = Columns::new(vec!["n", "name", "z"], false);
         let mut rows = Rows::default();
         rows.push(["1", "a", "x"].map(String::from));
         rows.push(["10", "äbcdef", ""].map(String::from));

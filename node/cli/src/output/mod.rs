@@ -3,6 +3,7 @@
 pub(crate) mod changes;
 pub(crate) mod columns;
 pub(crate) mod difference;
+pub(crate) mod list;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;

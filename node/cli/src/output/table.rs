@@ -1,22 +1,48 @@
 //! Tables for people: their alignment, colours and width.
 
-use comfy_table::{Attribute, Cell as TableCell, CellAlignment, Color, Table, presets};
+use comfy_table::{
+    Attribute, Cell as TableCell, CellAlignment, Color, ColumnConstraint, Table, Width, presets,
+};
 use snakepit_report::format::{cut, cut_middle};
 use snakepit_report::terminal::Keep;
 
-use super::{Cell, Tone, write};
-use crate::Result;
+use super::{Cell, Tone, VERIFIED, write};
+use crate::{Result, note};
 
-/// Long texts are shortened so that a table fits into this many characters. `--wide` shows them at full length.
-pub(crate) const WIDTH: usize = 100;
-/// Maximum length of a long text in a table.
-const LONG_MAX: usize = 60;
-/// A long text always has at least this length.
-pub(crate) const LONG_MIN: usize = 20;
 /// Space between two columns.
-pub(crate) const GAP: usize = 2;
+const GAP: u16 = 2;
 /// Marks the names of verified callers.
-pub(crate) const VERIFIED_MARK: &str = " ✓";
+const VERIFIED_MARK: &str = " ✓";
+
+/// Maximum length of a value. It doesn't depend on the other columns, so that short values always appear whole. Even
+/// `--wide` has a limit, because all rows are padded to the longest value.
+pub(crate) fn chars_max(is_wide: bool) -> usize {
+    if is_wide { 500 } else { 60 }
+}
+
+/// What needs explaining below a table.
+#[derive(Debug, Default)]
+pub(crate) struct Footnotes {
+    has_mark: bool,
+    is_shortened: bool,
+}
+
+impl Footnotes {
+    /// Take note of a cell's final text. Nodes shorten values too, so this looks for the ellipsis.
+    pub fn observe(&mut self, text: &str) {
+        self.has_mark |= text.ends_with(VERIFIED_MARK);
+        self.is_shortened |= text.contains('…');
+    }
+
+    pub fn print(&self, is_wide: bool) {
+        if self.has_mark {
+            note!("{VERIFIED}");
+        }
+        if self.is_shortened && !is_wide {
+            note!("long values are shortened; --wide or -o json shows more");
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Style {
@@ -26,23 +52,16 @@ pub(crate) struct Style {
 }
 
 impl Cell {
-    /// The text for a table with several objects. A long text has at most `long_max` characters.
-    pub fn into_text(self, is_wide: bool, long_max: usize) -> String {
+    /// The text for a table with several objects.
+    pub fn into_text(self, is_wide: bool) -> String {
+        let chars_max = chars_max(is_wide);
         match (self.tone, self.short) {
             (_, Some(short)) if !is_wide => short,
-            (Tone::Long, _) => cut(self.text.lines().next().unwrap_or_default(), long_max),
-            (Tone::Value, _) => cut_middle(&self.text, long_max),
+            (Tone::Long, _) if is_wide => cut(&self.text.replace('\n', " "), chars_max),
+            (Tone::Long, _) => cut(self.text.lines().next().unwrap_or_default(), chars_max),
+            (Tone::Value, _) => cut_middle(&self.text, chars_max),
             _ => self.text,
         }
-    }
-
-    /// The text for a table whose rows arrive one by one.
-    pub fn into_short_text(self, is_wide: bool) -> String {
-        self.into_text(is_wide, LONG_MAX)
-    }
-
-    fn is_long(&self) -> bool {
-        matches!(self.tone, Tone::Long | Tone::Value)
     }
 }
 
@@ -51,8 +70,21 @@ pub(crate) fn print(table: &str) -> Result {
     write(&format!("{table}\n"), Keep::Colours)
 }
 
-/// Render a table. Also returns whether it marks verified callers.
-pub(crate) fn render(titles: &[&str], rows: Vec<Vec<Cell>>, style: Style) -> (String, bool) {
+/// What the parts of a table have in common.
+#[derive(Debug, Default)]
+pub(crate) struct Layout {
+    /// The widths of the columns so far. Later parts can only increase them.
+    widths: Vec<u16>,
+    pub footnotes: Footnotes,
+}
+
+/// Render a table, or its next part.
+pub(crate) fn render(
+    titles: &[&str],
+    rows: Vec<Vec<Cell>>,
+    style: Style,
+    layout: &mut Layout,
+) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     if style.has_colours {
@@ -68,53 +100,35 @@ pub(crate) fn render(titles: &[&str], rows: Vec<Vec<Cell>>, style: Style) -> (St
     let is_number = |column: usize| rows.iter().any(|row| row[column].tone == Tone::Number);
     let columns = rows.first().map_or(titles.len(), Vec::len);
     let numbers: Vec<bool> = (0..columns).map(is_number).collect();
-    let long_max = long_max(titles, &rows, style.is_wide);
-    let mut has_mark = false;
     for row in rows {
-        has_mark |= row.iter().any(|cell| cell.text.ends_with(VERIFIED_MARK));
-        table.add_row(
-            row.into_iter()
-                .map(|cell| styled_cell(cell, style.is_wide, long_max)),
-        );
+        let cells = row
+            .into_iter()
+            .map(|cell| styled_cell(cell, style.is_wide, &mut layout.footnotes));
+        table.add_row(cells);
     }
-    for (column, is_number) in table.column_iter_mut().zip(numbers) {
-        column.set_padding((0, GAP as u16));
-        if is_number {
+    layout.widths.resize(columns, 0);
+    let widths = table.column_max_content_widths();
+    for (index, column) in table.column_iter_mut().enumerate() {
+        column.set_padding((0, GAP));
+        if layout.widths[index] > widths[index] {
+            let width = Width::Fixed(layout.widths[index].saturating_add(GAP));
+            column.set_constraint(ColumnConstraint::LowerBoundary(width));
+        } else {
+            layout.widths[index] = widths[index];
+        }
+        if numbers[index] {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    (table.trim_fmt(), has_mark)
+    table.trim_fmt()
 }
 
-/// The maximum length of long texts with which the table fits into [`WIDTH`], if there is one.
-fn long_max(titles: &[&str], rows: &[Vec<Cell>], is_wide: bool) -> usize {
-    if is_wide || titles.is_empty() {
-        return LONG_MAX;
-    }
-    // The longest text of each column, and whether it can be shortened.
-    let widest = titles.iter().enumerate().map(|(column, title)| {
-        let cells = || rows.iter().map(|row| &row[column]);
-        let text = |cell: &Cell| cell.clone().into_text(false, LONG_MAX).chars().count();
-        let width = cells().map(text).max().unwrap_or(0);
-        (width.max(title.chars().count()), cells().any(Cell::is_long))
-    });
-    let widest: Vec<_> = widest.collect();
-    let gaps = GAP * titles.len().saturating_sub(1);
-    let width = |long_max: usize| {
-        let widths = widest.iter().map(|(width, is_long)| match is_long {
-            true => *width.min(&long_max),
-            false => *width,
-        });
-        widths.sum::<usize>() + gaps
-    };
-    let mut lengths = (LONG_MIN..=LONG_MAX).rev();
-    let fitting = lengths.find(|long_max| width(*long_max) <= WIDTH);
-    fitting.unwrap_or(LONG_MIN)
-}
-
-fn styled_cell(cell: Cell, is_wide: bool, long_max: usize) -> TableCell {
+fn styled_cell(cell: Cell, is_wide: bool, footnotes: &mut Footnotes) -> TableCell {
     let tone = cell.tone;
-    let styled = TableCell::new(cell.into_text(is_wide, long_max));
+    footnotes.is_shortened |= tone == Tone::Long && cell.text.trim_end().contains('\n');
+    let text = cell.into_text(is_wide);
+    footnotes.observe(&text);
+    let styled = TableCell::new(text);
     match tone {
         Tone::Plain | Tone::Number | Tone::Long | Tone::Value => styled,
         Tone::Good => styled.fg(Color::Green),
@@ -134,7 +148,7 @@ mod tests {
             has_colours,
             is_wide: false,
         };
-        super::render(titles, rows, style).0
+        super::render(titles, rows, style, &mut Layout::default())
     }
 
     #[test]
@@ -170,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_make_room_and_show_their_end() {
+    fn long_values_show_their_end() {
         let chat: Vec<_> = (0..90).map(|number| format!("message {number}")).collect();
         let row = || {
             vec![
@@ -182,7 +196,7 @@ mod tests {
         let titles = ["name", "value", "time"];
         let table = render(&titles, vec![row()], false);
         let line = table.lines().last().unwrap();
-        assert_eq!(line.chars().count(), WIDTH, "{line}");
+        assert_eq!(line.chars().count(), 30 + 2 + 60 + 2 + 20, "{line}");
         assert!(
             line.contains("message 89\"]  2023-11-14T22:13:20Z"),
             "{line}"
@@ -191,7 +205,7 @@ mod tests {
             has_colours: false,
             is_wide: true,
         };
-        let (wide, _) = super::render(&titles, vec![row()], style);
+        let wide = super::render(&titles, vec![row()], style, &mut Layout::default());
         assert!(wide.contains("22:13:20.123Z"), "{wide}");
     }
 }

@@ -21,20 +21,35 @@ pub(crate) async fn list<T>(
     limit: usize,
     fetch: impl AsyncFn(u32, &str) -> Result<Indexed<Page<T>>, ClientError>,
 ) -> Result<Vec<T>> {
-    let limit = or_unlimited(limit);
     let mut objects = Vec::new();
-    let mut token = String::new();
-    while objects.len() < limit {
-        let remaining = u32::try_from(limit - objects.len()).unwrap_or(u32::MAX);
+    let collect = |object| {
+        objects.push(object);
+        Ok(())
+    };
+    for_each(limit, fetch, collect).await?;
+    Ok(objects)
+}
+
+/// Like [`list`], with only one page in memory.
+pub(crate) async fn for_each<T>(
+    limit: usize,
+    fetch: impl AsyncFn(u32, &str) -> Result<Indexed<Page<T>>, ClientError>,
+    mut visit: impl FnMut(T) -> Result,
+) -> Result {
+    let limit = or_unlimited(limit);
+    let (mut count, mut token) = (0, String::new());
+    while count < limit {
+        let remaining = u32::try_from(limit - count).unwrap_or(u32::MAX);
         let page = fetch(remaining.min(PAGE_SIZE), &token).await?.value;
-        objects.extend(page.items);
+        count += page.items.len();
+        page.items.into_iter().try_for_each(&mut visit)?;
         token = page.next;
         if token.is_empty() {
-            return Ok(objects);
+            return Ok(());
         }
     }
     note!("showing only the first {limit}; --limit 0 lists all");
-    Ok(objects)
+    Ok(())
 }
 
 /// The objects to delete.

@@ -8,7 +8,7 @@ use snakepit_machine::{Event, SEALED_PREFIX};
 use snakepit_proto::bridge::{ExecuteToolResponse, ToolError};
 
 use super::reads::Versions;
-use super::{ROWS, values};
+use super::{ROWS, UNFINISHED_SEARCH, values};
 use crate::events::{self, call_link, who};
 use crate::html::{Block, Page, Result, Table, Text, plural};
 use crate::links::{self, link, session_link, url};
@@ -40,8 +40,11 @@ pub(crate) async fn page(request: Request) -> Result {
         )),
         false => facts(&journal, ended_as),
     };
-    let mut wrote =
-        vec![events::table("Changes made by the call", &writes).or("No changes found.")];
+    let if_empty = match has_more {
+        true => UNFINISHED_SEARCH,
+        false => "No changes found.",
+    };
+    let mut wrote = vec![events::table("Changes made by the call", &writes).or(if_empty)];
     if has_more {
         let all = url("/log", &[("session", session), ("call", id)]);
         wrote.push(Block::Steps(vec![Text::link("Search further back →", all)]));

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use futures_util::future::join_all;
 use snakepit_client::{CallCursor, CallQuery, ListedCall};
 
-use super::{ROWS, call, nodes, older_link};
+use super::{ROWS, UNFINISHED_SEARCH, call, nodes, older_link};
 use crate::events::{call_link, who};
 use crate::html::{Block, Field, Form, Page, Problem, Result, Table, Text};
 use crate::links::{field, link, session_link};
@@ -13,6 +13,8 @@ use crate::live::{self, Subject};
 use crate::request::Request;
 
 const FILTERS: [&str; 3] = ["outcome", "tool", "session"];
+/// Maximum number of requests for one page. Each returns only a few hundred events, whatever their outcomes.
+const SEARCHES_MAX: usize = 4;
 const COLUMNS: &[&str] = &[
     "Call", "Outcome", "Duration", "Session", "Who", "Node", "Code", "Ended",
 ];
@@ -79,14 +81,15 @@ async fn open(request: &Request, query: &CallQuery) -> Result<Vec<Block>> {
 
 /// The calls in the log, the newest one first.
 async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Block> {
-    let mut cursor = from;
+    let (mut cursor, mut searches) = (from, 0);
     let found = loop {
+        searches += 1;
         let search = request
             .client
             .find_ended_calls(query, ROWS as usize, cursor);
         match search.await {
             Ok(found) => match found.next {
-                Some(next) if found.calls.is_empty() => cursor = next,
+                Some(next) if found.calls.is_empty() && searches < SEARCHES_MAX => cursor = next,
                 _ => break found,
             },
             Err(error) => return vec![Block::problem(&error)],
@@ -103,7 +106,10 @@ async fn ended(request: &Request, query: &CallQuery, from: CallCursor) -> Vec<Bl
     let newest = (from.to > 0).then(|| step("Newest calls", CallCursor::default()));
     let table = Table::new("Finished calls", COLUMNS, found.calls.iter().map(row));
     vec![
-        table.or("No calls found. Pools do not record calls while their journal is off."),
+        table.or(match found.next {
+            Some(_) => UNFINISHED_SEARCH,
+            None => "No calls found. Pools do not record calls while their journal is off.",
+        }),
         Block::steps([newest, found.next.map(older)]),
     ]
 }

@@ -1,13 +1,11 @@
 //! The event log with filters, the newest event first, and a single event.
 
-use std::time::{Duration, Instant};
-
-use snakepit_client::{Client, EventFilter, EventQuery, decode_event};
+use snakepit_client::{EventFilter, EventQuery, decode_event};
 use snakepit_evidence::event::EventJson;
 use snakepit_evidence::filter;
-use snakepit_machine::{Event, Payload};
+use snakepit_machine::Payload;
 
-use super::{ROWS, older_link, values};
+use super::{ROWS, UNFINISHED_SEARCH, older_link, values};
 use crate::events;
 use crate::html::{Block, Field, Form, Page, Problem, Result, Text, count};
 use crate::links::{self, field, link};
@@ -26,8 +24,6 @@ const FILTERS: [(&str, &str); 9] = [
     ("since", "Since"),
     ("until", "Until"),
 ];
-/// A page that took longer to find is not searched again whenever the log grows.
-const LIVE_SEARCH_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn page(request: Request) -> Result {
     let text = |name| request.text(name).to_owned();
@@ -52,9 +48,10 @@ pub(crate) async fn page(request: Request) -> Result {
         },
         ..EventQuery::default()
     };
-    let started = Instant::now();
-    let (found, next) = search(&request.client, query).await?;
-    let is_live = to == 0 && started.elapsed() < LIVE_SEARCH_MAX;
+    let (mut found, next) = events::newest(&request.client, query.clone()).await?;
+    for event in &mut found {
+        filter::narrow(&query.session, &query.filter, event);
+    }
     let step = |label: &str, to: u64| {
         let to = field(to);
         let filters = FILTERS.map(|(name, _)| (name, request.text(name)));
@@ -63,28 +60,17 @@ pub(crate) async fn page(request: Request) -> Result {
     };
     let older = |next| older_link("Older events →", found.len(), next, |it| step(it, next));
     let steps = [(to > 0).then(|| step("Newest events", 0)), next.map(older)];
-    let table = events::table("Events", &found).or("No events found.");
+    let table = events::table("Events", &found).or(match next {
+        Some(_) => UNFINISHED_SEARCH,
+        None => "No events found.",
+    });
     let page = Page::new(match to {
         0 => "Log".to_owned(),
         to => format!("Log up to event {}", count(to)),
     });
     let page = page.part("filters", "", [filters(&request).into()]);
     let page = page.part("events", "", [table, Block::steps(steps)]);
-    Ok(if is_live { page.live(live) } else { page })
-}
-
-/// The newest matching events, and where the search continues. It finds none only if there are none.
-async fn search(client: &Client, mut query: EventQuery) -> Result<(Vec<Event>, Option<u64>)> {
-    loop {
-        let (mut found, next) = events::newest(client, query.clone()).await?;
-        for event in &mut found {
-            filter::narrow(&query.session, &query.filter, event);
-        }
-        match next {
-            Some(next) if found.is_empty() => query.to = next,
-            _ => return Ok((found, next)),
-        }
-    }
+    Ok(if to == 0 { page.live(live) } else { page })
 }
 
 fn filters(request: &Request) -> Form {

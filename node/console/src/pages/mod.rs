@@ -23,6 +23,8 @@ use crate::html::{Text, count};
 
 /// Maximum number of rows of a table.
 const ROWS: u32 = 50;
+/// Shown instead of an empty table if a search through the log has used up its budget.
+const UNFINISHED_SEARCH: &str = "No matches yet, but the search is not finished.";
 
 /// The link to the next page of a backward search through the log, which continues at `next`. A search reads a limited
 /// number of events, so a page with few `rows` need not be the last one.

@@ -22,21 +22,25 @@ const SCHEMA: &str = "message state {
 
 /// Write a row for each of these entries of a [`State`](crate::state::State), and one for each item of a list. Returns the
 /// number of rows.
-pub fn write_state(entries: &[(Key, Json)], path: &Path) -> Result<u64> {
+pub fn write_state(entries: impl Iterator<Item = Result<(Key, Json)>>, path: &Path) -> Result<u64> {
     let write = || -> io::Result<u64> {
         let mut writer = writer(AtomicFile::create(path)?, SCHEMA)?;
-        let mut all = entries.iter().flat_map(rows).peekable();
         let (mut group, mut bytes, mut count) = (Vec::new(), 0, 0);
-        while let Some(row) = all.next() {
-            if let [.., Field::Str(value)] = &row {
-                bytes += value.len();
+        for entry in entries {
+            for row in rows(&entry.map_err(|error| io::Error::other(error.message))?) {
+                if let [.., Field::Str(value)] = &row {
+                    bytes += value.len();
+                }
+                group.push(row);
+                count += 1;
+                if group.len() == GROUP_ROWS_MAX || bytes >= GROUP_BYTES {
+                    write_group(&mut writer, &group)?;
+                    (group, bytes) = (Vec::new(), 0);
+                }
             }
-            group.push(row);
-            count += 1;
-            if all.peek().is_none() || group.len() == GROUP_ROWS_MAX || bytes >= GROUP_BYTES {
-                write_group(&mut writer, &group)?;
-                (group, bytes) = (Vec::new(), 0);
-            }
+        }
+        if !group.is_empty() {
+            write_group(&mut writer, &group)?;
         }
         writer.into_inner()?.finish()?;
         Ok(count)

@@ -4,13 +4,12 @@ use snakepit_machine::{Payload, Value, stored};
 use snakepit_proto::{release_id, values};
 use snakepit_report::format::{counted, cut, cut_middle, human_ms, time};
 
-/// Maximum length of a value in a table.
-const VALUE_CHARS: usize = 48;
-/// Maximum length of the name of a job in a table. Random names fit.
-const JOB_NAME_CHARS: usize = 40;
-
-/// A short description of a change.
-pub(crate) fn change(payload: &Payload) -> String {
+/// A short description of a change. Each value in it has at most `chars_max` characters.
+pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
+    // The name is cut by itself, so that a long one does not hide what has happened.
+    let of_job = |name: &str, text: &str| {
+        format!("{}: {}", cut_middle(name, chars_max), cut(text, chars_max))
+    };
     let text = match payload {
         Payload::SessionCreated(body) => {
             let mut parts = vec![format!("ttl {}", human_ms(body.ttl_ms))];
@@ -28,7 +27,7 @@ pub(crate) fn change(payload: &Payload) -> String {
         Payload::SessionExpired(body) => format!("at {}", time(body.deadline_ms)),
         // The value is cut, not the version after it.
         Payload::VariableRegistered(body) => {
-            let value = value_text(&body.value);
+            let value = value_text(&body.value, chars_max);
             return format!(
                 "{}: {} = {value} (v{})",
                 body.name, body.r#type, body.version
@@ -38,24 +37,24 @@ pub(crate) fn change(payload: &Payload) -> String {
             return format!(
                 "{} = {} (v{})",
                 body.name,
-                value_text(&body.value),
+                value_text(&body.value, chars_max),
                 body.version
             );
         }
         Payload::VariableRolledBack(body) => {
-            let value = value_text(&body.value);
+            let value = value_text(&body.value, chars_max);
             return format!(
                 "{} = {value} (v{}, as v{})",
                 body.name, body.version, body.target_version
             );
         }
         Payload::ProgramPut(body) => {
-            let value = value_text(&body.value);
+            let value = value_text(&body.value, chars_max);
             return format!("{} = {value} (v{})", body.program_id, body.version);
         }
         Payload::VariableDeleted(body) => format!("{} (v{})", body.name, body.version),
         Payload::ListChanged(body) => {
-            let items = cut(&body.items_json.join(", "), VALUE_CHARS);
+            let items = cut(&body.items_json.join(", "), chars_max);
             let (name, length) = (&body.name, body.length);
             return format!(
                 "{name}: {} (length {length}, v{})",
@@ -90,7 +89,7 @@ pub(crate) fn change(payload: &Payload) -> String {
             format!("{}: {}", body.worker_id, names.join(", "))
         }
         Payload::PoolPut(body) => {
-            let definition = cut(&body.definition_json, VALUE_CHARS);
+            let definition = cut(&body.definition_json, chars_max);
             return format!("{} = {definition} (v{})", body.name, body.version);
         }
         Payload::PoolRemoved(body) => format!("{} (v{})", body.name, body.version),
@@ -210,7 +209,7 @@ pub(crate) fn change(payload: &Payload) -> String {
             with_reason(text, &body.reason)
         }
     };
-    cut(&text, VALUE_CHARS)
+    cut(&text, chars_max)
 }
 
 /// Everything that a `UserPut` can change. The start of the newest token's hash shows when it was replaced.
@@ -224,12 +223,6 @@ fn user_text(user: &stored::UserPut) -> String {
         text += &format!(", token {:.4}", snakepit_proto::hex(&token.hash));
     }
     text
-}
-
-/// The name is cut by itself, so that a long one does not hide what has happened.
-fn of_job(name: &str, text: &str) -> String {
-    let (name, text) = (cut_middle(name, JOB_NAME_CHARS), cut(text, VALUE_CHARS));
-    format!("{name}: {text}")
 }
 
 fn submit_text(job: &stored::JobSubmitted) -> String {
@@ -268,14 +261,14 @@ pub fn list_change_text(change: &stored::ListChanged, items: &str) -> String {
 }
 
 /// The beginning and the end of a value. Most long lists and texts grow at the end.
-fn value_text(value: &Option<Value>) -> String {
+fn value_text(value: &Option<Value>, chars_max: usize) -> String {
     let value = value.as_ref().unwrap_or(&Value::Null);
     // Shorten long text before the conversion to JSON, so that only its visible part is converted.
     if let Value::String(text) = value
-        && text.len() > 4 * VALUE_CHARS
+        && text.len() > 4 * chars_max
     {
-        let visible = Value::String(cut_middle(text, VALUE_CHARS - 2));
-        return cut_middle(&values::to_json_text(&visible), VALUE_CHARS);
+        let visible = Value::String(cut_middle(text, chars_max - 2));
+        return cut_middle(&values::to_json_text(&visible), chars_max);
     }
-    cut_middle(&values::to_json_text(value), VALUE_CHARS)
+    cut_middle(&values::to_json_text(value), chars_max)
 }

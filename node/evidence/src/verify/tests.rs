@@ -60,7 +60,7 @@ async fn verified(events: &[StoredEvent], state: &NodeState) -> (NodeLog, String
     };
     let events: Vec<_> = events.iter().cloned().map(Ok).collect();
     let events = Box::pin(futures_util::stream::iter(events));
-    let result = verify(&mut node, events, 1, None).await;
+    let result = verify(&mut node, events, 1, None, &mut Digests::default()).await;
     let fault = result.err().map(|error| error.message);
     (node, fault.unwrap_or_default())
 }
@@ -152,6 +152,53 @@ async fn unknown_fields_need_a_newer_verifier_unless_hashes_prove_tampering() {
             assert!(!is_newer && fault.contains(expected), "{fault}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_shared_replay_hides_no_fault() {
+    let intact = log();
+    let [mut forged, mut truncated, mut wrong_rows] = [(); 3].map(|()| intact.clone());
+    forged.0[0].event = forged.0[1].event.clone();
+    truncated.0.pop();
+    wrong_rows.1.rows += 1;
+    let mut first = source::decode(&intact.0[0]).unwrap();
+    first.time_ms -= 1;
+    // It reports the rows of the intact node, which its own events don't give.
+    let other_chain = node_beginning_with(&snakepit_proto::events::encode(first));
+    for (faulty, expected) in [
+        (forged, "event 1 is damaged"),
+        (truncated, "the log ends at event 1"),
+        (wrong_rows, "the rows of the node differ"),
+        (other_chain, "the rows of the node differ"),
+    ] {
+        let found = verdicts(&[intact.clone(), faulty, intact.clone()], None).await;
+        assert!(found[1].1.contains(expected), "{found:?}");
+        assert_eq!([&found[0].1, &found[2].1], ["", ""]);
+    }
+}
+
+#[tokio::test]
+async fn a_replay_leaves_the_digest_for_a_node_that_is_behind() {
+    let (events, state) = log();
+    let mut behind = Replay::new();
+    let start = (0, behind.rows_digest().unwrap().hash);
+    behind
+        .feed(&for_replay(events[0].clone()).unwrap())
+        .unwrap();
+    let mut node = NodeLog {
+        state,
+        ..Default::default()
+    };
+    let events = Box::pin(futures_util::stream::iter(events).map(Ok));
+    let mut digests = Digests::at([1, 2]);
+    verify(&mut node, events, 1, None, &mut digests)
+        .await
+        .unwrap();
+    assert_eq!(
+        digests.get(start, &behind.chain_head()),
+        behind.rows_digest().ok()
+    );
+    assert_eq!(digests.get((0, [1; 32]), &behind.chain_head()), None);
 }
 
 #[test]

@@ -9,18 +9,16 @@ use snakepit_evidence::event::{self, EventJson};
 use snakepit_evidence::filter;
 use snakepit_evidence::source::{Events, LogSource, decode, online};
 use snakepit_report::Kind;
-use snakepit_report::format::{cut_middle, without_fraction};
+use snakepit_report::format::without_fraction;
 
 use super::cursor;
 use super::long_values::{Compared, LongValues};
 use super::printing::{self, Lines};
 use crate::input::signals::stopped;
 use crate::input::time_ms;
-use crate::output::columns;
+use crate::output::{columns, table};
 use crate::{Context, Error, Result, note};
 
-/// Maximum length of a change in a long value.
-const CHANGE_CHARS: usize = 60;
 /// Number of past events to print if no position is given.
 const PAST_EVENTS: u64 = 10;
 /// Maximum number of events that are printed before the cursor is saved.
@@ -166,7 +164,7 @@ pub(super) async fn tail(context: &Context, args: Tail) -> Result {
     } else {
         let is_wide = context.globals.wide;
         let rows = compared(events, query).map_ok(|event| row(&event, is_wide));
-        columns::follow(event::HEADERS.to_vec(), flexible(is_wide), rows).await
+        columns::follow(event::HEADERS.to_vec(), is_wide, rows).await
     };
     // After a restore, a bare position would skip events.
     let can_resume = !matches!(&result, Err(error) if error.kind == Kind::Failed);
@@ -258,16 +256,16 @@ async fn print_events(context: &Context, events: Events, query: EventQuery) -> R
     let is_wide = context.globals.wide;
     let events = compared(events, query);
     let row = move |compared: &_| Ok(row(compared, is_wide));
-    printing::table(event::HEADERS, flexible(is_wide), events, row).await
+    printing::table(event::HEADERS, is_wide, events, row).await
 }
 
 /// The cells of an event. Without --wide, the time has no milliseconds, and the cause is only the tool.
 fn row(compared: &Compared, is_wide: bool) -> [String; 7] {
     let event = &compared.event;
-    let [position, time, session, kind, change, who, cause] = match compared.change() {
-        Some(change) => event::row_with(event, cut_middle(&change, CHANGE_CHARS)),
-        None => event::row(event),
-    };
+    let chars_max = table::chars_max(is_wide);
+    let change = compared.change(chars_max);
+    let change = change.unwrap_or_else(|| event::change_text(event, chars_max));
+    let [position, time, session, kind, change, who, cause] = event::row_with(event, change);
     let (time, cause) = match is_wide {
         true => (time, cause),
         false if event.cause.tool.is_empty() => (without_fraction(&time), "-".to_owned()),
@@ -277,9 +275,4 @@ fn row(compared: &Compared, is_wide: bool) -> [String; 7] {
         ),
     };
     [position, time, session, kind, change, who, cause]
-}
-
-/// The column that is shortened if the table is too wide.
-fn flexible(is_wide: bool) -> Option<&'static str> {
-    (!is_wide).then_some("change")
 }

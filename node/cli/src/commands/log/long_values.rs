@@ -7,6 +7,7 @@ use snakepit_evidence::event::by_call;
 use snakepit_evidence::source::decode;
 use snakepit_evidence::writes::variable;
 use snakepit_machine::{Event, Value};
+use snakepit_report::format::cut_middle;
 
 use crate::Result;
 use crate::output::difference;
@@ -83,10 +84,10 @@ impl Compared {
     }
 
     /// What has changed in a long value, such as `chat: + "hello" (v7)`.
-    pub fn change(&self) -> Option<String> {
+    pub fn change(&self, chars_max: usize) -> Option<String> {
         let (name, version, value) = variable(&self.event.payload);
         let [before, after] = [self.previous.as_ref()?, value?].map(snakepit_evidence::value_json);
-        let change = difference::summary(&before, &after)?;
+        let change = cut_middle(&difference::summary(&before, &after)?, chars_max);
         Some(format!("{name}: {change} (v{version})"))
     }
 }
@@ -131,7 +132,7 @@ mod tests {
         let mut values = LongValues::default();
         events.map(|(session, version, items)| {
             let compared = values.compare(&event(session, version, items)).unwrap();
-            compared.change().unwrap_or_default()
+            compared.change(60).unwrap_or_default()
         })
     }
 

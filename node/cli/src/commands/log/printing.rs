@@ -49,19 +49,18 @@ pub(super) async fn json_lines(
     Ok(())
 }
 
-/// Print a table. `row` returns the row of an event. `flexible` is the title of the column that is shortened if the table
-/// is too wide.
+/// Print a table. `row` returns the row of an event.
 ///
 /// # Errors
 ///
 /// As [`json_lines`].
 pub(super) async fn table<const N: usize, E: Send + 'static>(
     titles: [&'static str; N],
-    flexible: Option<&str>,
+    is_wide: bool,
     events: impl Stream<Item = Result<E>> + Send + 'static,
     row: impl Fn(&E) -> Result<[String; N]> + Clone + Send + 'static,
 ) -> Result {
-    let mut columns = Columns::new(titles.to_vec(), flexible);
+    let mut columns = Columns::new(titles.to_vec(), is_wide);
     let mut chunks = format_chunks(events, move |event: &E, rows: &mut Rows| {
         rows.push(row(event)?);
         Ok(())

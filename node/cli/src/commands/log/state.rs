@@ -1,13 +1,14 @@
 //! `snakepit log state` and `snakepit log diff`: the contents of sessions at past moments.
 
-use std::collections::BTreeSet;
+use std::iter;
 use std::path::PathBuf;
 
 use serde_json::{Value as Json, json};
 use snakepit_bucket::is_backup;
+use snakepit_evidence::diff::states_to_compare;
 use snakepit_evidence::export::write_state;
 use snakepit_evidence::source::{LogSource, backup_at};
-use snakepit_evidence::state::{Key, State, changes, state_at};
+use snakepit_evidence::state::{Items, Key, PastState, changes, state_at};
 use snakepit_report::format::counted;
 
 use crate::input::MomentArg;
@@ -36,12 +37,26 @@ pub(crate) struct Table {
 }
 
 impl Scope {
-    async fn at(&self, context: &Context, moment: MomentArg) -> Result<State> {
+    async fn at(&self, context: &Context, moment: MomentArg) -> Result<PastState> {
         let source = match self.dir.as_deref() {
             Some(dir) if is_backup(dir) => LogSource::Backup(backup_at(dir, moment.0, print_note)?),
             dir => context.events_in(dir)?,
         };
         state_at(&source, self.session.as_deref(), moment.0, print_note).await
+    }
+
+    async fn at_both(
+        &self,
+        context: &Context,
+        from: MomentArg,
+        to: MomentArg,
+    ) -> Result<[PastState; 2]> {
+        // A backup is read without an index, and the two moments may be in different histories.
+        if self.session.is_some() || self.dir.as_deref().is_some_and(is_backup) {
+            return Ok([self.at(context, from).await?, self.at(context, to).await?]);
+        }
+        let source = context.events_in(self.dir.as_deref())?;
+        states_to_compare(&source, [from.0, to.0], print_note).await
     }
 }
 
@@ -68,25 +83,27 @@ pub(super) async fn state(
 ) -> Result {
     let state = scope.at(context, at).await?;
     if let Some(session) = &scope.session
-        && state.is_empty()
+        && state.items().next().is_none()
     {
         return Err(failed!("there was no session {session} at {at}")
             .hint("find the session with `snakepit log replay --event SessionCreated`"));
     }
-    // A session has a row of its own only if it has no variables.
-    let with_variables: BTreeSet<_> = state
-        .keys()
-        .filter_map(|(session, variable)| variable.as_ref().map(|_| session.clone()))
-        .collect();
-    let mut items: Vec<_> = state.into_iter().collect();
-    items
-        .retain(|((session, variable), _)| variable.is_some() || !with_variables.contains(session));
+    let items = listed(state.items());
     let Some(path) = &table.out else {
-        return context.table(ITEMS, &items);
+        return context.stream_table(ITEMS, items);
     };
-    let rows = write_state(&items, path)?;
+    let rows = write_state(items, path)?;
     let sentence = format!("wrote {} to {}", counted(rows, "row"), path.display());
     context.done(&sentence, &json!({ "file": path, "rows": rows }))
+}
+
+/// A session has a row of its own only if it has no variables.
+fn listed(items: Items<'_>) -> impl Iterator<Item = Result<(Key, Json)>> {
+    let mut items = items.peekable();
+    iter::from_fn(move || match (items.next()?, items.peek()) {
+        (Ok(((_, None), _)), Some(Ok(((_, Some(_)), _)))) => items.next(),
+        (item, _) => Some(item),
+    })
 }
 
 pub(super) async fn diff(
@@ -95,11 +112,11 @@ pub(super) async fn diff(
     from: MomentArg,
     to: MomentArg,
 ) -> Result {
-    let before = scope.at(context, from).await?;
-    let changes = changes(&before, &scope.at(context, to).await?);
-    if changes.is_empty() && !context.is_json() {
+    let [before, after] = scope.at_both(context, from, to).await?;
+    let mut changes = changes(&before, &after).peekable();
+    if changes.peek().is_none() && !context.is_json() {
         note!("no differences between {from} and {to}");
         return Ok(());
     }
-    context.table(CHANGES, &changes)
+    context.stream_table(CHANGES, changes)
 }

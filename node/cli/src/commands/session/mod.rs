@@ -225,10 +225,10 @@ async fn list(context: &Context, args: List) -> Result {
         idle: args.idle,
     };
     let client = context.client()?;
-    let sessions = bulk::list(args.limit, async |size, token| {
-        client.find_sessions(&query, size, token).await
-    });
-    context.table_of(&LISTED, COLUMNS, &sessions.await?)
+    let mut list = context.list(&LISTED, COLUMNS);
+    let fetch = async |size, token: &str| client.find_sessions(&query, size, token).await;
+    bulk::for_each(args.limit, fetch, |session| list.push(&session)).await?;
+    list.finish()
 }
 
 /// Nodes of earlier releases, which report no limits, list a session with a long TTL as idle although it is being written.

@@ -221,10 +221,10 @@ pub(super) async fn watch(context: &Context, args: Watch) -> Result {
             let cells = titled(UPDATES, &update);
             let cells = cells.filter(|(title, _)| is_shown(title));
             cells
-                .map(|(_, cell)| cell.into_short_text(is_wide))
+                .map(|(_, cell)| cell.into_text(is_wide))
                 .collect::<Vec<_>>()
         });
-        columns::follow(titles, (!is_wide).then_some("value"), rows).await
+        columns::follow(titles, is_wide, rows).await
     };
     if position > 0 {
         note!("resume with --after {position}");
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_cause_names_tool_worker_and_node() {
-        let text = |change: &ChangeCause| cause(change).into_short_text(true);
+        let text = |change: &ChangeCause| cause(change).into_text(true);
         let change = ChangeCause {
             tool: "train".into(),
             worker: "n2-w1".into(),

@@ -133,6 +133,12 @@ async fn tools_are_registered_listed_and_called_on_every_node() {
             "other sessions do not have these tools"
         );
         let mut bridge = node.bridge.clone();
+        let request = InitializeSessionRequest {
+            omit_tools: true,
+            ..create("s")
+        };
+        let response = bridge.initialize_session(request).await.unwrap();
+        assert!(response.get_ref().available_tools.is_empty());
         let session = bridge
             .get_session(GetSessionRequest {
                 session_id: "s".into(),

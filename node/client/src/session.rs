@@ -131,6 +131,7 @@ impl Client {
             subject: session.subject,
             metadata: session.metadata,
             config: Some(config),
+            omit_tools: true,
             ..Default::default()
         };
         let answer = self

@@ -30,7 +30,7 @@ FIELDS: Final = {
     "Any": "type_url value",
     "PingRequest": "message",
     "ListToolsRequest": "",
-    "InitializeSessionRequest": "session_id metadata config subject ttl_is_minimum",
+    "InitializeSessionRequest": "session_id metadata config subject ttl_is_minimum omit_tools",
     "SessionConfig": "ttl_seconds enable_caching cache_ttl_seconds",
     "CleanupSessionRequest": "session_id force",
     "GetSessionRequest": "session_id",

@@ -61,14 +61,17 @@ pub(crate) async fn initialize_session(
         // Wait even if the request allows stale reads, because the response promises that the session exists.
         node.replica.wait_until_applied(context, index).await?;
     }
-    let mut tools = node.registered_tools(&session_id).await?;
-    for tool in node.cluster_tools() {
-        tools.insert(tool.name.clone(), tool);
+    let mut budget = ResponseBudget::new(context.message_bytes_max);
+    if !request.omit_tools {
+        let mut tools = node.registered_tools(&session_id).await?;
+        for tool in node.cluster_tools() {
+            tools.insert(tool.name.clone(), tool);
+        }
+        let count = tools.len();
+        tools.retain(|name, tool| budget.try_add_entry(name, tool));
+        response.tools_left_out = (count - tools.len()) as u64;
+        response.available_tools = tools;
     }
-    let (count, mut budget) = (tools.len(), ResponseBudget::new(context.message_bytes_max));
-    tools.retain(|name, tool| budget.try_add_entry(name, tool));
-    response.tools_left_out = (count - tools.len()) as u64;
-    response.available_tools = tools;
     if !created {
         let read = scope.read_session(&session_id, |state, session, view| {
             state.with_view(|state| initial_variables(state, session, budget, view))

@@ -95,6 +95,7 @@ pub(super) async fn create(
             ttl_seconds: ttl_s,
             ..SessionConfig::default()
         }),
+        omit_tools: true,
         ..InitializeSessionRequest::default()
     };
     client.request(CREATE, request, initialize_session).await?;

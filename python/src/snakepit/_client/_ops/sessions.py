@@ -70,6 +70,7 @@ def create(
         config=config,
         subject=subject,
         ttl_is_minimum=ttl_s is None,
+        omit_tools=True,
     )
     call = Scope().call(
         _methods.INITIALIZE_SESSION, request, lambda response: require_success(response).created

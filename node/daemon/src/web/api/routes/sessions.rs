@@ -118,6 +118,7 @@ pub(super) async fn create(
         }),
         subject: new.subject.unwrap_or_default(),
         ttl_is_minimum: false,
+        omit_tools: true,
     };
     let must_be_new = is_create_only(&caller)?;
     let response = caller.write(&id, request, initialize_session).await?;

@@ -61,6 +61,10 @@ pub trait StateStorage: Send + Sync + 'static {
     fn history_rank(&self) -> Option<HistoryRank> {
         None
     }
+    /// Whether the last event was written by a restore. This may read from disk.
+    fn is_newly_restored(&self) -> io::Result<bool> {
+        Ok(false)
+    }
     /// The members of the Raft group at their latest recorded addresses. A node that has moved keeps its old address in
     /// the membership.
     fn member_addresses(&self) -> io::Result<BTreeMap<u64, NodeAddress>> {

@@ -266,6 +266,47 @@ async fn an_outage_of_all_nodes_ends_no_session() {
     assert_eq!(count("SessionExpired") + count("ProgramExpired"), 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grace_period_is_capped_reported_and_not_a_use() {
+    const HOUR_MS: u64 = 3_600_000;
+    const CAUSE: &str = "an outage or a restore has kept 1 from expiring";
+    let spec = Spec::nodes(3)
+        .faulty()
+        .set("limits.sessions_max", 1)
+        .set("limits.outage_grace_max_ms", 3_600_000);
+    let mut cluster = Cluster::start(spec).await;
+    create_session(&cluster.client(), Duration::from_millis(20 * HOUR_MS)).await;
+    let all = cluster.ids();
+    cluster.kill(&all);
+    for id in &all {
+        cluster.node(*id).faults().clock_ahead_s(24 * 3_600);
+    }
+    cluster.restart(&all).await;
+    for id in all {
+        let node = cluster.node(id);
+        eventually("the node's warning names the outage", || async {
+            let log = node.log();
+            log.contains(CAUSE).then_some(()).ok_or(log)
+        })
+        .await;
+    }
+    let (_, warning) = cluster.run(&["cluster", "status"]);
+    assert!(warning.contains(CAUSE), "{warning}");
+    let (_, error) = cluster.run(&["session", "create", "t"]);
+    assert!(error.contains(CAUSE), "{error}");
+
+    // This is within 10% of the TTL after the last use, so the node consults the session's events.
+    let (idle, _) = cluster.succeed(&["session", "ls", "--idle", "23h"]);
+    assert_eq!(idle.as_array().map(Vec::len), Some(1), "{idle}");
+
+    let session = session_in_list(&cluster.client()).await.unwrap();
+    let events = cluster.verify().await;
+    let mut outages = events
+        .iter()
+        .filter(|event| event.payload.name() == "OutageEnded");
+    assert!(outages.any(|outage| outage.time_ms + HOUR_MS == session.expires_ms));
+}
+
 #[tokio::test]
 async fn a_time_to_live_can_be_a_minimum_and_can_change() {
     use snakepit_cluster_tests::calls::{create, get};

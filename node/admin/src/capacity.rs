@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use snakepit_client::StatusResponse;
+use snakepit_machine::wording::outage_hint;
 use snakepit_proto::cluster::LimitUsage;
 
 use crate::status::{NodeStatus, statuses};
@@ -65,6 +66,7 @@ fn warning(limit: &LimitUsage) -> Warning {
     };
     let state = if used < max { "near" } else { "at" };
     let problem = format!("the cluster is {state} a limit: {used} of {max} {noun}");
+    let hint = hint + &outage_hint(limit.extended);
     Warning { problem, hint }
 }
 

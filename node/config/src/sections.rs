@@ -188,6 +188,9 @@ settings_struct! {
         ttl_min_ms: u64 = 1_000, 1..=YEAR_MS;
         /// Maximum session TTL. Must be at least `limits.ttl_min_ms`.
         ttl_max_ms: u64 = 100 * YEAR_MS, 1_000..=100 * YEAR_MS;
+        /// After an outage, sessions and global programs live for at least their TTL or this time, whichever is shorter.
+        /// With 0, and after a restore, they get their full TTL. See docs/operations/cluster.md.
+        outage_grace_max_ms: u64 = 0, 0..=100 * YEAR_MS;
         /// Maximum number of dependencies per variable. The same limit applies to its dependents.
         dependencies_per_variable_max: u64 = 256, 0..=100_000;
         /// Maximum number of programs (stored JSON documents) in one session.
@@ -267,6 +270,7 @@ impl LimitSettings {
             subjects_max: self.subjects_max,
             list_items_max: self.list_items_max,
             jobs_per_session_max: self.jobs_per_session_max,
+            outage_grace_max_ms: self.outage_grace_max_ms,
         }
     }
 }

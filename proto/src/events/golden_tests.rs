@@ -160,7 +160,7 @@ fn set_member(message: &str, bytes: &[u8]) -> String {
 fn full_events_have_all_fields() {
     for (name, event) in full::log() {
         // They were recorded before they got more fields. `ClusterRestored-ranked`, `ListChanged-dropped`,
-        // `JobStarted-second`, `JobPostponed-variable` and `JobEntryRecorded-excluding` have them.
+        // `JobStarted-second`, `JobPostponed-variable`, `OutageEnded-capped` and `JobEntryRecorded-excluding` have them.
         let older = [
             "ClusterRestored",
             "ListChanged",
@@ -168,6 +168,7 @@ fn full_events_have_all_fields() {
             "JobStarted-again",
             "JobPostponed",
             "JobEntryRecorded",
+            "OutageEnded",
         ];
         if older.contains(&name.as_str()) {
             continue;

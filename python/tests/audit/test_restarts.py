@@ -1,4 +1,4 @@
-"""Readers across a restore, signing keys across a rotation, and receipts of dropped events."""
+"""Readers and TTLs across a restore, signing keys across a rotation, and receipts of dropped events."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -82,6 +84,37 @@ def test_readers_stop_at_a_restore(server: RealNode, tmp_path: Path) -> None:
     resumed = cli.lines("log", "tail", "--cursor", early, "--limit", 3)
     assert ([it["position"] for it in resumed], resumed[-1]["event"]) == ([4, 5, 6], "ClusterRestored")
     assert "is not a cursor" in cli.run("log", "tail", "--cursor", export, code=1).stderr
+
+
+def test_only_the_first_outage_after_a_restore_ignores_the_cap(server: RealNode, tmp_path: Path) -> None:
+    cli, export = Cli(server.address), tmp_path / "export"
+    server.settings.write_text(server.settings.read_text() + "[limits]\noutage_grace_max_ms = 2500\n")
+
+    def grace_ms(*, restores: bool) -> int:
+        with connect(server.address, timeout_s=WAIT_S) as client:
+            session = client.create_session(f"restores-{restores}", ttl_s=4)
+            server.kill()
+            if restores:
+                old = shutil.move(server.data, tmp_path / "old")
+                snakepit("restore", str(old), "--config", str(server.settings))
+            # The outage must outlast the TTL.
+            time.sleep(4)
+            server.start()
+            events = client.log(events=["OutageEnded", "SessionExpired"], follow=True)
+            for event in events:
+                if event.kind == "OutageEnded":
+                    outage = event
+                elif event.session_id == session.id:
+                    break
+            return int(event.fields["deadline_ms"]) - round(outage.time.timestamp() * 1000)
+
+    assert grace_ms(restores=True) == 4000
+    assert grace_ms(restores=False) == 2500
+    cli.run("log", "verify")
+    cli.run("log", "export", "--out", export)
+    manifest = json.loads((tmp_path / "export.manifest.json").read_text())
+    assert manifest["format"] == "snakepit-export/7"
+    subprocess.run([sys.executable, "-m", "snakepit.verify", export], check=True, timeout=WAIT_S)
 
 
 def test_signing_begins_and_its_key_is_rotated(server: RealNode, tmp_path: Path) -> None:

@@ -502,6 +502,19 @@ KINDS = [
     ),
     Sample("OutageEnded", {"outage_ended": pb.OutageEnded()}, "{}", {"session_id": "", "revision": 0}),
     Sample(
+        "OutageEnded",
+        {"outage_ended": pb.OutageEnded(grace_max_ms=1000)},
+        '{"grace_max_ms":1000}',
+        {"session_id": "", "revision": 0},
+    ),
+    Sample("SessionExtended", {"session_extended": pb.SessionExtended(deadline_ms=7)}, '{"deadline_ms":7}'),
+    Sample(
+        "ProgramExtended",
+        {"program_extended": pb.ProgramExtended(program_id="p", deadline_ms=7)},
+        '{"program_id":"p","deadline_ms":7}',
+        {"session_id": "", "revision": 0},
+    ),
+    Sample(
         "ProgramRenewed",
         {"program_renewed": pb.ProgramRenewed(program_id="p")},
         '{"program_id":"p"}',

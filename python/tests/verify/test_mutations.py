@@ -15,6 +15,7 @@ from typing import Any
 
 from snakepit._proto import events_v1_pb2 as pb
 from snakepit.verify._fault import Fault
+from snakepit.verify._forms import FORMATS
 from tests.verify.exports import (
     ORIGIN,
     SIGNER,
@@ -239,7 +240,7 @@ def forge_event(draw: random.Random, case: Case) -> Mutated:
 def mutate_manifest(draw: random.Random, case: Case) -> Mutated:
     manifest = case.exported.manifest
     # Later formats only add events and fields, so this export is also a valid one of those.
-    equivalent = (manifest, *(manifest | {"format": f"snakepit-export/{number}"} for number in range(3, 7)))
+    equivalent = (manifest, *(manifest | {"format": name} for name in FORMATS[2:]))
     if draw.random() < 0.3:
         text = json.dumps(manifest, ensure_ascii=False).encode()
         while True:

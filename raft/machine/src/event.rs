@@ -217,6 +217,8 @@ impl Payload {
             | Self::SessionDeleted(_)
             | Self::SessionExpired(_)
             | Self::SessionTtlSet(_)
+            | Self::SessionExtended(_)
+            | Self::ProgramExtended(_)
             | Self::ProgramDeleted(_)
             | Self::ProgramExpired(_)
             | Self::ToolsRegistered(_)

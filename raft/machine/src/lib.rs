@@ -23,6 +23,7 @@ mod limits;
 mod list;
 mod list_items;
 mod memory;
+mod outages;
 mod overlay;
 pub mod prepare;
 mod proposal;
@@ -73,6 +74,7 @@ pub use limits::{
 pub use list::ListKey;
 pub use list_items::ListItems;
 pub use memory::MemoryRows;
+pub use outages::OutagesRow;
 pub use overlay::{Changes, Overlay};
 pub use proposal::{Command, Proposal};
 pub use rejection::{Rejection, RejectionKind};

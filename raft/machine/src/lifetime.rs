@@ -1,6 +1,9 @@
 //! When sessions and programs end.
+//!
+//! An outage changes one row, so the index of deadlines can be too early. When an entry is due but its session or program is
+//! still alive, an event moves the entry, and an *extension* row records where it is.
 
-use crate::{ProgramRow, SessionRow};
+use crate::{OutagesRow, ProgramRow, RowKey, SessionRow};
 
 /// A row that ends by itself when it was not used for its time to live.
 pub trait Lifetime {
@@ -13,18 +16,23 @@ pub trait Lifetime {
         None
     }
 
-    /// The deadline, milliseconds since 1970. At this moment, the row no longer exists. An outage of all nodes does not
-    /// count: at its end, the whole time to live begins again. See [`crate::RowsExt::outage_end_ms`].
-    fn deadline_ms(&self, outage_end_ms: u64) -> u64 {
-        self.last_use().map_or(u64::MAX, |(used_ms, ttl_ms)| {
-            used_ms.max(outage_end_ms).saturating_add(ttl_ms)
+    /// The key that lists it under a deadline.
+    fn deadline_key(&self, deadline_ms: u64) -> RowKey;
+
+    /// The key of its extension.
+    fn extension_key(&self) -> RowKey;
+
+    /// The deadline, milliseconds since 1970. At this moment, the row no longer exists.
+    fn deadline_ms(&self, outages: &OutagesRow) -> u64 {
+        self.last_use().map_or(u64::MAX, |(_, ttl_ms)| {
+            self.own_deadline_ms().max(outages.grace_end_ms(ttl_ms))
         })
     }
 
-    /// The deadline without outages, under which [`crate::RowKey::Deadline`] and [`crate::RowKey::ProgramDeadline`] list
-    /// the row.
-    fn listed_deadline_ms(&self) -> u64 {
-        self.deadline_ms(0)
+    /// The deadline without outages. The row is listed under it unless it has an extension.
+    fn own_deadline_ms(&self) -> u64 {
+        self.last_use()
+            .map_or(u64::MAX, |(used_ms, ttl_ms)| used_ms.saturating_add(ttl_ms))
     }
 }
 
@@ -36,10 +44,26 @@ impl Lifetime for SessionRow {
     fn session_id(&self) -> Option<&str> {
         Some(&self.id)
     }
+
+    fn deadline_key(&self, deadline_ms: u64) -> RowKey {
+        RowKey::Deadline(deadline_ms, self.id.clone())
+    }
+
+    fn extension_key(&self) -> RowKey {
+        RowKey::SessionExtension(self.id.clone())
+    }
 }
 
 impl Lifetime for ProgramRow {
     fn last_use(&self) -> Option<(u64, u64)> {
         (self.ttl_ms > 0).then_some((self.updated_ms, self.ttl_ms))
+    }
+
+    fn deadline_key(&self, deadline_ms: u64) -> RowKey {
+        RowKey::ProgramDeadline(deadline_ms, self.id.clone())
+    }
+
+    fn extension_key(&self) -> RowKey {
+        RowKey::ProgramExtension(self.id.clone())
     }
 }

@@ -136,7 +136,7 @@ impl Limits {
 
 /// The values of all later limits in entries that lack them. They never change, because all nodes must decide an old
 /// entry alike.
-const ADDED: [u64; Limits::NUMBER - Limits::FIRST_NUMBER] = [1_000_000, 1_000_000];
+const ADDED: [u64; Limits::NUMBER - Limits::FIRST_NUMBER] = [1_000_000, 1_000_000, 0];
 
 // The order is a stored format: a new limit goes to the end, and none is removed.
 limits! {
@@ -177,6 +177,9 @@ limits! {
     list_items_max = 1_000_000;
     /// Maximum number of open jobs in one session.
     jobs_per_session_max = 1_000_000;
+    /// Maximum time for which an outage keeps sessions and global programs alive after its end, in milliseconds. With 0,
+    /// they get their whole time to live.
+    outage_grace_max_ms = 0;
 }
 
 #[cfg(test)]

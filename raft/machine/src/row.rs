@@ -38,7 +38,7 @@ pub enum RowKey {
     Segment(u64),
     /// A subject, by name.
     Subject(String),
-    /// The end of the last outage of all nodes.
+    /// The outages of all nodes.
     OutageEnd,
     /// Items of a list, by session id, variable name and the index of the first one.
     Chunk(String, String, u64),
@@ -84,6 +84,10 @@ pub enum RowKey {
     BlockedJob(String, String),
     /// A position after which no variable of this session was deleted. Only sessions that have had workflows track it.
     LastDeletion(String),
+    /// A session that outlives its own deadline because of an outage, by id.
+    SessionExtension(String),
+    /// A global program that does so, by id.
+    ProgramExtension(String),
 }
 
 /// Key for a request among the answers that outlive sessions.
@@ -190,7 +194,7 @@ pub enum Row {
     Segment(SegmentRow),
     /// For [`RowKey::Subject`].
     Subject(SubjectRow),
-    /// For [`RowKey::OutageEnd`]: milliseconds since 1970.
+    /// For [`RowKey::OutageEnd`]: the end of the last outage, milliseconds since 1970.
     OutageEnd(u64),
     /// For [`RowKey::Chunk`].
     Chunk(ChunkRow),
@@ -228,6 +232,10 @@ pub enum Row {
     JournalPage(Vec<u64>),
     /// For [`RowKey::LastDeletion`].
     LastDeletion(u64),
+    /// For [`RowKey::OutageEnd`], if there are capped grace periods or extensions.
+    Outages(crate::OutagesRow),
+    /// For [`RowKey::SessionExtension`] and [`RowKey::ProgramExtension`]: the deadline under which it is listed.
+    Extension(u64),
 }
 
 /// State of the whole cluster.
@@ -279,8 +287,7 @@ pub struct SessionRow {
     pub created_ms: u64,
     /// Time to live after its last use, in milliseconds.
     pub ttl_ms: u64,
-    /// The last recorded use, or when the deadline was moved after an outage, milliseconds since 1970. The deadline counts
-    /// from it.
+    /// The last recorded use, milliseconds since 1970. The deadline counts from it.
     pub touched_ms: u64,
     /// Number of its events.
     pub revision: u64,
@@ -466,7 +473,7 @@ pub struct ProgramRow {
     pub version: u64,
     /// When it was created, milliseconds since 1970.
     pub created_ms: u64,
-    /// When it was last changed, or when its deadline was moved after an outage, milliseconds since 1970.
+    /// When it was last changed or renewed, milliseconds since 1970.
     pub updated_ms: u64,
     /// Time to live after the last change, in milliseconds; 0 in a session.
     pub ttl_ms: u64,

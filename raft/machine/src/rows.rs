@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::{
-    Answer, BackupRow, ChunkRow, HeadRow, Kept, Lifetime, NodesRow, PoolRow, ProgramRow, Release,
-    ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow, UserRow, VariableRow,
+    Answer, BackupRow, ChunkRow, HeadRow, Kept, Lifetime, NodesRow, OutagesRow, PoolRow,
+    ProgramRow, Release, ReleasesRow, Row, RowKey, RowPrefix, SessionRow, SubjectRow, ToolRow,
+    UserRow, VariableRow,
 };
 
 /// A row could not be read: the store failed, or the row has the wrong type.
@@ -94,16 +95,36 @@ pub trait RowsExt: Rows {
         Ok(read!(self, Session, RowKey::Session(session_id.to_owned())))
     }
 
-    /// The end of the last outage of all nodes, milliseconds since 1970; 0 if there was none.
-    fn outage_end_ms(&self) -> Result<u64, RowsError> {
-        Ok(read!(self, OutageEnd, RowKey::OutageEnd).unwrap_or_default())
+    /// The outages of all nodes.
+    fn outages(&self) -> Result<OutagesRow, RowsError> {
+        match self.get(&RowKey::OutageEnd)? {
+            None => Ok(OutagesRow::default()),
+            Some(Row::OutageEnd(end_ms)) => Ok(OutagesRow::uncapped(end_ms)),
+            Some(Row::Outages(outages)) => Ok(outages),
+            Some(_) => Err(wrong_type(&RowKey::OutageEnd)),
+        }
+    }
+
+    /// The deadline under which a session or a global program is listed, if that is not its own.
+    fn extension_ms(&self, row: &impl Lifetime, now_ms: u64) -> Result<Option<u64>, RowsError> {
+        // Only a deadline that has passed gets an extension, so ordinary requests need no read.
+        if now_ms < row.own_deadline_ms() {
+            return Ok(None);
+        }
+        Ok(read!(self, Extension, row.extension_key()))
+    }
+
+    /// Whether the deadline under which a session or a global program is listed has passed.
+    fn is_due(&self, row: &impl Lifetime, now_ms: u64) -> Result<bool, RowsError> {
+        let extension_ms = self.extension_ms(row, now_ms)?;
+        Ok(now_ms >= extension_ms.unwrap_or(row.own_deadline_ms()))
     }
 
     /// Whether the deadline of a session or a program has not passed, or the session has open jobs. Commands, reads and
     /// lists all use this.
     fn is_alive(&self, row: &impl Lifetime, time_ms: u64) -> Result<bool, RowsError> {
         // Outages and jobs only extend lives, so it is rarely necessary to read their rows.
-        if time_ms < row.listed_deadline_ms() || time_ms < row.deadline_ms(self.outage_end_ms()?) {
+        if time_ms < row.own_deadline_ms() || time_ms < row.deadline_ms(&self.outages()?) {
             return Ok(true);
         }
         row.session_id()

@@ -18,13 +18,14 @@
 //! | 12 | Jobs can wait for a variable |
 //! | 13 | Workflows: journals, waits on sets, questions, and stops that wake; jobs can start in the entry of their submit |
 //! | 14 | A retry can cut a journal; a question can exclude its submitter |
+//! | 15 | The grace period after an outage can be capped, and no longer counts as a use |
 
 use std::ops::RangeInclusive;
 
 use crate::Limits;
 
 /// The versions that this build supports.
-pub const VERSIONS: RangeInclusive<u32> = 1..=14;
+pub const VERSIONS: RangeInclusive<u32> = 1..=15;
 
 /// The first version with commits and with variables of type [`ANY`](crate::types::ANY).
 pub const COMMITS_SINCE: u32 = 4;
@@ -52,6 +53,9 @@ pub const WORKFLOWS_SINCE: u32 = 13;
 
 /// The first version in which a retry can cut a journal.
 pub const CUTS_SINCE: u32 = 14;
+
+/// The first version in which an outage extends a deadline only once, and by at most [`Limits::outage_grace_max_ms`].
+pub(crate) const EXTENSIONS_SINCE: u32 = 15;
 
 /// The first version in which a job can start in the log entry that submits it.
 pub const EAGER_STARTS_SINCE: u32 = 13;

@@ -193,6 +193,17 @@ impl MissingObject {
     }
 }
 
+/// The end of a hint about too many sessions or global programs, of which outages have extended this many. Empty for 0.
+pub fn outage_hint(extended: u64) -> String {
+    if extended == 0 {
+        return String::new();
+    }
+    format!(
+        "; an outage or a restore has kept {extended} from expiring: \
+         set limits.outage_grace_max_ms to shorten this delay after future outages"
+    )
+}
+
 /// The prefix of an archive's problem if only its bases fail. Leaders of earlier releases report nothing but this text.
 pub const NO_BASE: &str = "no base can be made, so restores and audits replay more events";
 

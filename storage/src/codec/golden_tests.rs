@@ -165,15 +165,15 @@ fn golden_payloads() {
         })
     };
     // They have fewer limits than today's entries.
-    for version in [3, 4] {
+    for version in [3, 4, 9] {
         let earlier = golden_bytes(&format!("payload_proposal_{version}"));
         assert_eq!(payload::decode(&earlier).unwrap(), with_limit_list(version));
     }
-    let latest = with_limit_list(9);
+    let latest = with_limit_list(15);
     for (name, payload) in [
         ("payload_blank", EntryPayload::Blank),
         ("payload_proposal", EntryPayload::Proposal(first)),
-        ("payload_proposal_9", latest),
+        ("payload_proposal_15", latest),
         ("payload_membership", EntryPayload::Membership(membership())),
     ] {
         let encode = |payload: &EntryPayload| match payload {
@@ -230,6 +230,11 @@ fn golden_keys() {
         ("segment", RowKey::Segment(300)),
         ("subject", RowKey::Subject("ada".into())),
         ("outage_end", RowKey::OutageEnd),
+        ("session_extension", RowKey::SessionExtension(id())),
+        (
+            "program_extension",
+            RowKey::ProgramExtension("program-1".into()),
+        ),
         ("users", RowKey::Users),
         ("nodes", RowKey::Nodes),
         ("backup", RowKey::Backup),

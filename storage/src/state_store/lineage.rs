@@ -33,6 +33,17 @@ impl StateStore {
         }
         Ok(known.get())
     }
+
+    /// Whether the last event was written by a restore.
+    pub(super) fn ends_with_restore(&self) -> io::Result<bool> {
+        let beginnings = self.history()?.map(|history| &history.beginnings[..]);
+        let Some([_founding, .., restore]) = beginnings else {
+            return Ok(false);
+        };
+        let last = super::past::decode(&self.event(self.head().position)?)?;
+        // A restore writes two log entries: the membership, and the first commands.
+        Ok(last.raft_index <= restore.index + 1)
+    }
 }
 
 /// The history of a state with `count` events.

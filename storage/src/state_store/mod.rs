@@ -267,6 +267,10 @@ impl StateStorage for StateStore {
         self.summary().nodes.clone()
     }
 
+    fn is_newly_restored(&self) -> io::Result<bool> {
+        self.ends_with_restore()
+    }
+
     fn history_rank(&self) -> Option<HistoryRank> {
         self.history().ok()?.map(History::ranked)
     }

@@ -7,8 +7,8 @@ use std::time::Instant;
 use futures_util::Stream;
 use snakepit_machine::types::ANY;
 use snakepit_machine::{
-    Lifetime as _, ListKey, Lock, Payload, ProgramRow, Reason, Rejection, Rows, RowsError,
-    RowsExt as _, SessionRow, SessionState, Value, VariableRow,
+    Lifetime as _, ListKey, Lock, OutagesRow, Payload, ProgramRow, Reason, Rejection, Rows,
+    RowsError, RowsExt as _, SessionRow, SessionState, Value, VariableRow,
 };
 use snakepit_proto::{bridge, session, times};
 use tonic::Status;
@@ -141,7 +141,7 @@ pub(crate) fn list_step(payload: &Payload) -> Option<bridge::ListStep> {
 /// Returns the earliest time at which a session can expire. Open jobs keep it alive past its deadline, and the TTL
 /// restarts when the last one finishes.
 pub(crate) fn expires_ms(row: &SessionRow, rows: &dyn Rows, now_ms: u64) -> Result<u64, RowsError> {
-    let deadline_ms = row.deadline_ms(rows.outage_end_ms()?);
+    let deadline_ms = row.deadline_ms(&rows.outages()?);
     if deadline_ms <= now_ms && rows.has_open_jobs(&row.id)? {
         return Ok(now_ms.saturating_add(row.ttl_ms));
     }
@@ -206,17 +206,16 @@ pub(crate) fn config(row: &SessionRow) -> bridge::SessionConfig {
     }
 }
 
-/// Converts a program to a message. An empty `session_id` means a global program. `outage_end_ms` is when the last
-/// outage of the whole cluster ended.
+/// Converts a program to a message. An empty `session_id` means a global program.
 pub(crate) fn program(
     session_id: &str,
     row: ProgramRow,
-    outage_end_ms: u64,
+    outages: &OutagesRow,
     view: &ViewContext,
 ) -> Result<session::Program, Failure> {
     let (value, binary_value) = view.program(session_id, &row.id, &row.value)?;
     Ok(session::Program {
-        expires_at: (row.ttl_ms > 0).then(|| times::timestamp(row.deadline_ms(outage_end_ms))),
+        expires_at: (row.ttl_ms > 0).then(|| times::timestamp(row.deadline_ms(outages))),
         value: Some(value),
         binary_value: binary_value.into(),
         version: to_wire_int(row.version),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prost::Message as _;
 use serde_json::Value as Json;
 use snakepit_machine::{
-    Body, JobRows as _, LogWorkerControl, RemovePool, RowsExt as _, SessionRow, json,
+    Body, JobRows as _, LogWorkerControl, Payload, RemovePool, RowsExt as _, SessionRow, json,
 };
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_proto::cluster::*;
@@ -253,13 +253,23 @@ fn is_idle(
     now_ms: u64,
 ) -> io::Result<bool> {
     let is_old = |time_ms: u64| now_ms.saturating_sub(time_ms) >= idle_ms;
-    let has_old_events = || -> io::Result<bool> {
-        let last = store.last_session_event(&session.id)?;
-        let last = last.and_then(|last| snakepit_proto::events::decode(&last.bytes).ok());
-        Ok(last.is_some_and(|last| is_old(last.time_ms)))
-    };
     Ok(is_old(session.touched_ms)
-        && (is_old(session.touched_ms + session.ttl_ms / 10) || has_old_events()?))
+        && (is_old(session.touched_ms + session.ttl_ms / 10)
+            || last_use_ms(store, &session.id)?.is_some_and(is_old)))
+}
+
+/// The time of a session's last event, apart from extensions after outages.
+fn last_use_ms(store: &StateStore, session_id: &str) -> io::Result<Option<u64>> {
+    let mut position = u64::MAX;
+    loop {
+        let last = store.session_events_back(session_id, position, 1, 0)?.pop();
+        match last.and_then(|last| snakepit_proto::events::decode(&last.bytes).ok()) {
+            Some(event) if matches!(event.payload, Payload::SessionExtended(_)) => {
+                position = event.position - 1
+            }
+            last => return Ok(last.map(|event| event.time_ms)),
+        }
+    }
 }
 
 pub(crate) async fn list_tools(

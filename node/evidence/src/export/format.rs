@@ -23,17 +23,19 @@ snakepit_machine::text_enum! {
         Fourth = "snakepit-export/4",
         Fifth = "snakepit-export/5",
         Sixth = "snakepit-export/6",
+        Seventh = "snakepit-export/7",
     }
 }
 
 /// Each format, and the fields that its verifiers know. These files never change, so a new field needs a new format.
-const FORMATS: [(ExportFormat, &str); 6] = [
+const FORMATS: [(ExportFormat, &str); 7] = [
     (ExportFormat::First, include_str!("first_format.txt")),
     (ExportFormat::Second, include_str!("second_format.txt")),
     (ExportFormat::Third, include_str!("third_format.txt")),
     (ExportFormat::Fourth, include_str!("fourth_format.txt")),
     (ExportFormat::Fifth, include_str!("fifth_format.txt")),
     (ExportFormat::Sixth, include_str!("sixth_format.txt")),
+    (ExportFormat::Seventh, include_str!("seventh_format.txt")),
 ];
 const LATEST: usize = FORMATS.len() - 1;
 
@@ -143,7 +145,8 @@ mod tests {
                 "507f3b5fdb6ebb22",
                 "35b03f5d44ce4ec9",
                 "c7e72eb054fdae6c",
-                "241b97529f3a17b9"
+                "241b97529f3a17b9",
+                "1bf0165b108d09ef"
             ],
             "{ADVICE}"
         );

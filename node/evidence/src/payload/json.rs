@@ -11,7 +11,7 @@ use super::values::{Values, add_field, has_values};
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
-const ADDED_FIELDS: [(&str, u32); 8] = [
+const ADDED_FIELDS: [(&str, u32); 9] = [
     ("ClusterRestored", 4),
     ("ListChanged", 11),
     ("CallEnded", 18),
@@ -20,6 +20,7 @@ const ADDED_FIELDS: [(&str, u32); 8] = [
     ("JobStarted", 12),
     ("JobPostponed", 11),
     ("JobEntryRecorded", 17),
+    ("OutageEnded", 1),
 ];
 
 fn first_added(message: &str) -> u32 {

@@ -20,6 +20,13 @@ pub(crate) fn change(payload: &Payload, chars_max: usize) -> String {
             parts.extend(metadata.map(|(key, value)| format!("{key}={value}")));
             parts.join(" ")
         }
+        Payload::OutageEnded(body) if body.grace_max_ms > 0 => {
+            format!("grace up to {}", human_ms(body.grace_max_ms))
+        }
+        Payload::SessionExtended(body) => format!("until {}", time(body.deadline_ms)),
+        Payload::ProgramExtended(body) => {
+            format!("{} until {}", body.program_id, time(body.deadline_ms))
+        }
         Payload::SessionTouched(_) | Payload::SessionDeleted(_) | Payload::OutageEnded(_) => {
             String::new()
         }

@@ -234,7 +234,21 @@ pub(super) fn log() -> Vec<(String, Event)> {
     for (suffix, payload) in super::jobs::workflow_events(log.events.len() as u64 + 1) {
         log.add("u", suffix, payload, None);
     }
+    add_extensions(&mut log);
     log.events
+}
+
+fn add_extensions(log: &mut Log) {
+    let (grace_max_ms, deadline_ms) = (86_400_000, 1_900_000_000_000);
+    let outage = stored::OutageEnded { grace_max_ms };
+    log.add("", "capped", Payload::OutageEnded(outage), None);
+    let session = stored::SessionExtended { deadline_ms };
+    log.add("u", "", Payload::SessionExtended(session), None);
+    let program = stored::ProgramExtended {
+        program_id: "q".into(),
+        deadline_ms,
+    };
+    log.add("", "", Payload::ProgramExtended(program), None);
 }
 
 /// The attempt that is still running ends with a wait for a variable.
@@ -382,7 +396,7 @@ fn add_outage_events(log: &mut Log) {
         ttl_ms: 60_000,
     });
     log.add("", "before-outage", put, None);
-    log.add("", "", Payload::OutageEnded(stored::OutageEnded {}), None);
+    log.add("", "", Payload::OutageEnded(Default::default()), None);
     let renewed = stored::ProgramRenewed {
         program_id: program_id(),
     };

@@ -162,6 +162,10 @@ pub(super) fn log() -> Vec<(String, stored::Event)> {
         log.put("", payload.name(), payload);
     }
     add_workflow(&mut log);
+    let extended = Payload::SessionExtended(Default::default());
+    log.put("u", "SessionExtended", extended);
+    let extended = Payload::ProgramExtended(Default::default());
+    log.put("", "ProgramExtended", extended);
     log.0
 }
 

@@ -217,6 +217,7 @@ _ADDED: Final = {
     "JobStarted": ("paced_until_us",),
     "JobPostponed": ("variable", "by"),
     "JobEntryRecorded": ("exclude_submitter",),
+    "OutageEnded": ("grace_max_ms",),
 }
 
 

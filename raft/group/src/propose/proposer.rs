@@ -2,7 +2,7 @@
 //! into the next entry. The leader proposes entries, and any other node forwards the commands to the leader.
 //!
 //! After an outage, the leader first writes [`EndOutage`]: the time jumps forward, and sessions and global programs get
-//! their whole time to live again. Other commands wait for this, so that they get the true time.
+//! a grace period. Other commands wait for this, so that they get the true time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::errors::{ClientWriteError, RaftError};
 use snakepit_machine::wording::NO_SPACE;
-use snakepit_machine::{Body, Command, EndOutage, Outcome, Proposal, VERSIONS};
+use snakepit_machine::{Body, Command, EndOutage, Limits, Outcome, Proposal, VERSIONS};
 use snakepit_storage::{NodeAddress, StateStorage, codec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -205,6 +205,20 @@ impl Proposer {
         due.is_ok_and(|(sessions, programs)| sessions.is_empty() && programs.is_empty())
     }
 
+    /// The limits for the end of an outage. After a restore, the grace period has no cap, because the backup may lack the
+    /// latest uses of a session.
+    async fn outage_limits(&self) -> Limits {
+        let (store, mut limits) = (self.store.clone(), self.options.limits);
+        if limits.outage_grace_max_ms > 0 {
+            let is_restored = runtime::blocking(move || store.is_newly_restored()).await;
+            // If in doubt, expire sessions late rather than early.
+            if is_restored.unwrap_or(true) {
+                limits.outage_grace_max_ms = 0;
+            }
+        }
+        limits
+    }
+
     /// Write the end of an outage to the log, and let the time jump. After a failure, the next attempt tries again.
     async fn end_outage(&self, end_ms: u64, unsupported_since: &mut Option<runtime::Instant>) {
         let (clock, local) = (&self.reports.clock, self.leadership.local);
@@ -227,11 +241,12 @@ impl Proposer {
             }
             return;
         }
+        let limits = self.outage_limits().await;
         let command = Command::from_node(local, Body::EndOutage(EndOutage { time_ms: end_ms }));
         let proposal = Proposal {
             time_ms: clock.now_ms(),
             version,
-            limits: self.options.limits,
+            limits,
             commands: vec![command],
         };
         let Ok(bytes) = codec::payload::encode(&proposal) else {

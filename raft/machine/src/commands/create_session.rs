@@ -49,11 +49,11 @@ impl CommandBody for CreateSession {
                 }));
             }
             events.push(Payload::SessionExpired(stored::SessionExpired {
-                deadline_ms: session.deadline_ms(rows.outage_end_ms()?),
+                deadline_ms: session.deadline_ms(&rows.outages()?),
             }));
             sessions = sessions.saturating_sub(1);
         }
-        check_sessions(sessions, limits)?;
+        check_sessions(rows, sessions, limits)?;
         Seal::of_subject(rows, &self.subject)?;
         events.push(Payload::SessionCreated(stored::SessionCreated {
             metadata: self.metadata.clone(),

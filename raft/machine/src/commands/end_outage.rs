@@ -1,10 +1,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
+use crate::version::EXTENSIONS_SINCE;
 use crate::{Answer, Payload, Rows, RowsExt, stored};
 
 /// All nodes were down, and the cluster's time jumps to the end of the outage. Sessions and global programs get their
-/// whole time to live again.
+/// time to live again, up to [`Limits::outage_grace_max_ms`](crate::Limits).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndOutage {
     /// End of the outage, milliseconds since 1970. This is the time of the event and the earliest time of all later ones.
@@ -16,15 +17,19 @@ impl CommandBody for EndOutage {
     const ALLOWED_WHEN_FULL: bool = true;
     const SINCE: u32 = 3;
 
-    fn decide(&self, rows: &dyn Rows, _: Context<'_>) -> Result<Decision, DecideError> {
+    fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         let head = rows.head()?;
         let answer = Answer::Done { existed: true };
         if head.sessions == 0 && head.programs == 0 {
             return Ok(Decision::unchanged(answer));
         }
+        let grace_max_ms = match context.version >= EXTENSIONS_SINCE {
+            true => context.limits.outage_grace_max_ms,
+            false => 0,
+        };
         Ok(Decision {
             answer,
-            events: vec![Payload::OutageEnded(stored::OutageEnded {})],
+            events: vec![Payload::OutageEnded(stored::OutageEnded { grace_max_ms })],
         })
     }
 }

@@ -1,6 +1,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CommandBody, Context, DecideError, Decision};
+use crate::version::EXTENSIONS_SINCE;
 use crate::{Answer, Lifetime, Payload, Rows, RowsExt, stored};
 
 /// Delete a session if its deadline has passed. If an outage has extended its life, list it under its new deadline.
@@ -22,22 +23,30 @@ impl CommandBody for ExpireSession {
     fn decide(&self, rows: &dyn Rows, context: Context<'_>) -> Result<Decision, DecideError> {
         match rows.session(&self.session_id)? {
             Some(session)
-                if context.time_ms < session.listed_deadline_ms()
+                if !rows.is_due(&*session, context.time_ms)?
                     || rows.has_open_jobs(&session.id)? =>
             {
                 Ok(Decision::unchanged(NOT_EXPIRED))
             }
-            Some(session) if rows.is_alive(&*session, context.time_ms)? => Ok(Decision {
-                answer: NOT_EXPIRED,
-                events: vec![Payload::SessionTouched(stored::SessionTouched {})],
-            }),
+            Some(session) if rows.is_alive(&*session, context.time_ms)? => {
+                let event = match context.version >= EXTENSIONS_SINCE {
+                    true => Payload::SessionExtended(stored::SessionExtended {
+                        deadline_ms: session.deadline_ms(&rows.outages()?),
+                    }),
+                    false => Payload::SessionTouched(stored::SessionTouched {}),
+                };
+                Ok(Decision {
+                    answer: NOT_EXPIRED,
+                    events: vec![event],
+                })
+            }
             Some(session) => Ok(Decision {
                 answer: Answer::SessionDeleted {
                     existed: true,
                     resources: session.resources(),
                 },
                 events: vec![Payload::SessionExpired(stored::SessionExpired {
-                    deadline_ms: session.deadline_ms(rows.outage_end_ms()?),
+                    deadline_ms: session.deadline_ms(&rows.outages()?),
                 })],
             }),
             None => Ok(Decision::unchanged(NOT_EXPIRED)),

@@ -78,12 +78,12 @@ impl CommandBody for ImportSession {
             events.push(match is_alive {
                 true => Payload::SessionDeleted(stored::SessionDeleted {}),
                 false => Payload::SessionExpired(stored::SessionExpired {
-                    deadline_ms: session.deadline_ms(rows.outage_end_ms()?),
+                    deadline_ms: session.deadline_ms(&rows.outages()?),
                 }),
             });
             sessions = sessions.saturating_sub(1);
         }
-        check_sessions(sessions, limits)?;
+        check_sessions(rows, sessions, limits)?;
         events.push(Payload::SessionCreated(stored::SessionCreated {
             metadata: self.metadata.clone(),
             ttl_ms: self.ttl_ms,

@@ -8,6 +8,7 @@ use super::checks::{
 };
 use super::seal::Seal;
 use super::{CommandBody, Context, DecideError, Decision};
+use crate::wording::outage_hint;
 use crate::{Answer, Lifetime as _, Payload, Reason, Rejection, Rows, RowsExt, Value, stored};
 
 /// Store a program in a session, or a global one.
@@ -74,15 +75,19 @@ impl CommandBody for PutProgram {
         {
             count = count.saturating_sub(1);
             events.push(Payload::ProgramExpired(stored::ProgramExpired {
-                deadline_ms: expired.deadline_ms(rows.outage_end_ms()?),
+                deadline_ms: expired.deadline_ms(&rows.outages()?),
                 program_id: expired.id.clone(),
             }));
         }
         let version = program.as_ref().map_or(0, |program| program.version);
         check_version_of("program", &self.program_id, version, self.expected_version)?;
         if program.is_none() && count >= limit {
+            let outage = match global {
+                true => outage_hint(rows.outages()?.extended_programs),
+                false => String::new(),
+            };
             return Err(Rejection::exhausted(format!(
-                "there are {count} programs, the limit {limit_name} is {limit}; hint: delete programs or raise the limit"
+                "there are {count} programs, the limit {limit_name} is {limit}; hint: delete programs or raise the limit{outage}"
             ))
             .because(if global { Reason::Overloaded } else { Reason::Full })
             .with_limit(limit_name)

@@ -49,6 +49,7 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::SessionTouched(_) => fold.record_use()?,
         Payload::SessionDeleted(_) | Payload::SessionExpired(_) => session::ended(&mut fold)?,
         Payload::SessionTtlSet(body) => session::ttl_set(&mut fold, body.ttl_ms)?,
+        Payload::SessionExtended(body) => session::extended(&mut fold, body.deadline_ms)?,
         Payload::VariableRegistered(body) => variable::registered(&mut fold, body)?,
         Payload::VariableSet(body) => variable::set(
             &mut fold,
@@ -74,6 +75,7 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::ProgramPut(body) => program::put(&mut fold, body)?,
         Payload::ProgramDeleted(body) => program::ended(&mut fold, &body.program_id)?,
         Payload::ProgramExpired(body) => program::ended(&mut fold, &body.program_id)?,
+        Payload::ProgramExtended(body) => program::extended(&mut fold, body)?,
         Payload::ProgramRenewed(body) => program::renewed(&mut fold, &body.program_id)?,
         Payload::ToolsRegistered(body) => tools::registered(&mut fold, body)?,
         Payload::PoolPut(body) => pool::put(&mut fold, body)?,
@@ -103,7 +105,7 @@ fn apply(mut fold: Fold<'_>) -> Result<(), RowsError> {
         Payload::NodePut(body) => node::put(&mut fold, body)?,
         Payload::NodeRemoved(body) => node::removed(&mut fold, body.node)?,
         Payload::BackupMade(body) => log::backed_up(&mut fold, body.position)?,
-        Payload::OutageEnded(_) => outage::ended(&mut fold),
+        Payload::OutageEnded(body) => outage::ended(&mut fold, body.grace_max_ms)?,
         Payload::UserPut(body) => user::put(&mut fold, body)?,
         Payload::UserRemoved(body) => user::removed(&mut fold, &body.name)?,
         // Only the new node is a member. The next change of the nodes begins with the members.
@@ -209,25 +211,26 @@ impl<'a> Fold<'a> {
     /// Let the event's session live for this time from now on. While it has open jobs, no row lists its deadline.
     fn renew(&mut self, ttl_ms: u64) -> Result<(), RowsError> {
         let event = self.event;
-        let before = self.deadline_key()?;
+        let is_listed = !self.rows.has_open_jobs(&event.session_id)?;
+        if is_listed {
+            let session = self.take_session()?;
+            outage::unlist(self, &*session)?;
+            self.session = Some(session);
+        }
         let session = self.session()?;
         session.ttl_ms = ttl_ms;
         session.touched_ms = event.time_ms;
-        if !self.rows.has_open_jobs(&event.session_id)? {
-            let after = self.deadline_key()?;
-            self.rows.delete(before);
-            self.rows.put(after, Row::Deadline);
+        if is_listed {
+            let deadline = self.deadline_key()?;
+            self.rows.put(deadline, Row::Deadline);
         }
         Ok(())
     }
 
-    /// The key that lists the deadline of the event's session.
+    /// The key that lists the deadline of the event's session after a use, which ends any extension.
     fn deadline_key(&mut self) -> Result<RowKey, RowsError> {
         let session = self.session()?;
-        Ok(RowKey::Deadline(
-            session.listed_deadline_ms(),
-            session.id.clone(),
-        ))
+        Ok(session.deadline_key(session.own_deadline_ms()))
     }
 
     /// Take a variable of the event's session, which must exist, to write it again.

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use super::Fold;
+use super::{Fold, outage};
 use crate::{Lifetime as _, ProgramRow, Row, RowKey, RowsError, RowsExt, stored};
 
 pub(super) fn put(fold: &mut Fold<'_>, body: &stored::ProgramPut) -> Result<(), RowsError> {
@@ -22,13 +22,10 @@ pub(super) fn put(fold: &mut Fold<'_>, body: &stored::ProgramPut) -> Result<(), 
     if fold.event.session_id.is_empty() {
         fold.head.programs += added;
         if let Some(existing) = existing {
-            fold.rows.delete(RowKey::ProgramDeadline(
-                existing.listed_deadline_ms(),
-                existing.id.clone(),
-            ));
+            outage::unlist(fold, &*existing)?;
         }
         fold.rows.put(
-            RowKey::ProgramDeadline(row.listed_deadline_ms(), row.id.clone()),
+            RowKey::ProgramDeadline(row.own_deadline_ms(), row.id.clone()),
             Row::Deadline,
         );
     } else {
@@ -49,10 +46,7 @@ pub(super) fn ended(fold: &mut Fold<'_>, program_id: &str) -> Result<(), RowsErr
         .ok_or_else(|| fold.invalid_event("its program does not exist"))?;
     if fold.event.session_id.is_empty() {
         fold.head.programs = fold.head.programs.saturating_sub(1);
-        fold.rows.delete(RowKey::ProgramDeadline(
-            existing.listed_deadline_ms(),
-            existing.id.clone(),
-        ));
+        outage::unlist(fold, &*existing)?;
     } else {
         let session = fold.session()?;
         session.programs = session.programs.saturating_sub(1);
@@ -65,17 +59,28 @@ pub(super) fn ended(fold: &mut Fold<'_>, program_id: &str) -> Result<(), RowsErr
     Ok(())
 }
 
+/// An outage has postponed the program's expiry.
+pub(super) fn extended(
+    fold: &mut Fold<'_>,
+    body: &stored::ProgramExtended,
+) -> Result<(), RowsError> {
+    let row = fold
+        .rows
+        .program("", &body.program_id)?
+        .ok_or_else(|| fold.invalid_event("its program does not exist"))?;
+    outage::extend(fold, &*row, body.deadline_ms)
+}
+
 /// After an outage, the time to live began again. List the program under its new deadline.
 pub(super) fn renewed(fold: &mut Fold<'_>, program_id: &str) -> Result<(), RowsError> {
     let mut row = fold
         .rows
         .program("", program_id)?
         .ok_or_else(|| fold.invalid_event("its program does not exist"))?;
-    let deadline =
-        |row: &ProgramRow| RowKey::ProgramDeadline(row.listed_deadline_ms(), row.id.clone());
-    fold.rows.delete(deadline(&row));
+    outage::unlist(fold, &*row)?;
     Arc::make_mut(&mut row).updated_ms = fold.event.time_ms;
-    fold.rows.put(deadline(&row), Row::Deadline);
+    fold.rows
+        .put(row.deadline_key(row.own_deadline_ms()), Row::Deadline);
     let key = RowKey::Program(String::new(), row.id.clone());
     fold.rows.put(key, Row::Program(row));
     Ok(())

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Fold, job, requests};
+use super::{Fold, job, outage, requests};
 use crate::{
     Kept, Lifetime as _, Row, RowKey, RowPrefix, RowsError, SessionConfig, SessionRow, stored,
 };
@@ -31,7 +31,7 @@ pub(super) fn created(fold: &mut Fold<'_>, body: &stored::SessionCreated) -> Res
     };
     fold.head.sessions += 1;
     fold.rows.put(
-        RowKey::Deadline(session.listed_deadline_ms(), session.id.clone()),
+        RowKey::Deadline(session.own_deadline_ms(), session.id.clone()),
         Row::Deadline,
     );
     fold.session = Some(Arc::new(session));
@@ -44,13 +44,19 @@ pub(super) fn ttl_set(fold: &mut Fold<'_>, ttl_ms: u64) -> Result<(), RowsError>
     fold.renew(ttl_ms)
 }
 
+/// An outage has postponed the session's expiry. This is not a use.
+pub(super) fn extended(fold: &mut Fold<'_>, deadline_ms: u64) -> Result<(), RowsError> {
+    fold.session()?.revision = fold.event.revision;
+    let session = fold.take_session()?;
+    outage::extend(fold, &*session, deadline_ms)?;
+    fold.session = Some(session);
+    Ok(())
+}
+
 pub(super) fn ended(fold: &mut Fold<'_>) -> Result<(), RowsError> {
     let session = fold.take_session()?;
     fold.head.sessions = fold.head.sessions.saturating_sub(1);
-    fold.rows.delete(RowKey::Deadline(
-        session.listed_deadline_ms(),
-        session.id.clone(),
-    ));
+    outage::unlist(fold, &*session)?;
     fold.rows.delete(RowKey::Session(session.id.clone()));
     fold.rows.clear(RowPrefix::Variables(session.id.clone()));
     fold.rows.clear(RowPrefix::Requests(session.id.clone()));

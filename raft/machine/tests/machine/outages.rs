@@ -1,7 +1,7 @@
-//! After an outage of all nodes, sessions and global programs get their whole time to live again.
+//! After an outage of all nodes, sessions and global programs get a grace period. See also `laws/expiry.rs`.
 
 use snakepit_machine::{
-    Answer, Body, EndOutage, Payload, RejectionKind, RowKey, RowsExt as _, stored,
+    Answer, Body, EndOutage, Payload, RejectionKind, Row, RowKey, Rows as _, RowsExt as _, stored,
 };
 
 use crate::support::*;
@@ -24,7 +24,7 @@ fn after_outage() -> Machine {
     let effects = machine.run(T0 + 5, end_outage(END));
     assert_eq!(
         effects.payloads(),
-        [&Payload::OutageEnded(stored::OutageEnded {})]
+        [&Payload::OutageEnded(Default::default())]
     );
     assert_eq!(effects.events[0].time_ms, END);
     assert_eq!(machine.head().time_ms, END);
@@ -76,8 +76,9 @@ fn a_session_that_outlives_an_outage_is_not_replaced() {
 /// The leader proposes the expiry of everything that is listed as due. What still exists must not stay at the front of the
 /// list.
 #[test]
-fn deadlines_that_do_not_count_are_moved() {
+fn earlier_versions_move_a_deadline_with_a_use() {
     let mut machine = after_outage();
+    machine.version = Some(14);
     let now = END + 10;
     let effects = machine.run(now, expire("s"));
     let not_expired = Answer::SessionDeleted {
@@ -118,5 +119,41 @@ fn an_outage_without_sessions_and_programs_is_not_recorded() {
     machine
         .run(T0, end_outage(END))
         .assert_answer(Answer::Done { existed: true });
-    assert_eq!(machine.rows.outage_end_ms().unwrap(), 0);
+    assert_eq!(machine.rows.outages().unwrap(), Default::default());
+}
+
+#[test]
+fn earlier_versions_ignore_the_cap_and_keep_their_row() {
+    let mut machine = Machine::with_session("s");
+    (machine.version, machine.limits.outage_grace_max_ms) = (Some(14), 1);
+    machine.accept(T0, end_outage(END));
+    let row = machine.rows.get(&RowKey::OutageEnd).unwrap();
+    assert_eq!(row, Some(Row::OutageEnd(END)));
+}
+
+#[test]
+fn a_limit_names_the_outage_while_it_is_a_cause() {
+    let program = |id| put_program("", id, int(1), PROGRAM_TTL_MS);
+    for (sweep, renew, one_more) in [
+        (expire("s"), touch("s"), create("t", TTL_MS)),
+        (expire_program("p"), program("p"), program("q")),
+    ] {
+        let mut machine = after_outage();
+        (
+            machine.limits.sessions_max,
+            machine.limits.global_programs_max,
+        ) = (1, 1);
+        machine.accept(END, sweep);
+        let message = machine
+            .run(END, one_more.clone())
+            .outcome
+            .unwrap_err()
+            .message;
+        let hint =
+            "an outage or a restore has kept 1 from expiring: set limits.outage_grace_max_ms";
+        assert!(message.contains(hint), "{message}");
+        machine.accept(END, renew);
+        let message = machine.run(END, one_more).outcome.unwrap_err().message;
+        assert!(!message.contains("outage"), "{message}");
+    }
 }

@@ -176,7 +176,7 @@ fn the_ttl_is_limited() {
     for ttl in [min, max] {
         let mut machine = Machine::default();
         machine.run(T0, create("s", ttl)).outcome.unwrap();
-        assert_eq!(machine.session("s").listed_deadline_ms(), T0 + ttl);
+        assert_eq!(machine.session("s").own_deadline_ms(), T0 + ttl);
     }
 }
 
@@ -463,10 +463,7 @@ fn a_touch_just_before_the_deadline_extends_the_session() {
         effects.payloads(),
         [&Payload::SessionTouched(stored::SessionTouched {})]
     );
-    assert_eq!(
-        machine.session("s").listed_deadline_ms(),
-        T0 + 2 * TTL_MS - 1
-    );
+    assert_eq!(machine.session("s").own_deadline_ms(), T0 + 2 * TTL_MS - 1);
     let no_session = Answer::SessionDeleted {
         existed: false,
         resources: 0,

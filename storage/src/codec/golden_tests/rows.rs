@@ -6,6 +6,13 @@ use snakepit_machine::*;
 
 use super::map;
 
+fn outages() -> OutagesRow {
+    let mut outages = OutagesRow::uncapped(1_700_000_000_000);
+    outages.add(1_700_000_001_000, 86_400_000);
+    (outages.extended_sessions, outages.extended_programs) = (300, 2);
+    outages
+}
+
 fn answers() -> Kept {
     Kept {
         epoch: 1,
@@ -134,6 +141,8 @@ pub(in crate::codec) fn rows() -> Vec<(&'static str, Row)> {
             }),
         ),
         ("outage_end", Row::OutageEnd(1_700_000_000_000)),
+        ("outages", Row::Outages(outages())),
+        ("extension", Row::Extension(1_700_000_000_000)),
         (
             "segment",
             Row::Segment(SegmentRow {

@@ -41,6 +41,8 @@ const BACKUP: &str = "/backup";
 const RELEASES: &str = "/releases";
 /// Keys of the parts of releases begin with this byte, so they come before all pools.
 const RELEASE_PARTS: u8 = 0;
+/// Keys of extensions begin with the highest time and a byte that no text has, so they come after all deadlines.
+const EXTENSIONS: [u8; 9] = [u8::MAX; 9];
 
 macro_rules! row_columns {
     ($($(#[$documentation:meta])* $column:ident = $number:literal, $family:literal;)*) => {
@@ -95,6 +97,7 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
     let text = |text: &str| text.as_bytes().to_vec();
     let named = |id: &str, name: &str| after_id(id, &[name.as_bytes()]);
     let deadline = |time_ms: &u64, id: &str| [&number(*time_ms)[..], id.as_bytes()].concat();
+    let extension = |id: &str| [&EXTENSIONS[..], id.as_bytes()].concat();
     Ok(match key {
         RowKey::Head => (RowColumn::Head, Vec::new()),
         RowKey::OutageEnd => (RowColumn::Head, text(OUTAGE_END)),
@@ -140,6 +143,8 @@ pub(crate) fn row_key(key: &RowKey) -> Result<(RowColumn, Vec<u8>), CodecError> 
         RowKey::AskingJob(id, name) => jobs::asking(id, name),
         RowKey::BlockedJob(id, name) => jobs::blocked(id, name),
         RowKey::LastDeletion(id) => jobs::last_deletion(id),
+        RowKey::SessionExtension(id) => (RowColumn::Deadlines, extension(id)),
+        RowKey::ProgramExtension(id) => (RowColumn::ProgramDeadlines, extension(id)),
     })
 }
 
@@ -168,11 +173,19 @@ pub(crate) fn decode_row_key(column: RowColumn, bytes: &[u8]) -> Result<RowKey, 
         }
         RowColumn::Variables => RowKey::Variable(key.id()?, key.text()?),
         RowColumn::Requests => RowKey::Request(key.id()?, key.number()?, key.text()?),
+        RowColumn::Deadlines if bytes.starts_with(&EXTENSIONS) => {
+            key.rest = &bytes[EXTENSIONS.len()..];
+            RowKey::SessionExtension(key.text()?)
+        }
         RowColumn::Deadlines => RowKey::Deadline(key.number()?, key.text()?),
         RowColumn::Programs | RowColumn::Tools if bytes.starts_with(&jobs::PREFIX) => {
             jobs::decode(column, &mut key)?
         }
         RowColumn::Programs => RowKey::Program(key.id()?, key.text()?),
+        RowColumn::ProgramDeadlines if bytes.starts_with(&EXTENSIONS) => {
+            key.rest = &bytes[EXTENSIONS.len()..];
+            RowKey::ProgramExtension(key.text()?)
+        }
         RowColumn::ProgramDeadlines => RowKey::ProgramDeadline(key.number()?, key.text()?),
         RowColumn::Tools => RowKey::Tool(key.id()?, key.text()?),
         RowColumn::Pools if bytes.starts_with(&[RELEASE_PARTS]) => {

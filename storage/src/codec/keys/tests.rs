@@ -12,6 +12,8 @@ fn key() -> impl Strategy<Value = RowKey> {
     prop_oneof![
         Just(RowKey::Head),
         Just(RowKey::OutageEnd),
+        id().prop_map(RowKey::SessionExtension),
+        id().prop_map(RowKey::ProgramExtension),
         Just(RowKey::Users),
         Just(RowKey::Nodes),
         Just(RowKey::Backup),

@@ -53,12 +53,7 @@ pub(crate) async fn get(scope: Scope, request: GetProgramRequest) -> Reply<GetPr
             Some(row) if rows.is_alive(&*row, view.now_ms)? => Arc::unwrap_or_clone(row),
             _ => return Err(Rejection::no_program(&program_id).into()),
         };
-        let program = Some(convert::program(
-            &session_id,
-            row,
-            rows.outage_end_ms()?,
-            view,
-        )?);
+        let program = Some(convert::program(&session_id, row, &rows.outages()?, view)?);
         Ok(GetProgramResponse { program })
     });
     read.await
@@ -71,10 +66,10 @@ pub(crate) async fn list(
     let size = page_size("page_size", request.page_size, PAGE_SIZE_MAX)?;
     let (session_id, pattern) = (request.session_id.clone(), request.pattern);
     let read = read(&scope, &request.session_id, move |state, view| {
-        let outage_end_ms = state.rows().outage_end_ms()?;
+        let outages = state.rows().outages()?;
         let encode = |row: ProgramRow| {
             let bytes = row.value.size_bytes();
-            let program = convert::program(&session_id, row, outage_end_ms, view)?;
+            let program = convert::program(&session_id, row, &outages, view)?;
             Ok((program, bytes))
         };
         let (programs, is_full) = state.with_view(|state| {
@@ -83,9 +78,8 @@ pub(crate) async fn list(
                 pages::pattern_or_wildcard(&pattern),
                 &request.page_token,
             )?;
-            let unexpired_rows = matching_rows.filter(
-                |row| !matches!(row, Ok(row) if row.deadline_ms(outage_end_ms) <= view.now_ms),
-            );
+            let unexpired_rows = matching_rows
+                .filter(|row| !matches!(row, Ok(row) if row.deadline_ms(&outages) <= view.now_ms));
             pages::fill_page(unexpired_rows.map(|row| encode(row?)), size, view)
         })?;
         let last = programs.last().filter(|_| is_full);

@@ -124,18 +124,33 @@ pub(super) struct SessionRows<'a> {
     answers: BTreeMap<u64, BTreeSet<&'a str>>,
 }
 
+fn listed_ms(rows: &MemoryRows, row: &impl Lifetime) -> u64 {
+    let extension_ms = rows.extension_ms(row, u64::MAX).unwrap();
+    extension_ms.unwrap_or(row.own_deadline_ms())
+}
+
 /// Check that all rows are consistent.
 pub(super) fn check_rows(rows: &MemoryRows) {
     let mut sessions: BTreeMap<&str, &SessionRow> = BTreeMap::new();
     let (mut deadlines, mut program_deadlines) = (Vec::new(), Vec::new());
     let mut global = Vec::new();
+    let (mut extended_sessions, mut extended_programs) = (0, 0);
     let mut archived = 0;
     let mut subjects = 0;
     let mut pools = 0;
     let mut session_rows: BTreeMap<&str, SessionRows<'_>> = BTreeMap::new();
     for (key, row) in rows.iter() {
         match (key, row) {
-            (RowKey::Head, Row::Head(_)) | (RowKey::OutageEnd, Row::OutageEnd(_)) => {}
+            (RowKey::Head, Row::Head(_))
+            | (RowKey::OutageEnd, Row::OutageEnd(_) | Row::Outages(_)) => {}
+            (RowKey::SessionExtension(id), Row::Extension(_)) => {
+                assert!(rows.session(id).unwrap().is_some() && !rows.has_open_jobs(id).unwrap());
+                extended_sessions += 1;
+            }
+            (RowKey::ProgramExtension(id), Row::Extension(_)) => {
+                assert!(rows.program("", id).unwrap().is_some());
+                extended_programs += 1;
+            }
             (RowKey::Session(id), Row::Session(session)) => {
                 assert_eq!(*id, session.id);
                 sessions.insert(id.as_str(), session);
@@ -164,7 +179,7 @@ pub(super) fn check_rows(rows: &MemoryRows) {
                 assert_eq!(session.is_empty(), program.ttl_ms != 0);
                 session_rows.entry(session).or_default().programs += 1;
                 if session.is_empty() {
-                    global.push((program.listed_deadline_ms(), id.as_str()));
+                    global.push((listed_ms(rows, &**program), id.as_str()));
                 }
             }
             (RowKey::Tool(session, name), Row::Tool(tool)) => {
@@ -229,11 +244,14 @@ pub(super) fn check_rows(rows: &MemoryRows) {
     assert!(archived == 0 || archived < head.position);
     assert_eq!(head.sessions, sessions.len() as u64);
     assert_eq!(head.pools, pools);
+    let outages = rows.outages().unwrap();
+    assert_eq!(outages.extended_sessions, extended_sessions);
+    assert_eq!(outages.extended_programs, extended_programs);
     assert!(head.pools_position <= head.position);
     let mut expected: Vec<_> = sessions
         .values()
         .filter(|row| !rows.has_open_jobs(&row.id).unwrap())
-        .map(|row| (row.listed_deadline_ms(), row.id.as_str()))
+        .map(|row| (listed_ms(rows, *row), row.id.as_str()))
         .collect();
     expected.sort_unstable();
     assert_eq!(

@@ -3,6 +3,7 @@
 mod acts;
 mod checks;
 mod commits;
+mod expiry;
 mod job_checks;
 mod jobs;
 

@@ -165,7 +165,7 @@ impl ExportBuilder {
 
     fn add_program(&mut self, row: ProgramRow, view: &ViewContext) -> Result<(), Failure> {
         self.add_bytes(row.value.size_bytes())?;
-        let program = convert::program(&self.export.session_id, row, 0, view)?;
+        let program = convert::program(&self.export.session_id, row, &Default::default(), view)?;
         self.export.programs.push(program);
         Ok(())
     }

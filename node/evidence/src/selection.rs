@@ -19,7 +19,7 @@ enum LogPart {
 }
 
 /// Whether a request selects calls that are recorded outside its session.
-pub(crate) fn includes_calls(request: &ReadEventsRequest) -> bool {
+pub fn includes_calls(request: &ReadEventsRequest) -> bool {
     request.with_calls
         && !request.session_id.is_empty()
         && request.filter.as_ref().is_none_or(filter::can_match_calls)

@@ -40,6 +40,20 @@ pub(crate) fn newest(
     limit: usize,
     beyond_lifetime: bool,
 ) -> io::Result<Vec<StoredEvent>> {
+    // Local events may be all that the reader needs, so they must not wait for the archive's index.
+    let dropped = state.dropped();
+    if range.contains(&dropped) && dropped < *range.end() {
+        let local = newest(
+            state,
+            id,
+            dropped + 1..=*range.end(),
+            limit,
+            beyond_lifetime,
+        )?;
+        if !local.is_empty() {
+            return Ok(local);
+        }
+    }
     let mut positions = state.session_positions(id, range.clone(), true, limit)?;
     let (first, mut last) = range.into_inner();
     // The next read decides whether anything before the session's own events is needed.

@@ -55,7 +55,7 @@ pub const WORKFLOWS_SINCE: u32 = 13;
 pub const CUTS_SINCE: u32 = 14;
 
 /// The first version in which an outage extends a deadline only once, and by at most [`Limits::outage_grace_max_ms`].
-pub(crate) const EXTENSIONS_SINCE: u32 = 15;
+pub const EXTENSIONS_SINCE: u32 = 15;
 
 /// The first version in which a job can start in the log entry that submits it.
 pub const EAGER_STARTS_SINCE: u32 = 13;

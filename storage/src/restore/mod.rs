@@ -15,8 +15,8 @@ use std::io;
 use std::path::PathBuf;
 
 use snakepit_machine::{
-    Body, Cause, EndRollout, Event, JOBS_SINCE, PauseJobs, Payload, RELEASES_SINCE, RemovePool,
-    RestoreCluster, RolloutOutcome, RowKey, RowsExt as _, stored,
+    Body, Cause, EXTENSIONS_SINCE, EndRollout, Event, JOBS_SINCE, PauseJobs, Payload,
+    RELEASES_SINCE, RemovePool, RestoreCluster, RolloutOutcome, Row, RowKey, RowsExt as _, stored,
 };
 
 pub use self::founding::{Founding, Step};
@@ -198,6 +198,9 @@ fn attempt(
     }
     if state.row(&RowKey::Releases)?.is_some() {
         check_version(node, RELEASES_SINCE, "a cluster with releases")?;
+    }
+    if matches!(state.row(&RowKey::OutageEnd)?, Some(Row::Outages(_))) {
+        check_version(node, EXTENSIONS_SINCE, "a cluster with extended deadlines")?;
     }
     on_step(Step::LogApplied, &state)?;
     let head = state.head();

@@ -46,9 +46,8 @@ impl Subjects {
             }
             let is_check_current = match &last_check {
                 Some((lost, until)) if Instant::now() < *until => {
-                    let missing = self.with_ledger(|ledger, state, keys| {
-                        ledger.catch_up(state, keys).cloned()
-                    });
+                    let missing = self
+                        .with_ledger(|ledger, state, keys| ledger.catch_up(state, keys).cloned());
                     missing.await.is_ok_and(|missing| missing == *lost)
                 }
                 _ => false,

@@ -1,6 +1,6 @@
 //! Streams stored events from a given position, and optionally follows the log.
 
-use snakepit_evidence::selection::Selection;
+use snakepit_evidence::selection::{Selection, includes_calls};
 use snakepit_evidence::source::stored;
 use snakepit_evidence::{filter, newest, resume};
 use snakepit_proto::cluster::{self, ReadEventsRequest};
@@ -135,18 +135,34 @@ pub(super) async fn send(
 
 async fn send_newest(
     node: &Node,
-    request: ReadEventsRequest,
+    mut request: ReadEventsRequest,
     stream: &mpsc::Sender<Result<cluster::StoredEvent, Status>>,
 ) -> Result<(), Failure> {
     newest::check(&request).map_err(Failure::Invalid)?;
-    let search = |state: &StateStore| Ok(newest::search(state, request)?);
-    let found = node.replica.read_blocking(search).await?;
-    let next = found.next.map(|position| cluster::StoredEvent {
-        position,
-        ..Default::default()
-    });
-    for event in found.events.into_iter().map(stored).chain(next) {
-        let _ = stream.send(Ok(event)).await;
+    while !stream.is_closed() {
+        let part = request.clone();
+        let search = |state: &StateStore| Ok(newest::search(state, part)?);
+        let found = node.replica.read_blocking(search).await?;
+        request.limit = request.limit.saturating_sub(found.events.len() as u64);
+        for event in found.events {
+            let _ = stream.send(Ok(stored(event))).await;
+        }
+        let Some(position) = found.next else { break };
+        // The calls of other sessions must not shorten a session's page. A search by kind keeps its budget, because
+        // it goes beyond the session's lifetime.
+        let is_by_kind = request
+            .filter
+            .as_ref()
+            .is_some_and(|it| !it.events.is_empty());
+        if request.limit == 0 || is_by_kind || !includes_calls(&request) {
+            let next = cluster::StoredEvent {
+                position,
+                ..Default::default()
+            };
+            let _ = stream.send(Ok(next)).await;
+            break;
+        }
+        request.to_position = position;
     }
     Ok(())
 }

@@ -40,7 +40,7 @@ class WriteGuard:
 
     def _postponing(self, method: Method[Any, Any]) -> AbstractContextManager[Method[Any, Any]]:
         # `retries` permits only a few repeats, while an outage can cause any number.
-        if method.name in _MAY_READ_ARCHIVE and self._is_idempotent and not enclosing_steps():
+        if method.name in _MAY_READ_ARCHIVE and self._is_idempotent and not any(enclosing_steps()):
             return self._runs.postponing(method)
         return nullcontext(method)
 

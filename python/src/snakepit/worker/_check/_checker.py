@@ -52,7 +52,9 @@ class _JournalOnly:
     def transport(self, _invocation: Invocation) -> Any:
         return self
 
-    def unary(self, method: _methods.Method[Any, Any], _request: object, **_options: object) -> LoadJournalResponse:
+    def unary(
+        self, method: _methods.Method[Any, Any], _request: object, **_options: object
+    ) -> LoadJournalResponse:
         if method.name != _methods.LOAD_JOURNAL.name:
             self._guard.refuse("sends a request to the cluster")
         return self.journal

@@ -22,5 +22,5 @@ def approve(session: Session, path: str, rounds: int) -> None:
 
 @workflow
 def four_eyes(session: Session) -> None:
-    """Needs 0.7.0."""
+    """Ask anybody but the submitter."""
     session.ask("pay?", by="*", timeout_s=3600, exclude_submitter=True)

@@ -9,7 +9,7 @@ use super::{Release, install, lead, own_pool, verify_log, wait_for_highest_versi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a build of the previous release: run `scripts/test mixed_releases`"]
-async fn open_workflows_continue_and_new_options_wait_for_the_last_node() {
+async fn open_workflows_and_their_questions_continue() {
     let old = Release::previous();
     let new = Release::current();
     let old_workers = Release {
@@ -56,7 +56,7 @@ async fn open_workflows_continue_and_new_options_wait_for_the_last_node() {
             question_of(&cluster, job).await;
         }
         if id == 3 {
-            check_option_is_refused(&cluster, &four_eyes).await;
+            ask_without_submitter(&cluster, &four_eyes).await;
         }
         assert!(cluster.node(id).stop().success());
         install(&mut cluster, id, release);
@@ -80,7 +80,6 @@ async fn open_workflows_continue_and_new_options_wait_for_the_last_node() {
     assert_eq!(runs, vec![1; jobs.len() * stages.len()]);
 
     wait_for_highest_version(&cluster).await;
-    client.retry_job(&four_eyes).await.unwrap();
     let question = question_of(&cluster, &four_eyes).await;
     let own_answer = client.answer_job(&four_eyes, question, &json!(true)).await;
     assert!(
@@ -90,7 +89,7 @@ async fn open_workflows_continue_and_new_options_wait_for_the_last_node() {
     verify_log(&cluster);
 }
 
-async fn check_option_is_refused(cluster: &Cluster, id: &JobId) {
+async fn ask_without_submitter(cluster: &Cluster, id: &JobId) {
     let request = JobRequest {
         tool: "four_eyes".into(),
         session: id.session.clone(),
@@ -99,8 +98,7 @@ async fn check_option_is_refused(cluster: &Cluster, id: &JobId) {
         ..JobRequest::default()
     };
     cluster.client().submit_job(request).await.unwrap();
-    let job = wait_until(cluster, id, |job| job.blocked).await;
-    assert!(job.reason.contains("upgrade all nodes"), "{job:?}");
+    question_of(cluster, id).await;
 }
 
 async fn question_of(cluster: &Cluster, id: &JobId) -> u64 {

@@ -49,7 +49,7 @@ def test_long_lists_of_jobs_have_pages_and_pauses_are_named(page, nodes, session
     expect(page.locator("#pauses")).to_be_empty()
     cell(page, "improve", "Waiting").get_by_role("link", name="60").click()
     page.get_by_role("link", name="More jobs").click()
-    expect(column(page, "Job")).to_have_text([f"j{number}" for number in range(50, 60)])
+    expect(column(page, "Job")).to_have_text([f"j{number:02}" for number in reversed(range(10))])
     session.delete_session()
 
 

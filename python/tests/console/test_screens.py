@@ -189,6 +189,8 @@ def test_long_lists_and_logs_have_small_pages(page, client, session):
     page.goto(f"/session?id={session.id}")
     expect(cell(page, "chat", "Value")).to_contain_text('"message 1999"] 2,000 items')
     page.goto(f"/log?principal=rare-{session.id}")
+    expect(page.locator("#events")).to_contain_text("the search is not finished")
+    page.get_by_role("link", name="Search further").click()
     expect(column(page, "Event")).to_contain_text(["ListChanged"])
     # Pages of the log follow each other without a gap.
     page.goto(f"/log?session={session.id}")

@@ -37,7 +37,7 @@ QUESTIONS = {
     "session show {first}": "{first}",
     "var ls --session {first}": "shipped",
     "var blame status --session {first}": "paid",
-    "job ls": "{failed}",
+    "job ls": "{asking}",
     "job ls --state failed": "{failed}",
     "job ls --state asking": "{asking}",
     "job show order@{failed}": "ConnectionError",

@@ -17,6 +17,7 @@ mod servers;
 use std::fmt::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -55,7 +56,14 @@ const STOP_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// Runs a node until SIGTERM or SIGINT. A second signal exits immediately.
-pub async fn node(flags: Flags) -> anyhow::Result<()> {
+///
+/// An `async fn` is compiled into the crate that awaits it, at that crate's optimisation level. Boxing keeps the node's code here.
+#[inline(never)]
+pub fn node(flags: Flags) -> Pin<Box<dyn Future<Output = anyhow::Result<()>>>> {
+    Box::pin(run_until_signal(flags))
+}
+
+async fn run_until_signal(flags: Flags) -> anyhow::Result<()> {
     let mut settings = Settings::load(&flags, environment())?;
     if flags.print_config {
         return print_settings(&settings).await;

@@ -9,7 +9,7 @@ use prost_types::Any;
 use serde_json::{Value as Json, json};
 use snakepit_machine::json;
 
-use super::{BadValue, TYPE_URL_PREFIX, decode_exported, to_json_text};
+use super::{BadValue, TYPE_URL_PREFIX, decode_exported, is_packed, to_json_text};
 
 /// In JSON, bytes are an object with this key and a base64 text.
 const BYTES_KEY: &str = "__snakepit_bytes__";
@@ -72,7 +72,7 @@ pub fn any_to_json(any: Option<&Any>, payload: &[u8]) -> Result<Json, BadValue> 
     let Some(any) = any else {
         return Ok(Json::Null);
     };
-    if payload.is_empty() && !any.type_url.ends_with(".bytes") {
+    if payload.is_empty() && !any.type_url.ends_with(".bytes") && !is_packed(any) {
         if any.value.is_empty() {
             return Ok(Json::Null);
         }

@@ -1,7 +1,7 @@
 //! Reads values that clients and tools send.
 
 use num_bigint::BigInt;
-use prost::Message as _;
+use prost::Message;
 use prost_types::Any;
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -128,9 +128,33 @@ fn finite(text: &str) -> Result<f64, BadValue> {
     }
 }
 
-/// Decode a protobuf wrapper. Snakepit also sends JSON under these names, so only values that are not JSON are decoded.
+/// Whether a value is a protobuf wrapper, exactly as protobuf encodes it. Some of these are also valid JSON, because
+/// their tag and length are whitespace: a string of ten digits begins with two newlines.
+pub fn is_packed(any: &Any) -> bool {
+    type_name(&any.type_url).is_ok_and(|name| is_packed_as(name, &any.value))
+}
+
+fn is_packed_as(name: &str, bytes: &[u8]) -> bool {
+    match name {
+        "StringValue" => survives_round_trip::<String>(bytes),
+        "BoolValue" => survives_round_trip::<bool>(bytes),
+        "DoubleValue" => survives_round_trip::<f64>(bytes),
+        "FloatValue" => survives_round_trip::<f32>(bytes),
+        "Int64Value" => survives_round_trip::<i64>(bytes),
+        "UInt64Value" => survives_round_trip::<u64>(bytes),
+        "Int32Value" => survives_round_trip::<i32>(bytes),
+        "UInt32Value" => survives_round_trip::<u32>(bytes),
+        _ => false,
+    }
+}
+
+fn survives_round_trip<M: Message + Default>(bytes: &[u8]) -> bool {
+    M::decode(bytes).is_ok_and(|wrapper| wrapper.encode_to_vec() == bytes)
+}
+
+/// Decode a protobuf wrapper. Returns `None` for JSON, which Snakepit for Elixir also sends under these names.
 fn decode_wrapper(name: &str, bytes: &[u8]) -> Option<Result<Value, BadValue>> {
-    if !name.ends_with("Value") || is_json(bytes) {
+    if !name.ends_with("Value") || (is_json(bytes) && !is_packed_as(name, bytes)) {
         return None;
     }
     let broken = |error: prost::DecodeError| {

@@ -4,7 +4,7 @@ use prost::Message as _;
 use prost_types::Any;
 use snakepit_machine::{Array, Dtype, Value};
 
-use super::{Arrays, BadValue, TYPE_URL_PREFIX, decode, encode, without_raw};
+use super::{Arrays, BadValue, TYPE_URL_PREFIX, any_to_json, decode, encode, without_raw};
 
 fn any_of(name: &str, text: &str) -> Any {
     Any {
@@ -76,6 +76,29 @@ fn packed_wrappers_are_read() {
         ..any
     };
     assert_eq!(decode(&json, &[]), Ok(Value::String("hello".into())));
+}
+
+#[test]
+fn packed_wrappers_that_look_like_json_keep_their_type() {
+    let wrapper = |name: &str, value: Vec<u8>| Any {
+        type_url: format!("type.googleapis.com/google.protobuf.{name}"),
+        value,
+    };
+    for length in 0..130 {
+        let digits = "7".repeat(length);
+        for end in ["", "\"", "]", ".5"] {
+            let text = format!("{digits}{end}");
+            let any = wrapper("StringValue", text.encode_to_vec());
+            let json = any_to_json(Some(&any), &[]).unwrap();
+            assert_eq!(json.as_str(), Some(text.as_str()));
+            assert_eq!(decode(&any, &[]), Ok(Value::String(text)));
+        }
+    }
+    let number = f64::from_le_bytes(*b"12345678");
+    let any = wrapper("DoubleValue", number.encode_to_vec());
+    assert_eq!(decode(&any, &[]), Ok(Value::Float(number)));
+    let json = wrapper("StringValue", b"\n12".to_vec());
+    assert_eq!(decode(&json, &[]), Ok(Value::Integer(BigInt::from(12))));
 }
 
 #[test]

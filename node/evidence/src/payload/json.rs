@@ -7,7 +7,7 @@ use snakepit_machine::{Payload, Value, json};
 use snakepit_proto::events::schema::{Content, Field, Shape, Type, Wire, shapes};
 use snakepit_proto::{events, hex, values};
 
-use super::values::{Values, add_field, has_values};
+use super::values::{Values, add_field, exported_value, has_values};
 
 /// Messages that have got more fields since their first release, and the number of the first such field. These fields appear
 /// only if the bytes have them, so that old events keep their JSON, and the verifiers of all releases accept it.
@@ -95,7 +95,7 @@ impl Serialize for Message<'_> {
             if let (Some(kind), Type::Bytes) = (self.values_of, field.kind) {
                 for content in &contents {
                     if let Content::Bytes(bytes) = content {
-                        add_field(&mut values, kind, &field.name, bytes);
+                        add_field(&mut values, kind, &field.name, bytes, exported_value);
                     }
                 }
             }

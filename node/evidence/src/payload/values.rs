@@ -9,10 +9,13 @@ use snakepit_machine::{Array, Dtype, Payload, Value};
 use snakepit_proto::bridge::{ExecuteToolRequest, ExecuteToolResponse, ToolChunk};
 use snakepit_proto::events::schema::{Content, Wire, shape};
 use snakepit_proto::session::StepResult;
-use snakepit_proto::values::{bytes_to_json, parse_json, to_json_text};
+use snakepit_proto::values::{bytes_to_json, is_packed, parse_json, to_json_text};
 
 /// Decoded values by the names of their fields.
 pub(crate) type Values = Map<String, Json>;
+
+/// Converts a value and its binary payload: [`exported_value`] or [`displayed_value`].
+type Decoder = fn(&Any, &[u8]) -> Json;
 
 /// The message that a field of bytes holds.
 #[derive(Clone, Copy)]
@@ -48,7 +51,7 @@ pub(crate) fn has_values(kind: &str) -> bool {
     VALUE_FIELDS.iter().any(|(event, ..)| *event == kind)
 }
 
-/// The values of an event, except for encrypted ones.
+/// The values of an event for display, except for encrypted ones.
 pub(crate) fn values_of(payload: &Payload) -> Values {
     if !has_values(payload.name()) {
         return Values::new();
@@ -64,21 +67,33 @@ pub(crate) fn values_of(payload: &Payload) -> Values {
     let mut rest = Wire(bytes);
     while let Some((number, content)) = rest.field() {
         if let (Content::Bytes(bytes), Some(field)) = (content, shape.fields.get(&number)) {
-            add_field(&mut values, payload.name(), &field.name, bytes);
+            add_field(
+                &mut values,
+                payload.name(),
+                &field.name,
+                bytes,
+                displayed_value,
+            );
         }
     }
     values
 }
 
 /// Add the content of an event's field, if it holds a value.
-pub(super) fn add_field(values: &mut Values, kind: &str, field: &str, bytes: &[u8]) {
+pub(super) fn add_field(
+    values: &mut Values,
+    kind: &str,
+    field: &str,
+    bytes: &[u8],
+    value: Decoder,
+) {
     let mut rows = VALUE_FIELDS.iter();
     if let Some((.., encoding)) = rows.find(|row| row.0 == kind && row.1 == field)
         && !bytes.is_empty()
         && !bytes.starts_with(SEALED)
     {
         // Bytes that aren't this message have no value, but still appear as bytes.
-        let _ = decode(values, field.to_owned(), *encoding, bytes);
+        let _ = decode(values, field.to_owned(), *encoding, bytes, value);
     }
 }
 
@@ -87,6 +102,7 @@ fn decode(
     name: String,
     encoding: Encoding,
     bytes: &[u8],
+    value: Decoder,
 ) -> Result<(), prost::DecodeError> {
     match encoding {
         Encoding::Request => {
@@ -96,7 +112,7 @@ fn decode(
                 let optional = optional.map(|(name, any)| (name.clone(), value(any, &[])));
                 values.insert(format!("{name}_if_declared"), optional.collect());
             }
-            values.insert(name, arguments(request).into());
+            values.insert(name, decode_arguments(request, value).into());
         }
         Encoding::Response => {
             let response = ExecuteToolResponse::decode(bytes)?;
@@ -136,8 +152,12 @@ fn decode(
     Ok(())
 }
 
-/// The arguments of a call by name.
-pub(crate) fn arguments(mut request: ExecuteToolRequest) -> Values {
+/// The arguments of a call by name, for display.
+pub(crate) fn arguments(request: ExecuteToolRequest) -> Values {
+    decode_arguments(request, displayed_value)
+}
+
+fn decode_arguments(mut request: ExecuteToolRequest, value: Decoder) -> Values {
     let mut arguments = Values::new();
     for (name, any) in request.parameters {
         let payload = request.binary_parameters.remove(&name).unwrap_or_default();
@@ -160,7 +180,19 @@ fn chunk_value(chunk: &ToolChunk) -> Option<Json> {
     })
 }
 
-fn value(any: &Any, payload: &[u8]) -> Json {
+/// A value as its tool saw it. The export format differs in one case: it reads a packed wrapper as JSON if it can.
+fn displayed_value(any: &Any, payload: &[u8]) -> Json {
+    if payload.is_empty()
+        && is_packed(any)
+        && let Some(content) = wrapped(&any.type_url, &any.value)
+    {
+        return content;
+    }
+    exported_value(any, payload)
+}
+
+/// A value by the rules of the export format.
+pub(super) fn exported_value(any: &Any, payload: &[u8]) -> Json {
     let url = &any.type_url;
     if url.ends_with(".binary") {
         return array(&any.value, payload).unwrap_or_else(|| bytes_to_json(payload));

@@ -51,6 +51,8 @@ pub(crate) enum Timeout {
     Attempt,
     /// The remaining time until the deadline of the call.
     Remaining,
+    /// As `Remaining`, for a tool call. Nodes give a tool all of this time, so their report of a timeout is final.
+    Tool,
     /// As `Attempt` until the stream is open. The stream itself has no time limit.
     Stream,
     /// No limit of this client: the pool of the tool limits the call. After a failure, the client looks for another node
@@ -234,13 +236,13 @@ impl Client {
             }
             // These attempts have no short limit, so a ping may have ended this one.
             attempts.is_patient |= timeout_kind != Timeout::Attempt && failure.maybe_done;
-            if timeout_kind == Timeout::Pool {
-                // Another attempt would have the whole time of the pool again.
+            if matches!(timeout_kind, Timeout::Tool | Timeout::Pool) {
+                // The call has used up its time. Another attempt would only start the tool again.
                 failure.transient &= !failure.is_late;
-                if attempts.count == 0 {
-                    // From now on, the client looks for another node.
-                    attempts.started = Instant::now();
-                }
+            }
+            if timeout_kind == Timeout::Pool && attempts.count == 0 {
+                // From now on, the client looks for another node.
+                attempts.started = Instant::now();
             }
             let delay = self.retry_delay(index, &mut attempts, retry, failure)?;
             if attempts.maybe_done {
@@ -311,7 +313,7 @@ impl Client {
     fn attempt_limit(&self, timeout_kind: Timeout, attempts: &Attempts) -> Duration {
         let remaining = self.remaining(attempts);
         let limit = match timeout_kind {
-            Timeout::Remaining => remaining,
+            Timeout::Remaining | Timeout::Tool => remaining,
             Timeout::Attempt | Timeout::Stream => remaining.min(attempts.limit),
             Timeout::Pool => Duration::MAX,
         };

@@ -97,10 +97,7 @@ impl Resumable for Chunks {
         self.last_error = Some(failure.error.clone());
         let can_restart =
             !self.has_chunk && (self.call.retry() != Retry::IfNotStarted || !failure.maybe_done);
-        let has_time = match self.deadline {
-            Some(deadline) => Instant::now() < deadline,
-            None => !failure.is_late,
-        };
+        let has_time = !failure.is_late && self.deadline.is_none_or(|end| Instant::now() < end);
         (self.call.resume.is_some() || can_restart) && has_time
     }
 }

@@ -64,7 +64,7 @@ impl CallRequest {
     pub(crate) fn timeout(&self) -> Timeout {
         match self.deadline {
             None if self.is_limited_by_pool => Timeout::Pool,
-            _ => Timeout::Remaining,
+            _ => Timeout::Tool,
         }
     }
 

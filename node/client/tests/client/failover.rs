@@ -193,6 +193,19 @@ async fn a_lost_call_with_an_idempotency_key_is_not_retried() {
 }
 
 #[tokio::test]
+async fn a_call_that_has_used_up_its_time_is_not_repeated() {
+    let (fake, endpoint) = Fake::start([Reaction::Fail(Code::DeadlineExceeded, MAYBE)]).await;
+    let call = CallRequest {
+        tool: "t".into(),
+        idempotent: true,
+        ..Default::default()
+    };
+    let error = client(&[&endpoint]).call_tool(call).await.unwrap_err();
+    assert!(matches!(error, ClientError::Unknown(_)), "{error:?}");
+    assert_eq!(fake.ids().len(), 1);
+}
+
+#[tokio::test]
 async fn the_pool_limits_calls_that_have_no_limit() {
     let reactions = [
         Reaction::Fail(Code::DeadlineExceeded, MAYBE),

@@ -8,6 +8,7 @@ use snakepit_storage::StateStore;
 
 use super::CallJournal;
 use crate::failure::{ErrorKind, Failure, request_id_reused};
+use crate::messages::outcome::LoggedOutcome;
 use crate::replica::events::event_at;
 use crate::replica::request_ids;
 
@@ -120,8 +121,13 @@ impl CallJournal {
 
 /// The error for a retry whose original call has no response in the log.
 pub(crate) fn call_lost_error(call_id: &str, outcome: &str) -> Failure {
+    let ending = match LoggedOutcome::from_name(outcome) {
+        Some(LoggedOutcome::Deadline) => "timed out".to_owned(),
+        Some(LoggedOutcome::Raised) => "raised an exception".to_owned(),
+        _ => format!("is {outcome}"),
+    };
     let message = format!(
-        "call {call_id} with this idempotency key was started and is {outcome}; it may be done; hint: check whether it \
+        "call {call_id} with this idempotency key was started and {ending}; it may be done; hint: check whether it \
          took effect, and use another key to run it again"
     );
     Failure::uncertain(ErrorKind::Lost, message)

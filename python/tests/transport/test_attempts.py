@@ -309,6 +309,26 @@ def test_idempotent_call_without_a_limit_ends_at_the_limit_of_its_pool() -> None
     assert caught.value.hint == "set a longer timeout_s"
 
 
+def test_a_reported_timeout_is_final_only_for_tools() -> None:
+    late = Status(CODE.DEADLINE_EXCEEDED, done="maybe")
+    with pytest.raises(errors.Unknown):
+        new_call([0.0], 3, repeatable=True).delay_after(late)
+    assert new_attempts([0.0]).delay_after(late) == 0
+
+
+@pytest.mark.parametrize(("refusals", "message"), [(1, "no leader"), (2, "no leader"), (3, "to connect")])
+def test_the_error_of_a_node_is_preferred_until_that_node_is_gone(refusals: int, message: str) -> None:
+    now = [0.0]
+    attempts = new_attempts(now)
+    refused = Status(CODE.UNAVAILABLE, "failed to connect to all addresses")
+    attempts.delay_after(Status(CODE.UNAVAILABLE, "no leader", done="no"))
+    for _ in range(refusals - 1):
+        attempts.delay_after(refused)
+    now[0] = 30
+    with pytest.raises(errors.Unavailable, match=message):
+        attempts.delay_after(refused)
+
+
 def test_hint_of_a_call_that_may_have_run_names_the_way_to_repeat_it() -> None:
     def hint(status: Status, *, deduplicated: bool = False) -> str:
         with pytest.raises(errors.SnakepitError) as caught:

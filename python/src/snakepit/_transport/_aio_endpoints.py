@@ -33,7 +33,7 @@ class AsyncEndpoints(AsyncConnections):
     ) -> A:
         """Retry a request until a node responds or `timeout_s` expires. None selects the default timeout.
 
-        Raises the error of the last attempt. Its `maybe_done` covers all attempts.
+        Raises the last error, preferring a node's to a failure to connect. `maybe_done` covers all attempts.
         """
         headers = self._headers(method, request, metadata, request_id)
         may_wait = self._has_answered or timeout_s is not None or self._timeout_s is not None
@@ -43,7 +43,8 @@ class AsyncEndpoints(AsyncConnections):
             _attempts.budget_s(method, timeout_s, self._timeout_s),
             deduplicated=method.deduplicated,
             repeatable=method.repeatable,
-            runs_tool=method.runs_tool and method.waits,
+            runs_tool=method.runs_tool,
+            waits=method.waits,
             is_bound=not self._is_of_client,
             feature=method.feature,
             final_reasons=method.final_reasons,

@@ -105,7 +105,8 @@ class Attempts:
 
     They go to the nodes in turn, beginning at index `first`. If a node names the leader and the leader is one
     of `targets`, the leader is next. A request that is neither `deduplicated` nor `repeatable` is not
-    repeated once it may have been carried out. If it `runs_tool`, it is repeated while no worker is free.
+    repeated once it may have been carried out. If it `runs_tool`, a node's report of a timeout is final,
+    and if it also `waits`, it is repeated while no worker is free.
     `absence` ends the attempts early if no cluster runs. `add_targets` may append to `targets` when
     none of them has answered. After each failure that may be an outage, `more_time_s` can extend the time
     limit: it returns the seconds from now. A request that `is_bound` to its node, as a tool's is, ends when
@@ -131,9 +132,11 @@ class Attempts:
         "_is_deduplicated",
         "_maybe_done",
         "_more_time_s",
+        "_node_errors",
         "_repeat_until",
         "_request",
         "_retryable_codes",
+        "_runs_tool",
         "_targets",
         "_unreachable_since",
         "_was_late",
@@ -151,6 +154,7 @@ class Attempts:
         deduplicated: bool,
         repeatable: bool = False,
         runs_tool: bool = False,
+        waits: bool = True,
         is_bound: bool = False,
         feature: str = "",
         final_reasons: tuple[str, ...] = (),
@@ -176,7 +180,10 @@ class Attempts:
         self._attempt = self._broken = 0
         self._maybe_done = self._was_late = False
         self.is_patient = self._at_most_once
-        self._busy_backoff = BusyBackoff(budget_s, clock) if runs_tool else None
+        self._busy_backoff = BusyBackoff(budget_s, clock) if runs_tool and waits else None
+        self._runs_tool = runs_tool
+        # The errors of the nodes that have answered their latest attempt, oldest first.
+        self._node_errors: dict[str, grpc.RpcError] = {}
         self._unreachable_since: float | None = None
         self._absence = absence
         self._add_targets = add_targets
@@ -212,6 +219,10 @@ class Attempts:
         if self._feature and code is grpc.StatusCode.UNIMPLEMENTED and type(exception) is SnakepitError:
             exception = _status.too_old(self._feature)
         self._maybe_done = self._maybe_done or exception.maybe_done
+        is_from_node = _status.DONE in _status.read_trailers(error)
+        self._node_errors.pop(self.target, None)
+        if is_from_node:
+            self._node_errors[self.target] = error
         if self._busy_backoff is not None and _status.is_busy(exception):
             pause_s = self._busy_backoff.pause_s()
             if pause_s is None:
@@ -226,8 +237,12 @@ class Attempts:
         tried_all_nodes = depends_on_node and self._attempt >= len(self._targets)
         is_given_up = self._is_bound and exception.reason == _status.NOT_READY
         is_given_up = is_given_up or exception.reason in self._final_reasons
-        has_outcome = tried_all_nodes or is_given_up or isinstance(exception, _status.OUTCOMES)
-        is_unanswered = exception.maybe_done and _status.DONE not in _status.read_trailers(error)
+        # A node gives up just before its caller. A retry within that margin would only start the tool again.
+        is_timed_out = self._runs_tool and is_from_node and code is grpc.StatusCode.DEADLINE_EXCEEDED
+        has_outcome = (
+            tried_all_nodes or is_given_up or is_timed_out or isinstance(exception, _status.OUTCOMES)
+        )
+        is_unanswered = exception.maybe_done and not is_from_node
         # A proxy resets the stream if its node dies within the response.
         is_broken = is_unanswered and code is grpc.StatusCode.INTERNAL
         self._broken += is_broken
@@ -240,6 +255,10 @@ class Attempts:
         if self._absence is not None and not is_final:
             self._absence.check(error, delay_s, is_last=is_last)
         if is_last:
+            if not is_final and not exception.maybe_done and self._node_errors:
+                # A node's answer says more than a failure to connect to another one.
+                _, error = self._node_errors.popitem()
+                exception = _status.from_rpc_error(error)
             exception.maybe_done = self._maybe_done
             if self._at_most_once and self._maybe_done and exception.hint == exception.default_hint:
                 _replace_hint(exception, _CHECK_FIRST)

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, ClassVar, TypeVar
 
+from snakepit_bridge import _request_tracker
 from snakepit_bridge.base_adapter import BaseAdapter, tool
 
 __all__ = ["ThreadSafeAdapter", "require_thread_safe", "thread_safe_method", "tool", "validate_thread_safety"]
@@ -24,6 +25,17 @@ class ThreadSafeAdapter(BaseAdapter):
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._local = threading.local()
+        # The original's example adapter reads this attribute. A subclass may have its own.
+        if not hasattr(self, "_tracker"):
+            self._tracker = _request_tracker.RequestTracker()
+
+    def get_stats(self) -> dict[str, Any]:
+        """The class's name, and under `tracker`, the calls of this instance's `thread_safe_method`s."""
+        return {
+            "adapter_class": type(self).__name__,
+            "thread_safe": self.__thread_safe__,
+            "tracker": self._tracker.get_stats(),
+        }
 
     @contextlib.contextmanager
     def acquire_lock(self) -> Iterator[None]:
@@ -48,9 +60,9 @@ class ThreadSafeAdapter(BaseAdapter):
 
 
 def thread_safe_method(function: F) -> F:
-    """Declare that several threads may run a method at the same time."""
+    """Declare that several threads may run a method at the same time. `get_stats` counts its calls."""
     function.__thread_safe__ = True  # type: ignore[attr-defined]
-    return function
+    return _request_tracker.tracked(function)  # type: ignore[return-value]
 
 
 def locked_method(function: F) -> F:

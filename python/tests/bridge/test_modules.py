@@ -11,8 +11,9 @@ import pytest
 import snakepit_bridge_pb2_grpc as service
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit_bridge import HeartbeatClient, HeartbeatConfig, SessionContext, ZeroCopyRef, cli, grpc_server
+from snakepit_bridge.base_adapter_threaded import ThreadSafeAdapter, thread_safe_method
 from snakepit_bridge.dspy_integration import create_variable_aware_program
-from snakepit_bridge.telemetry import emit, set_backend
+from snakepit_bridge.telemetry import emit, is_enabled, set_backend
 from snakepit_bridge.telemetry.stream import TelemetryStream
 from snakepit_bridge.thread_safety_checker import ThreadSafetyChecker, check_adapter
 from tests.bridge.adapters import OldTools
@@ -88,6 +89,25 @@ def test_concurrent_calls_are_reported() -> None:
     assert list(checker.report().values()) == [1]
 
 
+def test_thread_safe_methods_are_counted() -> None:
+    class Counted(ThreadSafeAdapter):
+        @thread_safe_method
+        async def outer(self) -> dict[str, int]:
+            return await asyncio.to_thread(self.inner, "tracker")
+
+        @thread_safe_method
+        def inner(self, key: str) -> Any:
+            return self.get_stats()[key]
+
+    adapter = Counted()
+    keys = ("total_requests", "total_active_requests", "active_threads", "threads_seen")
+    assert asyncio.run(adapter.outer()) == dict.fromkeys(keys, 2)
+    with pytest.raises(KeyError):
+        adapter.inner("unknown")
+    assert [adapter.get_stats()["tracker"][key] for key in keys] == [3, 0, 0, 2]
+    assert thread_safe_method(lambda: "no adapter")() == "no adapter"
+
+
 def test_program_follows_variables(stub: Any) -> None:
     class Predictor:
         rate = 0.0
@@ -114,6 +134,7 @@ def test_reader_selects_telemetry_events() -> None:
         stream.controls.apply(pb.TelemetryControl(filter=pb.TelemetryEventFilter(allow=["a.*"])))
         previous = set_backend(stream)
         try:
+            assert is_enabled()
             for name in ("b.1", "a.1", "a.2"):
                 emit(name)
         finally:

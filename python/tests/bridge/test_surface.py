@@ -51,6 +51,7 @@ NAMES = {
     "snakepit_bridge.adapters.base": "BaseAdapter tool",
     "snakepit_bridge.adapters.template": "TemplateAdapter",
     "snakepit_bridge.adapters.showcase": "ShowcaseAdapter",
+    "snakepit_bridge.adapters.showcase.showcase_adapter": "ShowcaseAdapter",
     "snakepit_bridge.adapters.showcase.tool": "Tool StreamChunk",
     "snakepit_bridge.adapters.threaded_showcase": "ThreadedShowcaseAdapter",
     "snakepit_bridge_pb2": "Variable ExecuteToolRequest",

@@ -85,10 +85,10 @@ def get_backend() -> Backend:
     return _LOG if worker.sink() is None else _WORKER
 
 
-def _is_silent() -> bool:
-    """Whether events would be dropped, so that they need not be created."""
+def is_enabled() -> bool:
+    """Whether events have a receiver. A worker drops them unless its node requests them."""
     sink = worker.sink()
-    return _Selected.backend is None and sink is not None and not sink.on
+    return _Selected.backend is not None or sink is None or sink.on
 
 
 def emit(
@@ -98,7 +98,7 @@ def emit(
     correlation_id: str | None = None,
 ) -> None:
     """Send an event. `event` is text with dots, or its parts. The default correlation id is the request's."""
-    if not _is_silent():
+    if is_enabled():
         get_backend().emit(
             _telemetry_events.event(event, measurements, metadata, correlation_id or get_correlation_id())
         )
@@ -122,7 +122,7 @@ def otel_span(name: str, attributes: Mapping[str, Any] | None = None) -> Iterato
 
     SNAKEPIT_ENABLE_OTLP or SNAKEPIT_OTEL_ENDPOINT enables it. The program must configure the exporter itself.
     """
-    tracer = _tracer() if _is_enabled() else None
+    tracer = _tracer() if _is_otel_enabled() else None
     if tracer is None:
         yield None
         return
@@ -131,7 +131,7 @@ def otel_span(name: str, attributes: Mapping[str, Any] | None = None) -> Iterato
         yield span
 
 
-def _is_enabled() -> bool:
+def _is_otel_enabled() -> bool:
     enabled = os.environ.get("SNAKEPIT_ENABLE_OTLP", "").lower() in ("1", "true", "yes")
     return enabled or bool(os.environ.get("SNAKEPIT_OTEL_ENDPOINT"))
 

@@ -1,7 +1,8 @@
 """The backend. It keeps no state, so you can restart it or run several copies."""
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
@@ -21,11 +22,26 @@ async def conversation(request: Request, chat: str) -> AsyncSession:
     user = await login(request)
     session_id = f"chat-{user.name}/{chat}"  # so nobody can open another user's chat
     if request.method == "POST":
-        await cluster.create_session(session_id, ttl_s=365 * 86400)
+        with unless_erased():
+            await cluster.create_session(session_id, ttl_s=365 * 86400)
     return cluster.session(session_id).with_options(principal=user.principal)
 
 
-app.mount("/api/chat", chat_app("chat", conversation, ui_messages))
+async def history(session: AsyncSession) -> list[dict]:
+    with unless_erased():
+        return await ui_messages(session)
+
+
+app.mount("/api/chat", chat_app("chat", conversation, history))
+
+
+@contextmanager
+def unless_erased() -> Iterator[None]:
+    """For sealed chats (see the README): nodes refuse to create or read those of an erased user."""
+    try:
+        yield
+    except errors.Refused:
+        raise HTTPException(410, "This account was erased.") from None
 
 
 @dataclass
@@ -96,8 +112,13 @@ async def answer(client: Staff, job: str, question: int, approved: Annotated[boo
 
 @app.get("/api/inbox/outcomes", dependencies=[Depends(staff)])
 async def decided_refunds(job: Annotated[list[str], Query()]) -> list[dict]:
-    jobs = [await cluster.job(job_id).status(arguments=True) for job_id in job]
-    return [await describe(found) for found in jobs if found.tool == "review_refund"]
+    refunds = []
+    for job_id in job:
+        with suppress(errors.NotFound):  # its chat was deleted
+            found = await cluster.job(job_id).status(arguments=True)
+            if found.tool == "review_refund":
+                refunds.append(await describe(found))
+    return refunds
 
 
 @app.get("/api/refunds/{chat}")
@@ -110,13 +131,17 @@ async def own_refunds(session: Annotated[AsyncSession, Depends(conversation)]) -
 
 
 async def describe(job: JobStatus) -> dict:
-    status = await cluster.session(job.session_id).get(job.name)
+    try:
+        status = await cluster.session(job.session_id).get(job.name)
+    except errors.Refused:
+        status = "erased"
     if job.state in ("failed", "cancelled") and status == "waiting for staff":
         status = job.state
     elif job.state in ("failed", "cancelled") and status.startswith("approved"):
         # It may have gone through. `snakepit job retry` repeats it with the same key.
         status += ", but the payment is unconfirmed"
-    return {"job": job.id, "status": status, **job.arguments}
+    # The arguments are missing after an erasure, and while the archive that has them is unreachable.
+    return {"job": job.id, "status": status, **(job.arguments or {})}
 
 
 app.mount("/", StaticFiles(directory=Path(__file__).with_name("page"), html=True))

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 
 import snakepit
-from snakepit import LocalCluster, errors
+from snakepit import LocalCluster, errors, testing
+from tests.support import user_tools
 
 
 def _new_name() -> str:
@@ -48,6 +49,26 @@ def test_sealed_session_is_readable_until_erasure(cluster: LocalCluster) -> None
         subject_record = {subject_info.name: subject_info for subject_info in client.subjects()}[subject]
         assert subject_record.erased_at is not None
         assert subject_record.created_at <= subject_record.erased_at
+
+
+def test_an_export_can_be_imported_as_a_sealed_session(cluster: LocalCluster) -> None:
+    subject = _new_name()
+    with snakepit.connect(cluster.endpoints) as client:
+        plain = client.create_session(subject)
+        plain["city"] = "London"
+        sealed = client.import_session({**plain.export(), "subject": subject}, f"sealed:{subject}")
+        assert sealed["city"] == "London"
+        client.erase_subject(subject)
+        with pytest.raises(errors.Refused, match="were erased"):
+            sealed["city"]
+
+
+def test_unit_tests_warn_that_a_cluster_rejects_add(cluster: LocalCluster) -> None:
+    subject = _new_name()
+    with snakepit.connect(cluster.endpoints) as client, pytest.raises(errors.SnakepitError, match="seal"):
+        client.create_session(f"sealed:{subject}", subject=subject).add("total", 1)
+    with testing.connect(user_tools) as client, pytest.warns(RuntimeWarning, match="`add` to total"):
+        assert client.create_session(f"sealed:{subject}", subject=subject).add("total", 1) == 1
 
 
 def test_session_id_must_match_the_subject(cluster: LocalCluster) -> None:

@@ -24,7 +24,7 @@ export function Refunds({ url }) {
     <ul aria-label="Refunds" aria-live="polite">
       {items?.map(({ job, order, amount, status }) => (
         <li key={job}>
-          <span>Refund of {amount} for {order}</span> <strong>{status}</strong>
+          <span>{order ? `Refund of ${amount} for ${order}` : "Refund"}</span> <strong>{status}</strong>
         </li>
       ))}
       {isStale && <li>Reconnecting…</li>}

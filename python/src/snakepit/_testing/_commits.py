@@ -13,7 +13,7 @@ from google.protobuf.any_pb2 import Any as Encoded
 from snakepit import errors
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._testing import _access
+from snakepit._testing import _access, _support
 from snakepit._testing._types import Value, convert_for
 from snakepit._values import _encoding
 from snakepit._values._codec import type_name
@@ -155,6 +155,11 @@ def _apply(session: Stored, change: sessions.Change, cause: pb.ChangeCause) -> s
     variable = session.variables.get(change.name)
     value: Value = (change.set, change.binary)
     if change.HasField("add"):
+        if session.request.subject:
+            _support.show_warning(
+                f"snakepit.testing allows `add` to {change.name} in a sealed session, but a cluster "
+                "rejects it; read and set the variable in `transact`"
+            )
         current = 0 if variable is None else _encoding.decode(variable.value)
         if isinstance(current, bool) or not isinstance(current, (int, float)):
             raise errors.Invalid(f"variable {change.name} is not a number")

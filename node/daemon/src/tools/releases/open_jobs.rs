@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use snakepit_machine::{JobRow, JobRows as _, ToolJobsRow};
+use snakepit_machine::{EntryPhase, JobRow, JobRows as _, Payload, ToolJobsRow};
 use snakepit_pool::{Pools, Provider};
 use snakepit_proto::bridge::ToolSpec;
 use snakepit_storage::StateStore;
 
 use crate::jobs::{Jobs, Parameters};
 use crate::replica::Replica;
+use crate::replica::events::event_at;
 
 const PAGE_JOBS: usize = 1_000;
 
@@ -47,6 +48,7 @@ pub(super) async fn warnings(
                 && let Ok(arguments) = jobs.load_arguments(job).await
                 && let Some((problem, _)) =
                     parameters.find_mismatch(&arguments, !job.without_session)
+                && !has_restarted(replica, job.clone()).await
             {
                 let (tool, id) = (job.tool.as_str(), job.id());
                 messages.push(format!(
@@ -61,6 +63,18 @@ pub(super) async fn warnings(
         }
     }
     messages
+}
+
+/// Whether a workflow has replaced the arguments of its submit. The replay checks the new ones.
+async fn has_restarted(replica: &Replica, job: Arc<JobRow>) -> bool {
+    let read = replica.read_view(move |state, rows| {
+        let Some(&first) = rows.journal(&job.session_id, &job.name)?.first() else {
+            return Ok(false);
+        };
+        let payload = event_at(state, first)?.payload;
+        Ok(matches!(payload, Payload::JobEntryRecorded(entry) if entry.phase == EntryPhase::Restart.name()))
+    });
+    read.await.unwrap_or_default()
 }
 
 fn page(state: &StateStore, after: Option<Arc<JobRow>>) -> io::Result<Vec<Arc<JobRow>>> {

@@ -172,17 +172,22 @@ def test_django_closes_the_connections_of_a_steps_own_thread(start: Start, postg
 DJANGO_TEST = """
 from django.db import connection
 from django.test import TestCase
-from snakepit import testing
+from snakepit import step, testing, workflow
 from tests.frameworks.django_tools import Role
 
 def count():
     return Role.objects.filter(rolname="ada").count()
 
+@workflow
+def with_timeout():
+    return step(count, timeout_s=60)()
+
 class Test(TestCase):
     def test(self):
         connection.cursor().execute("create role ada")
-        with testing.connect([count], project=".") as client:
+        with testing.connect([count, with_timeout], project=".") as client:
             assert client.call("count").value == client.submit("count").result() == count() == 1
+            assert client.submit("with_timeout").result() == count() == 1
 """
 
 

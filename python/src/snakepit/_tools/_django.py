@@ -11,6 +11,7 @@ import gc
 import sys
 import threading
 import time
+from collections.abc import Iterator, Sequence
 from types import MethodType
 from typing import Any, Final
 from weakref import WeakSet
@@ -42,6 +43,32 @@ def is_in_transaction() -> bool:
     if _BACKEND not in sys.modules or not sys.modules["django.conf"].settings.configured:
         return False
     return any(connection.in_atomic_block for connection in sys.modules["django.db"].connections.all())
+
+
+def connections_of_test_case() -> list[Any]:
+    """The calling thread's connections that are inside the transaction of a Django `TestCase`."""
+    if "django.test" not in sys.modules or not is_in_transaction():
+        return []
+    return [
+        connection
+        for connection in sys.modules["django.db"].connections.all()
+        if any(getattr(it, "_from_testcase", False) for it in getattr(connection, "atomic_blocks", ()))
+    ]
+
+
+@contextlib.contextmanager
+def borrow(connections: Sequence[Any]) -> Iterator[None]:
+    """Use the connections of a thread that waits for this one, and so see its uncommitted rows."""
+    own = sys.modules["django.db"].connections
+    for connection in connections:
+        connection.inc_thread_sharing()
+        own[connection.alias] = connection
+    try:
+        yield
+    finally:
+        for connection in connections:
+            del own[connection.alias]
+            connection.dec_thread_sharing()
 
 
 def has_manual_transaction() -> bool:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from snakepit._running import warn_once
+from snakepit._tools import _django
 from snakepit.worker._jobs._step_values import SCALARS
 from snakepit.worker._jobs._steps import Step
 from snakepit.worker._workflows._arguments import Arguments
@@ -21,6 +22,9 @@ def step_call(
     # Other tasks can change the originals before or while the step runs.
     arguments = Arguments(step.values, positional, named, step.ignored).copy()
     given = arguments
+    # The workflow's thread waits for such a step, so it can lend its connections.
+    is_threaded_for_timeout = step.timeout_s is not None and not step.is_async and not is_threaded
+    connections = _django.connections_of_test_case() if is_threaded_for_timeout else []
 
     def run() -> Any:
         nonlocal given
@@ -28,6 +32,9 @@ def step_call(
             problem = f"an argument of step {name} has changed since its call; hint: pass it a copy"
             raise Abort(Verdict("blocked", problem))
         given = arguments.copy()
+        if connections:
+            with _django.borrow(connections):
+                return step.function(*given.positional, **given.named)
         return step.function(*given.positional, **given.named)
 
     def record(value: object) -> Recorded:

@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn
 
 from snakepit._own_code import is_own
 from snakepit._running import workflow_body
+from snakepit.worker._check._temporary_files import CREATION_EVENTS, TemporaryFiles
 from snakepit.worker._workflows._body import Body
 
 _SOCKET: Final = "uses a socket"
@@ -22,7 +23,6 @@ _FILE: Final = "writes a file"
 _PROCESS: Final = "starts or signals a process"
 _EFFECTS_BY_AUDIT_EVENT: Final = {
     **dict.fromkeys(("socket.connect", "socket.sendto", "socket.sendmsg"), _SOCKET),
-    **dict.fromkeys(("socket.getaddrinfo", "socket.gethostbyname"), _SOCKET),
     **dict.fromkeys(("os.remove", "os.rename", "os.mkdir", "os.rmdir", "os.truncate"), _FILE),
     **dict.fromkeys(("os.link", "os.symlink", "os.chmod", "os.chown", "os.utime"), _FILE),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.fork", "os.exec", "os.posix_spawn"), _PROCESS),
@@ -30,6 +30,8 @@ _EFFECTS_BY_AUDIT_EVENT: Final = {
     "sqlite3.connect": "opens a database",
 }
 _WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+# This module calls the exporters of spans, and ignores their exceptions.
+_SPAN_EXPORT: Final = "opentelemetry.sdk.trace.export"
 
 
 class EffectRefused(BaseException):
@@ -43,43 +45,68 @@ class Guard:
         self.is_active = True
         # The first effect since this was last cleared.
         self.refused = ""
-        self._background_threads = set(threading.enumerate()) - {threading.current_thread()}
+        self._thread = threading.current_thread()
+        self._background_threads = set(threading.enumerate()) - {self._thread}
+        self._temporary_files = TemporaryFiles()
         _discard_writes_to_open_files()
         # An import inside a function would otherwise write a file.
         sys.dont_write_bytecode = True
         sys.addaudithook(self._audit)
         # Connections that the adapter has already opened raise no audit events.
         for kind in (socket.socket, ssl.SSLSocket):
-            for name in ("send", "sendall"):
+            for name in ("send", "sendall", "sendto"):
                 setattr(kind, name, self._guard_send(getattr(kind, name)))
+
+    def close(self) -> None:
+        """Allow effects again, and delete the temporary files of the replays."""
+        self.is_active = False
+        self._temporary_files.remove()
 
     def refuse(self, effect: str) -> NoReturn:
         """Stop the current replay. `effect` says what its code does."""
+        if _is_exporting_spans():
+            raise RuntimeError("the check of open jobs exports no spans")
         body = workflow_body.get()
+        thread = threading.current_thread()
+        location = _location()
         if isinstance(body, Body):
             # An effect in a `finally` block can't change a verdict that is already fixed.
             spoils_verdict = not body.is_closed
         else:
-            spoils_verdict = threading.current_thread() not in self._background_threads
+            # A thread without the program's code is a library's, such as one that sends error reports.
+            is_programs_thread = bool(location) and thread not in self._background_threads
+            spoils_verdict = thread is self._thread or is_programs_thread
         if spoils_verdict:
-            self.refused = self.refused or effect + _location()
+            self.refused = self.refused or effect + location
         raise EffectRefused
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         effect = _EFFECTS_BY_AUDIT_EVENT.get(event)
         if event == "open" and arguments[2] & _WRITE_FLAGS and arguments[0] != os.devnull:
             effect = _FILE
-        if effect is not None and self.is_active:
+        if not self.is_active or (event == "socket.connect" and arguments[0].type == socket.SOCK_DGRAM):
+            return
+        if event in CREATION_EVENTS:
+            self._temporary_files.add(arguments[0])
+        elif effect is not None and not self._temporary_files.allows(event, arguments):
             self.refuse(effect)
 
     def _guard_send(self, send: Callable[..., Any]) -> Callable[..., Any]:
         def guarded(connection: socket.socket, *arguments: Any, **named: Any) -> Any:
+            # Datagrams, such as those of statsd, may get lost anyway.
+            if self.is_active and connection.type == socket.SOCK_DGRAM:
+                return memoryview(arguments[0]).nbytes
             # An event loop wakes itself through a socket pair, whose ends have no names.
             if self.is_active and connection.getpeername():
                 self.refuse(_SOCKET)
             return send(connection, *arguments, **named)
 
         return guarded
+
+
+def _is_exporting_spans() -> bool:
+    frames = traceback.walk_stack(sys._getframe())
+    return any(frame.f_globals.get("__name__") == _SPAN_EXPORT for frame, _ in frames)
 
 
 def _location() -> str:

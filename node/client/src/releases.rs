@@ -38,6 +38,8 @@ snakepit_machine::text_enum! {
         Retime = "retime",
         /// The effect is unknown.
         NotChecked = "not_checked",
+        /// It is past a new call of `changed`, and takes the new path because both fit. This adds to any other effect.
+        NewPath = "new_path",
     }
 }
 

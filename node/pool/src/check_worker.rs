@@ -1,7 +1,9 @@
 //! A one-shot worker that predicts what its code would do to open jobs. It belongs to no pool and has no credentials.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -56,6 +58,23 @@ impl Pools {
         };
         worker.tools = worker.receive::<Hello>().await?.tools;
         Ok(worker)
+    }
+
+    /// The variables that a pool's oldest current worker got from `env` and `env_file`. The file may have changed since.
+    /// They include secrets, so never log or store them.
+    pub fn serving_environment(&self, pool: &str) -> Option<BTreeMap<String, String>> {
+        let pool = self.find(pool)?;
+        let generation = pool.generation.load(Ordering::Relaxed);
+        let children = pool.children.lock().clone();
+        let workers = children.iter().filter_map(|child| {
+            let status = child.status();
+            let started = status.started.filter(|_| status.generation == generation)?;
+            Some((started, status.secrets.clone()))
+        });
+        let (_, secrets) = workers.min_by_key(|(started, _)| *started)?;
+        let mut variables = Arc::unwrap_or_clone(secrets);
+        variables.extend(pool.settings().env.clone());
+        Some(variables)
     }
 
     /// The settings of a pool that runs on this node.

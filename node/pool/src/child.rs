@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::connection::Connection;
 use crate::problem::Problem;
+use crate::process::env_file::Secrets;
 use crate::reasons::RetireReason;
 use crate::state::REPLACED_MAX;
 
@@ -88,6 +89,8 @@ pub(crate) struct ChildStatus {
     /// The process id; 0 if there is no process.
     pub(crate) pid: u32,
     pub(crate) generation: u64,
+    /// What the `env_file` contained when its latest worker started.
+    pub(crate) secrets: Arc<Secrets>,
     pub(crate) started: Option<Instant>,
     pub(crate) connection: Option<Arc<Connection>>,
     /// The state if there is no connection.

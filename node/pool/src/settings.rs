@@ -253,6 +253,9 @@ pool_settings! {
         journal: Journal = Journal::default();
         /// Refuse a deploy that would break open jobs. See docs/guides/deploy.md#open-jobs.
         protect_jobs: bool = false;
+        /// With `protect_jobs`, also refuse a deploy if its replay of a healthy job attempts an effect, crashes or hangs, or
+        /// if the check can't run. See docs/guides/deploy.md#open-jobs.
+        protect_jobs_strict: bool = false;
         /// Maximum number of retries for an idempotent call that was lost, for example in a worker crash.
         retries_max: u32 = 2, 0..=100;
         /// Delay before the first retry. Retries use exponential backoff: the delay doubles each time, minus up to 25% of

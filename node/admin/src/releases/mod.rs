@@ -17,7 +17,7 @@ use snakepit_proto::cluster::Release;
 use snakepit_release::{Bundle, Runtime, Target};
 use snakepit_report::{Error, Notes, Result, failed, tell};
 
-pub use self::job_findings::tell_findings;
+pub use self::job_findings::{Coverage, tell_findings};
 pub use self::past_releases::{PastRelease, PastReleases};
 pub use self::rollout::{Deployed, Rollout};
 pub use self::warnings::Warnings;

@@ -102,7 +102,7 @@ impl<'a> Rollout<'a> {
             if nodes.iter().all(|node| node.job_check.is_none()) {
                 tell!(
                     self.notes,
-                    "note: no node has reported a check of the open jobs, which needs Snakepit 0.7 or later"
+                    "warning: no node has reported a check of the open jobs, which needs Snakepit 0.7 or later and a node that can list them"
                 );
                 return;
             }
@@ -267,10 +267,16 @@ impl<'a> Rollout<'a> {
 
     /// Tell the findings about open jobs. A node that checks later can see more jobs, and stop the deploy because of them.
     fn show_job_check(&mut self, nodes: &[RolloutProgress]) {
-        let has_new = |check: &JobCheck| check.findings.iter().any(|it| it.is_new);
+        let severity = |check: &JobCheck| {
+            let findings = check.findings.iter();
+            findings
+                .map(|it| (it.is_new, it.is_unverified))
+                .max()
+                .unwrap_or_default()
+        };
         for check in nodes.iter().filter_map(|node| node.job_check.as_ref()) {
             let shown = self.job_check.as_ref();
-            if check.is_done && shown.is_none_or(|shown| has_new(check) && !has_new(shown)) {
+            if check.is_done && shown.is_none_or(|shown| severity(check) > severity(shown)) {
                 tell_findings(check, self.notes);
                 self.job_check = Some(check.clone());
             }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use snakepit_admin::overlaps::{REMEDY, overlaps};
 use snakepit_admin::pools::fetch;
-use snakepit_admin::releases::Rollout;
+use snakepit_admin::releases::{Coverage, Rollout};
 use snakepit_client::Client;
 use snakepit_proto::{hex, release_id};
 use snakepit_report::format::counted;
@@ -48,8 +48,10 @@ pub(crate) async fn follow(
                 "example": it.example,
                 "cause": it.cause,
                 "hint": it.hint,
+                "unverified": it.is_unverified,
             })
         });
+    let coverage = rollout.job_check.as_ref().map(Coverage::of);
     let json = json!({
         "pool": pool,
         "release": id,
@@ -58,7 +60,13 @@ pub(crate) async fn follow(
         "pending_nodes": deployed.pending,
         "warnings": rollout.warnings.messages,
         "job_findings": rollout.job_check.is_some().then(|| findings.collect::<Vec<_>>()),
+        "job_coverage": coverage.map(|it| json!({"checked": it.checked, "total": it.total})),
     });
     let nodes = counted(deployed.serving.len() as u64, "node");
-    context.done(&format!("{pool} {has} release {id} on {nodes}"), &json)
+    let coverage = coverage.filter(|it| it.total > 0);
+    let coverage = coverage.map(|it| format!("; {it}")).unwrap_or_default();
+    context.done(
+        &format!("{pool} {has} release {id} on {nodes}{coverage}"),
+        &json,
+    )
 }

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
-use super::job_check::JobChecker;
+use super::job_check::{Baseline, JobChecker};
 use super::releases::Releases;
 use crate::failure::{Failure, request_id_reused};
 use crate::jobs::Jobs;
@@ -234,7 +234,9 @@ impl ClusterPools {
             ))
         })?;
         let backlog = checker.backlog(pool).await?;
-        Ok(checker.check(backlog, &settings, "", async { None }).await)
+        Ok(checker
+            .check(backlog, &settings, "", async { Baseline::Absent })
+            .await)
     }
 
     /// Restarts, drains or kills workers of this node. Returns their ids.

@@ -1,7 +1,7 @@
 //! Worker processes: start, output, end and cleanup.
 
 pub(crate) mod descendants;
-mod env_file;
+pub(crate) mod env_file;
 pub(crate) mod guard;
 pub(crate) mod orphans;
 pub(crate) mod output;

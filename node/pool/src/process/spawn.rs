@@ -194,7 +194,7 @@ impl Spawner {
         // Dropping `child` does not reap the process. `Process` does that.
         drop(child);
         raise_oom_score(pid);
-        Process::new(pid, output, self.guard.clone())
+        Process::new(pid, output, self.guard.clone(), Arc::new(secrets.clone()))
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::process::descendants::{is_idle, kill_group, kill_tree};
+use crate::process::env_file::Secrets;
 use crate::process::guard::Guard;
 use crate::process::output::Output;
 use crate::reasons::ExitStatus;
@@ -34,11 +35,18 @@ pub(crate) struct Process {
     output: Output,
     guard: Arc<Mutex<Guard>>,
     exit_status: Option<ExitStatus>,
+    /// What the `env_file` contained when it started.
+    pub(crate) secrets: Arc<Secrets>,
 }
 
 impl Process {
     /// Take over a child of this process. It must lead its own process group, and no other code may wait for it.
-    pub(crate) fn new(pid: Pid, output: Output, guard: Arc<Mutex<Guard>>) -> io::Result<Self> {
+    pub(crate) fn new(
+        pid: Pid,
+        output: Output,
+        guard: Arc<Mutex<Guard>>,
+        secrets: Arc<Secrets>,
+    ) -> io::Result<Self> {
         // Add it to the guard first: from now on the group ends with the node.
         guard.lock().add(pid);
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from);
@@ -53,6 +61,7 @@ impl Process {
             output,
             guard,
             exit_status: None,
+            secrets,
         })
     }
 

@@ -58,8 +58,6 @@ pub(crate) struct Zygote {
 struct ZygoteProcess {
     socket: AsyncFd<OwnedFd>,
     process: Process,
-    /// It has started with these, and a preloaded adapter may have read them.
-    secrets: Secrets,
 }
 
 impl Zygote {
@@ -78,8 +76,9 @@ impl Zygote {
         let mut current = self.process.lock().await;
         let secrets = env_file::read(settings).await?;
         let is_outdated = self.is_outdated.swap(false, Ordering::Relaxed);
+        // A preloaded adapter may have read the secrets.
         let is_usable = |zygote: &ZygoteProcess| {
-            !is_outdated && zygote.secrets == secrets && !zygote.process.has_exited()
+            !is_outdated && *zygote.process.secrets == secrets && !zygote.process.has_exited()
         };
         // Take the zygote out: if the fork is interrupted, the zygote is not used again.
         let zygote = match current.take().filter(is_usable) {
@@ -134,11 +133,7 @@ impl ZygoteProcess {
             let problem = Problem::start_failure(status, process.recent_output());
             return Err(io::Error::other(problem));
         }
-        Ok(Self {
-            socket,
-            process,
-            secrets,
-        })
+        Ok(Self { socket, process })
     }
 
     async fn fork(
@@ -173,7 +168,12 @@ impl ZygoteProcess {
         let pid = Pid::from_raw(response.pid)
             .filter(|_| response.error.is_empty())
             .ok_or_else(|| io::Error::other(format!("the fork failed: {}", response.error)))?;
-        Process::new(pid, output, spawner.guard.clone())
+        Process::new(
+            pid,
+            output,
+            spawner.guard.clone(),
+            self.process.secrets.clone(),
+        )
     }
 }
 

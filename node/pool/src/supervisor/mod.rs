@@ -56,6 +56,7 @@ impl RunningWorker {
         self.id().clone_into(&mut status.worker_id);
         status.pid = self.process.pid();
         status.generation = self.generation;
+        status.secrets = self.process.secrets.clone();
         status.started = Some(self.ready_at);
         status.connection = Some(self.connection.clone());
     }

@@ -104,8 +104,8 @@ _SETTINGS: Final = (
     # These only matter when workers crash, stop or are all busy.
     *("retr*", "breaker_*", "taint_*", "backoff_*", "heartbeat_*", "reconnect_ms", "cancel_*", "drain_*"),
     *("queue_*", "slots_for_calls", "credits_per_slot"),
-    # This only matters for deploys.
-    "protect_jobs",
+    # These only matter for deploys.
+    "protect_jobs*",
 )
 
 

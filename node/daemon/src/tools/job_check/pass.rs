@@ -16,14 +16,15 @@ use crate::jobs::CheckInput;
 const JOB_TIMEOUT: Duration = Duration::from_secs(10);
 
 // Why jobs were not checked.
-const OUT_OF_TIME: &str = "the check reached its limit of one minute or 100,000 jobs";
+pub(super) const OUT_OF_TIME: &str = "the check reached its limit of one minute or 100,000 jobs";
 const NO_WORKER: &str = "the worker for the check did not start";
+const SLOW_WORKER: &str = "the worker for the check did not start in time";
 const NO_JOURNAL: &str = "the job is blocked, and has no journal to replay";
 const NO_SIZE: &str = "the pool has size = 0";
-const HUNG: &str = "the replay took more than 10 s; hint: move slow work into steps";
+const HUNG: &str = "the replay took more than 10 s; hint: restore a lost @step, or put new slow work into a step behind `if changed(\"…\")`";
 const CRASHED: &str =
     "the worker crashed during the replay; hint: try the workflow in `snakepit dev`";
-const UNREADABLE: &str =
+pub(super) const UNREADABLE: &str =
     "the node can't read the arguments or the journal; hint: see `snakepit doctor`";
 const TOO_LARGE: &str =
     "the journal exceeds half of message_bytes_max; hint: return less from steps, or use `restart`";
@@ -59,15 +60,18 @@ impl<'a> Pass<'a> {
         backlog: &mut Backlog,
         mut report: impl FnMut(Job, JobVerdict),
     ) -> &'static str {
+        let mut has_started = false;
         while !backlog.is_empty() && Instant::now() < self.deadline {
             match self.start_worker().await {
                 Ok(worker) => self.use_worker(worker, backlog, &mut report).await,
                 Err(reason) => {
                     let (catalog, pool) = (&self.checker.catalog, &self.settings.name);
                     backlog.retain_own(|tool| catalog.tool_spec(tool, pool).is_some());
-                    return reason;
+                    let is_late = has_started && Instant::now() >= self.deadline;
+                    return if is_late { OUT_OF_TIME } else { reason };
                 }
             }
+            has_started = true;
         }
         OUT_OF_TIME
     }
@@ -79,7 +83,7 @@ impl<'a> Pass<'a> {
         let start = self.checker.catalog.pools.start_check_worker(self.settings);
         let limit = Instant::now() + Duration::from_millis(self.settings.start_timeout_ms);
         let started = timeout_at(limit.min(self.deadline), start).await;
-        started.map_err(|_| OUT_OF_TIME)?.map_err(|_| NO_WORKER)
+        started.map_err(|_| SLOW_WORKER)?.map_err(|_| NO_WORKER)
     }
 
     /// Checks jobs until the worker fails, or no job or time is left. Each job is loaded during the previous one's replay.
@@ -96,23 +100,26 @@ impl<'a> Pass<'a> {
             let following = (began < self.deadline).then(|| backlog.pop()).flatten();
             let verdict;
             (verdict, next) = tokio::join!(ask(&mut worker, &job, loaded), self.load(following));
+            // After a failure, this covers the start of another worker.
+            let time = if verdict.is_ok() {
+                began.elapsed()
+            } else {
+                JOB_TIMEOUT
+            };
+            backlog.charge(&job, time);
             // From here on, the job counts as this pool's, even if the baseline lacks its tool.
-            let tool = job.tool.clone();
             job.tool.is_shared = false;
             match verdict {
                 Ok(Some(verdict)) => report(job, verdict),
                 Ok(None) => {}
                 Err(reason) => {
-                    // This covers the start of another worker.
-                    backlog.charge(&tool, JOB_TIMEOUT);
-                    report(job, verdicts::new(NotChecked, reason));
+                    report(job, verdicts::aborted(reason));
                     if let Some((job, _)) = next {
                         backlog.push(job);
                     }
                     return;
                 }
             }
-            backlog.charge(&tool, began.elapsed());
         }
         worker.stop().await;
     }

@@ -1,6 +1,6 @@
 //! Decides what a change of the code means for a job, from the verdicts of both versions.
 
-use snakepit_client::JobEffect::{self, AlreadyBroken, NotChecked, Repeat, Retime};
+use snakepit_client::JobEffect::{self, AlreadyBroken, NewPath, NotChecked, Repeat, Retime};
 use snakepit_proto::worker::{JobVerdict, StepSignature};
 
 pub(super) fn new(effect: JobEffect, reason: &str) -> JobVerdict {
@@ -11,25 +11,60 @@ pub(super) fn new(effect: JobEffect, reason: &str) -> JobVerdict {
     }
 }
 
+pub(super) fn aborted(reason: &str) -> JobVerdict {
+    JobVerdict {
+        is_aborted: true,
+        ..new(NotChecked, reason)
+    }
+}
+
+/// Whether the code can't run the job, or its replay has ended before that was known.
+pub(super) fn may_break(verdict: &JobVerdict) -> bool {
+    breaks(verdict) || verdict.is_aborted
+}
+
 pub(super) fn breaks(verdict: &JobVerdict) -> bool {
     JobEffect::from_name(&verdict.effect).is_some_and(JobEffect::breaks)
 }
 
 pub(super) fn needs_baseline(verdict: &JobVerdict) -> bool {
-    breaks(verdict) || verdict.effect == Retime.name() || !verdict.steps.is_empty()
+    may_break(verdict)
+        || verdict.effect == Retime.name()
+        || !verdict.steps.is_empty()
+        || new_path(verdict, None).is_some()
 }
 
 /// The final verdict on a job that [`needs_baseline`]. `before` is the baseline's, if there is one.
 pub(super) fn compare(after: &JobVerdict, before: Option<&JobVerdict>) -> JobVerdict {
     if breaks(after) && before.is_some_and(breaks) {
         new(AlreadyBroken, &after.reason)
-    } else if after.effect.is_empty() {
+    } else if !after.steps.is_empty() {
         compare_steps(after, before)
-    } else if !breaks(after) && before.is_some_and(|it| it.timers == after.timers) {
+    } else if after.effect == Retime.name() && before.is_some_and(|it| it.timers == after.timers) {
         JobVerdict::default()
     } else {
         after.clone()
     }
+}
+
+/// The note for a job that is past calls of `changed` that the baseline doesn't make, if both answers fit.
+pub(super) fn new_path(after: &JobVerdict, before: Option<&JobVerdict>) -> Option<JobVerdict> {
+    let is_new = |name: &str| before.is_none_or(|it| !it.changes.contains_key(name));
+    let mut calls: Vec<_> = after
+        .changes
+        .iter()
+        .filter(|(name, both_fit)| **both_fit && is_new(name))
+        .map(|(name, _)| format!("changed({name:?})"))
+        .collect();
+    if calls.is_empty() {
+        return None;
+    }
+    calls.sort();
+    let reason = format!(
+        "it is already past {}, and both answers fit its journal; hint: to keep such jobs on the old path, let the new path call a new step right after `changed`",
+        calls.join(" and ")
+    );
+    Some(new(NewPath, &reason))
 }
 
 /// A `@durable` job can't be replayed safely, so this compares what goes into the keys of its stored steps.

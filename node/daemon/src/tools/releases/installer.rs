@@ -1,5 +1,6 @@
 //! Installs releases in the background, and starts the standby workers of candidates.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,14 +16,14 @@ use snakepit_report::{Error, Result, failed};
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::shared_check::{self, CheckStatus, refusal};
-use super::{Preparation, apply_release_to_settings, open_jobs};
+use super::shared_check::{self, CheckStatus, refusal, strict_refusal};
+use super::{Preparation, RELEASE_VARIABLE, apply_release_to_settings, open_jobs};
 use crate::jobs::Jobs;
 use crate::locks::Locked as _;
 use crate::replica::Replica;
 use crate::tasks;
 use crate::tools::Catalog;
-use crate::tools::job_check::JobChecker;
+use crate::tools::job_check::{Baseline, JobChecker};
 
 /// The cache's folder in the data directory.
 const CACHE_FOLDER: &str = "releases";
@@ -120,7 +121,7 @@ impl Installer {
         let installed = self.install(release, &settings).await?;
         apply_release_to_settings(&mut settings, release, &installed);
         let pool = &settings.name;
-        let baseline = self.baseline(pool, replaced);
+        let baseline = self.baseline(pool, replaced, self.pools.serving_environment(pool));
         let start = self.start_candidate(release, settings.clone(), installed, stage);
         if release.rollout.starts_with(ROLLBACK_PREFIX) {
             // Nothing may delay a rollback, so its check follows the switch.
@@ -145,17 +146,42 @@ impl Installer {
                 log: String::new(),
             });
         }
-        self.finish(release, stage, start.await?);
+        // If the release can't start at all, its own error says more than a refusal.
+        let started = start.await?;
+        let is_strict = settings.protect_jobs && settings.protect_jobs_strict;
+        let refusal = strict_refusal(check.locked().as_ref());
+        if let Some(reason) = refusal.filter(|_| is_strict) {
+            let log = String::new();
+            return Err(StartFailure { reason, log });
+        }
+        self.finish(release, stage, started);
         Ok(())
     }
 
-    /// The settings for a worker of the release that a rollout replaces.
-    async fn baseline(&self, pool: &str, replaced: Option<Release>) -> Option<PoolSettings> {
-        let release = replaced?;
-        let mut settings = parse_pool(pool, &release.definition_json).ok()?;
-        let installed = self.install(&release, &settings).await.ok()?;
+    /// The release that a rollout replaces, with the `environment` of the workers that serve it.
+    async fn baseline(
+        &self,
+        pool: &str,
+        replaced: Option<Release>,
+        environment: Option<BTreeMap<String, String>>,
+    ) -> Baseline {
+        let Some(release) = replaced else {
+            return Baseline::Absent;
+        };
+        let Ok(mut settings) = parse_pool(pool, &release.definition_json) else {
+            return Baseline::Unavailable;
+        };
+        let Ok(installed) = self.install(&release, &settings).await else {
+            return Baseline::Unavailable;
+        };
         apply_release_to_settings(&mut settings, &release, &installed);
-        Some(settings)
+        if let Some(environment) = environment
+            && environment.get(RELEASE_VARIABLE) == settings.env.get(RELEASE_VARIABLE)
+        {
+            settings.env = environment;
+            settings.env_file.clear();
+        }
+        Baseline::Installed(Box::new(settings))
     }
 
     async fn wait_until_current(&self, pool: &str, release: &Release) {

@@ -16,7 +16,7 @@ use snakepit_proto::cluster::RolloutProgress;
 use snakepit_raft::Role;
 use snakepit_report::format::cut;
 
-use super::shared_check::refusal;
+use super::shared_check::has_refused;
 use super::{Releases, RolloutState};
 
 /// How often to poll while a rollout is in progress.
@@ -134,7 +134,7 @@ fn decide(
         .find(|node| is_in(node, &[RolloutState::Failed]))
     {
         // Other problems may quote secrets, so they stay out of the log.
-        if node.job_check.as_ref().and_then(refusal).as_ref() == Some(&node.problem) {
+        if has_refused(node) {
             return failed(without_hint(&node.problem).into());
         }
         return failed(format!("the release does not run on node {}", node.node_id));

@@ -13,7 +13,7 @@ use snakepit_report::format::counted;
 
 use crate::locks::Locked as _;
 use crate::tools::Catalog;
-use crate::tools::job_check::{Backlog, JobChecker, PASS_TIMEOUT};
+use crate::tools::job_check::{Backlog, Baseline, JobChecker, PASS_TIMEOUT};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for another node, which may respond without making progress.
@@ -28,7 +28,7 @@ pub(super) async fn run(
     backlog: Backlog,
     release: &Release,
     settings: &PoolSettings,
-    baseline: impl Future<Output = Option<PoolSettings>>,
+    baseline: impl Future<Output = Baseline>,
     status: &CheckStatus,
 ) {
     let mut check = None;
@@ -56,6 +56,30 @@ pub(super) fn refusal(check: &JobCheck) -> Option<String> {
             counted(count, "open job")
         )
     })
+}
+
+/// Why `protect_jobs_strict` stops a deploy, if it does. There is no `check` if the jobs couldn't be listed.
+pub(super) fn strict_refusal(check: Option<&JobCheck>) -> Option<String> {
+    let jobs = match check.filter(|it| it.is_done) {
+        Some(check) => {
+            let unverified = check.findings.iter().filter(|it| it.is_unverified);
+            match unverified.map(|it| it.count).sum::<u64>() {
+                0 => return None,
+                count => counted(count, "open job"),
+            }
+        }
+        None => "open jobs, which could not be listed".into(),
+    };
+    Some(format!(
+        "stopped by protect_jobs_strict, because the release may break {jobs}; hint: fix the cause, or deploy it anyway with `--set protect_jobs=false`"
+    ))
+}
+
+/// Whether a node's problem is one of these refusals, which quote no secrets.
+pub(super) fn has_refused(node: &RolloutProgress) -> bool {
+    let check = node.job_check.as_ref();
+    let refusals = [check.and_then(refusal), strict_refusal(check)];
+    refusals.iter().flatten().any(|it| *it == node.problem)
 }
 
 /// The findings of another node, or `None` when it is this node's turn.

@@ -24,8 +24,17 @@ from snakepit.worker._runtime._settings import MESSAGE_BYTES_MAX
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._workflows import _mistakes
 from snakepit.worker._workflows._attempt import Attempt
+from snakepit.worker._workflows._branches import Guess
+from snakepit.worker._workflows._matching import NOT_DETERMINISTIC
 
 _NEW_NAME_HINT: Final = "keep the old tool until its jobs have ended, and give the new one another name"
+_EFFECT_HINT: Final = 'restore a lost @step, or move that into a step behind `if changed("…")`'
+_SAME_RELEASE_HINT: Final = (
+    "the release is the same, so a setting has changed, or the code isn't deterministic: "
+    "keep the old value until these jobs have ended"
+)
+# Each name of `changed` whose other answer is tried costs a replay.
+_OTHER_ANSWERS_MAX: Final = 16
 _RETIMED: Final = (
     "the code wants another duration for an open timer, so the later deadline stands; "
     'hint: if you have added a sleep, put it behind `if changed("…")`'
@@ -80,18 +89,18 @@ class Checker(Runner):
             verdict = self.new_context().run(self._check, job)
         except BaseException as error:
             reason = f"the adapter raises {type(error).__name__} outside the tool's function"
-            verdict = JobVerdict(effect="not_checked", reason=reason)
+            verdict = JobVerdict(effect="not_checked", reason=reason, is_aborted=True)
         effect = self._guard.refused
         if not effect and EffectRefused.__name__ in verdict.reason:
             effect = "waits for another thread's I/O"
         if effect:
-            reason = f"its code {effect} outside a step; hint: move that into a step"
-            return JobVerdict(effect="not_checked", reason=reason)
+            reason = f"its code {effect} outside a step; hint: {_EFFECT_HINT}"
+            return JobVerdict(effect="not_checked", reason=reason, is_aborted=True)
         return verdict
 
     def close(self) -> None:
         """Allow effects again, for the adapter's cleanup."""
-        self._guard.is_active = False
+        self._guard.close()
 
     def _check(self, job: OpenJob) -> JobVerdict:
         invocation = Invocation(job.call, self._host.find(job.call.tool), time.monotonic())
@@ -105,7 +114,9 @@ class Checker(Runner):
         if job.call.job.has_journal:
             with request_scope(is_async=False):
                 verdict: JobVerdict = self._run_with_instance(invocation, self._interface.context(invocation))
-            return verdict if verdict.effect else self._check_fields(invocation)
+            if not verdict.effect:
+                verdict.MergeFrom(self._check_fields(invocation))
+            return verdict
         if problem := self._find_rejected_argument(invocation):
             return JobVerdict(effect="fail", reason=problem)
         names = set(job.steps) - _signatures.BUILT_IN_STEPS
@@ -144,20 +155,47 @@ class Checker(Runner):
         encode = self._interface.encoder(invocation)
         attempt = Attempt(invocation, call, encode, self._tools, self._host.code, scope=request_scope)
         with _mistakes.watch(self._refuse_effect):
-            verdict, retimed = attempt.check()
+            verdict, retimed, guess = attempt.check()
             # With jitter, a second replay wants yet another duration.
             timers = dict(retimed.items() & attempt.check().retimed.items()) if retimed else {}
+        problem = ""
+        if invocation.rejected_arguments:
+            problem = self._find_rejected_argument(invocation) or _describe_parameters(verdict.value)
         if verdict.state == "blocked":
-            problem = self._find_rejected_argument(invocation) if invocation.rejected_arguments else ""
-            return JobVerdict(effect="block", reason=problem or verdict.reason)
+            reason = problem or verdict.reason.replace(NOT_DETERMINISTIC, _SAME_RELEASE_HINT)
+            return JobVerdict(effect="block", reason=reason)
         if verdict.state == "raised":
-            return JobVerdict(effect="fail", reason=f"the workflow raises {type(verdict.value).__name__}")
+            reason = problem or f"the workflow raises {type(verdict.value).__name__}"
+            return JobVerdict(effect="fail", reason=reason)
+        changes = self._try_other_answers(attempt, guess)
         if timers:
-            return JobVerdict(effect="retime", reason=_RETIMED, timers=timers)
-        return JobVerdict()
+            return JobVerdict(effect="retime", reason=_RETIMED, timers=timers, changes=changes)
+        return JobVerdict(changes=changes)
+
+    def _try_other_answers(self, attempt: Attempt, guess: Guess) -> dict[str, bool]:
+        """For each name of `changed`: whether the job is past it, and gets True although False fits too."""
+        changes = dict.fromkeys(guess.answers, False)
+        refused = self._guard.refused
+        undecided = [name for name in guess.unrecorded() if name in guess.passed]
+        for name in undecided[:_OTHER_ANSWERS_MAX]:
+            with _mistakes.watch(self._refuse_effect):
+                changes[name] = attempt.fits(guess.answers | {name: False})
+        # The job won't take those paths, so their effects don't count.
+        self._guard.refused = refused
+        return changes
 
     def _refuse_effect(self, mistake: _mistakes.Mistake) -> None:
         if mistake.kind == "tool":
             self._guard.refuse("calls a tool directly")
         if mistake.kind == "database":
             self._guard.refuse("uses a database")
+
+
+def _describe_parameters(error: object) -> str:
+    """Python's error for a call that doesn't fit a signature quotes only the names of parameters."""
+    names = re.findall(r"'(\w+)'", str(error)) if isinstance(error, TypeError) else []
+    details = f" ({', '.join(names)})" if names else ""
+    return (
+        f"its arguments don't fit the workflow's parameters{details}; "
+        "hint: keep old parameters, and give new ones a default"
+    )

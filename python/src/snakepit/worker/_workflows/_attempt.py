@@ -38,6 +38,7 @@ class _Run(NamedTuple):
     journal: ClusterJournal
     engine: Engine
     body: Body
+    guess: Guess
 
 
 class Check(NamedTuple):
@@ -45,6 +46,7 @@ class Check(NamedTuple):
 
     verdict: Verdict
     retimed: dict[int, int]
+    guess: Guess
 
 
 class Attempt:
@@ -96,8 +98,14 @@ class Attempt:
             with RunningLoop(None):
                 run = self._run_function(self._load(), is_dry_run=True)
         except Abort as abort:
-            return Check(abort.verdict, {})
-        return Check(run.verdict, run.engine.retimed_ms)
+            return Check(abort.verdict, {}, Guess())
+        return Check(run.verdict, run.engine.retimed_ms, run.guess)
+
+    def fits(self, answers: dict[str, bool]) -> bool:
+        """Whether a replay without effects retraces the whole journal with these answers of `changed`."""
+        with RunningLoop(None):
+            run = self._run_with(Guess(answers), self._load(), is_dry_run=True)
+        return not run.guess.unmatched_entries
 
     def _check_job(self) -> None:
         job = self._invocation.job
@@ -139,7 +147,7 @@ class Attempt:
                 f"the workflow {invocation.call.tool} is replayed for each of its children; "
                 "hint: call session.wait_for(children, timeout_s=…) before you read their results"
             )
-        return _Run(verdict, journal, engine, body)
+        return _Run(verdict, journal, engine, body, guess)
 
     def _call_function(self, engine: Engine, body: Body) -> Any:
         try:
@@ -216,7 +224,10 @@ class Attempt:
         if verdict.state == "cancelled":
             raise Unfinished("cancelled", "it was stopped")
         if verdict.state == "blocked":
-            raise Unfinished.blocked(invocation, verdict.reason, verdict.value)
+            reason = verdict.reason
+            if invocation.rejected_arguments:
+                reason += "; here the job's arguments no longer fit, so keep the workflow's old parameters"
+            raise Unfinished.blocked(invocation, reason, verdict.value)
         raise Unfinished("waiting", verdict.reason, seen=verdict.seen, wake_ms=verdict.wake_ms)
 
 

@@ -22,6 +22,8 @@ class Guess:
     loose_matches: int = 0
     # The names that were True according to the journal. After a rollback, a job can still take the old path.
     recorded: set[str] = field(default_factory=set)
+    # The names that the function has used before the end of the journal.
+    passed: set[str] = field(default_factory=set)
 
     def misfit(self) -> tuple[int, int, int]:
         """Lower is better."""

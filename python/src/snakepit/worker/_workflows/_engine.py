@@ -142,6 +142,8 @@ class Engine:
 
     def changed(self, name: str) -> bool:
         """True, unless the journal fits False better."""
+        if self._replay:
+            self._guess.passed.add(name)
         return self._guess.answers.setdefault(name, True)
 
     def issue(self, operation: Operation) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 from snakepit.worker._workflows._model import Entry, Operation, describe
 from snakepit.worker._workflows._pending import Pending, select
 
-_NOT_DETERMINISTIC: Final = (
+NOT_DETERMINISTIC: Final = (
     "the release is the same, so the code isn't deterministic: use snakepit.now(), put random values and "
     "settings in steps, and deploy that; then see `snakepit job retry --from`"
 )
@@ -69,7 +69,7 @@ def explain(entry: Entry, release: str, instead: str, arguments: Sequence[str] =
     recorded_names = [name for name in arguments if name in (entry.digests or ())]
     if 0 < len(recorded_names) < len(arguments):
         hint += ", or give a renamed parameter its old name"
-    return problem, _NOT_DETERMINISTIC if entry.is_from(release) else f"{hint}, or roll back"
+    return problem, NOT_DETERMINISTIC if entry.is_from(release) else f"{hint}, or roll back"
 
 
 def fits(start: Entry, operation: Operation) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from snakepit import Session, step, workflow
+from snakepit import Session, changed, step, workflow
 
 
 @step
@@ -16,7 +16,9 @@ def note(path: str, line: str) -> None:
 def approve(session: Session, path: str, rounds: int) -> None:
     """Run a step before each question."""
     for number in range(rounds):
-        note(path, f"{session.id} {number}")
+        # The previous release must replay entries that record this answer.
+        if changed(f"round {number}"):
+            note(path, f"{session.id} {number}")
         session.ask(number, by="*", timeout_s=3600)
 
 

@@ -8,7 +8,7 @@ use snakepit_proto::cluster::{JobCheck, JobFinding};
 use snakepit_proto::worker::JobVerdict;
 use snakepit_report::format::cut;
 
-use super::backlog::Job;
+use super::job::Job;
 
 /// Beyond this many groups, further causes share one group per tool and effect.
 const GROUPS_MAX: usize = 100;

@@ -5,6 +5,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `job` | What the check keeps about each job |
 //! | `backlog` | Lists the open jobs, and shares the time between their tools and paths |
 //! | `sample` | Orders the jobs of one path across their ages |
 //! | `pass` | Sends a backlog through one worker, and replaces that if it hangs or crashes |
@@ -13,6 +14,7 @@
 
 mod backlog;
 mod findings;
+mod job;
 mod pass;
 mod sample;
 mod verdicts;
@@ -27,8 +29,8 @@ use snakepit_proto::cluster::JobCheck;
 use snakepit_proto::worker::JobVerdict;
 
 pub(super) use self::backlog::Backlog;
-use self::backlog::Job;
 use self::findings::{Findings, Severity, hash_cause};
+use self::job::Job;
 use self::pass::{OUT_OF_TIME, Pass, UNREADABLE};
 use super::Catalog;
 use super::placement::candidates;

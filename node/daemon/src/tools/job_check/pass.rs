@@ -7,7 +7,8 @@ use snakepit_pool::{CheckWorker, PoolSettings};
 use snakepit_proto::worker::JobVerdict;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::backlog::{Backlog, Job};
+use super::backlog::Backlog;
+use super::job::Job;
 use super::{JobChecker, PASS_TIMEOUT, verdicts};
 use crate::failure::Failure;
 use crate::jobs::CheckInput;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::backlog::Job;
+use super::job::Job;
 
 /// Jobs of one tool that have probably taken the same path.
 #[derive(Default)]

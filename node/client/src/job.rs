@@ -7,6 +7,7 @@ mod id;
 mod overview;
 mod pauses;
 mod request;
+mod risks;
 mod search;
 mod status;
 mod stream;
@@ -31,6 +32,7 @@ pub use self::overview::{Attention, JobTotals, Schedules, ToolTotal};
 pub use self::pauses::Pauses;
 pub use self::request::JobRequest;
 use self::request::millis;
+pub use self::risks::{describe_risks, require_risk_check, risky_retry_refusal};
 pub use self::status::Job;
 use crate::call::rpc;
 use crate::error::Result;
@@ -266,9 +268,18 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `NotFound` if it has no such step. `Refused` if it is running, or until all nodes are upgraded.
-    pub async fn rerun_job(&self, id: &JobId, position: u64, from_step: &str) -> Result<()> {
-        let request = rerun_request(id, position, from_step);
+    /// `NotFound` if it has no such step. `Refused` if it is running, if `skip_risky` applies, or until all nodes are upgraded.
+    pub async fn rerun_job(
+        &self,
+        id: &JobId,
+        position: u64,
+        from_step: &str,
+        skip_risky: bool,
+    ) -> Result<()> {
+        let request = RerunJobRequest {
+            skip_risky,
+            ..rerun_request(id, position, from_step)
+        };
         self.write(request, rpc!(Jobs::rerun_job)).await?;
         Ok(())
     }
@@ -339,6 +350,7 @@ impl Client {
 
 fn rerun_request(id: &JobId, position: u64, from_step: &str) -> RerunJobRequest {
     RerunJobRequest {
+        skip_risky: false,
         session_id: id.session.clone(),
         name: id.name.clone(),
         position,

@@ -129,8 +129,7 @@ fn check_failed(checks: &mut Checks, totals: &JobTotals) {
         checks.ok(JOBS, format!("none {period}"));
     }
     warn_if_unfinished(checks, JOBS, Attention::Failed, totals);
-    let remedy =
-        "find the cause with `snakepit job show`, then run `snakepit job retry --all --tool TOOL`";
+    let remedy = "find the cause with `snakepit job show`, then run `snakepit job retry --all --tool TOOL --skip-risky`";
     for (found, _) in describe_totals(totals, &format!("failed {period}")) {
         checks.warn(JOBS, found, remedy);
     }

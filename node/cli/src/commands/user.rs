@@ -150,7 +150,7 @@ async fn remove(context: &Context, names: &[String]) -> Result {
             let fate = match job.is(JobState::Running) {
                 true => "is still running; stop it with `snakepit job cancel`",
                 false => {
-                    "will be cancelled without any cleanup; to finish it, run `snakepit job cancel` and then `snakepit job retry`"
+                    "will be cancelled without any cleanup; to finish it, run `snakepit job cancel` and then `snakepit job retry --skip-risky`"
                 }
             };
             format!("warning: job {} of this user {fate}", job.id())

@@ -4,6 +4,7 @@ pub(crate) mod answer;
 mod arguments;
 pub(crate) mod job;
 pub(crate) mod rerun;
+mod risks;
 pub(crate) mod rollback;
 pub(crate) mod tool;
 pub(crate) mod workers;

@@ -4,7 +4,8 @@ use axum::response::Redirect;
 use snakepit_proto::session::{JobStep, RetryPlan};
 
 use super::job::{confirmed, conflict};
-use crate::html::{Block, Field, Form, Page, Result, Table, Text};
+use super::risks;
+use crate::html::{Block, Field, Page, Result, Table, Text};
 use crate::links;
 use crate::pages::job::{above, facts, id};
 use crate::pages::{journal, step_values};
@@ -38,14 +39,14 @@ pub(crate) async fn form(request: Request) -> Result {
     ];
     let button = format!("Rerun from entry {}", plan.from_entry);
     let back = Text::link("Back to the job", links::job(&job.session_id, &job.name));
-    let blocks = [
+    let mut blocks = vec![
         repeats.or("No recorded effects."),
         Block::note(
             "Nothing is undone. A step that has succeeded runs again with a new idempotency key, so its effect is repeated.",
         ),
-        Form::change("/rerun", &button, fields).into(),
-        Block::Steps(vec![back]),
     ];
+    blocks.extend(risks::form("/rerun", &button, fields, &plan.risks));
+    blocks.push(Block::Steps(vec![back]));
     Ok(Page::new(format!("Rerun {}", job.name))
         .above(above(&job))
         .part("facts", "", [facts(&job)])
@@ -64,7 +65,10 @@ pub(crate) async fn submit(request: Request) -> Result<Redirect> {
             job.id()
         )));
     }
-    client.rerun_job(&job.id(), job.position, from).await?;
+    risks::check_accepted(&request, &plan.risks)?;
+    client
+        .rerun_job(&job.id(), job.position, from, plan.risks.is_empty())
+        .await?;
     Ok(links::redirect(&links::job(&job.session_id, &job.name)))
 }
 

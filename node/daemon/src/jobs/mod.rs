@@ -19,6 +19,7 @@
 //! | `timeline` | Lists the steps that a job has stored |
 //! | `operations` | Decrypts a workflow's journal, and describes it for people |
 //! | `outline` | Finds where a retry cuts a journal, and what would repeat |
+//! | `risks`, `parents` | Find what a retry could get wrong, in the job and in the workflows above it |
 //! | `read_rules` | Hides the values of steps from those who may not read the session's variables |
 //! | `check_input` | Loads an open job for the check of a release |
 //! | `workflows` | Journals, waits and questions |
@@ -32,12 +33,14 @@ mod keys;
 mod list;
 mod operations;
 mod outline;
+mod parents;
 mod past;
 mod permissions;
 mod preview;
 mod read;
 mod read_rules;
 mod resubmit;
+mod risks;
 mod steps;
 mod submit;
 mod timeline;
@@ -56,7 +59,7 @@ pub(crate) use self::check_input::CheckInput;
 pub(crate) use self::follow::FollowedJob;
 pub(crate) use self::keys::hash as stable_hash;
 pub(crate) use self::past::{job_events, row_after_event};
-pub(crate) use self::read::job_with_reason;
+pub(crate) use self::read::{job_with_reason, raised_reason};
 pub(crate) use self::submit::{
     REPLAY_METADATA_KEY, ResolvedSubmit, STREAMED_KEY, Serial, add_job_id_to_error, call_to_submit,
     check_arguments_size,
@@ -71,6 +74,7 @@ pub(crate) struct Jobs {
     replica: Arc<Replica>,
     /// Cancelled at shutdown, to fail the requests that wait for jobs.
     stopping: CancellationToken,
+    parents: Arc<parents::ParentCache>,
 }
 
 impl Jobs {
@@ -78,6 +82,7 @@ impl Jobs {
         Arc::new(Self {
             replica,
             stopping: CancellationToken::new(),
+            parents: Arc::default(),
         })
     }
 }

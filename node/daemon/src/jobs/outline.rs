@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
+use serde::Deserialize;
+use serde_json::Value;
 use snakepit_keys::Key;
 use snakepit_machine::stored::JobEntryRecorded;
 use snakepit_machine::{
     EntryPhase, JobRow, JobRows as _, JobState, Payload, Rejection, RejectionKind,
 };
 use snakepit_proto::bridge::ExecuteToolResponse;
-use snakepit_proto::session::{Job, JobStep};
+use snakepit_proto::session::{Job, JobStep, StepResult};
 use snakepit_storage::{StateStore, StateView};
 
 use super::operations::{outlasts_cut, take_entry};
@@ -17,7 +19,7 @@ use crate::failure::Failure;
 use crate::replica::events::{event_at, find_last_event};
 
 /// Maximum number of a session's events to search for the journal of a job that has succeeded.
-const SEARCHED_EVENTS_MAX: usize = 100_000;
+pub(super) const SEARCHED_EVENTS_MAX: usize = 100_000;
 /// The session operations that have effects. A submit repeats only if its arguments have changed, or if it replaces a job.
 const WRITES: [&str; 8] = [
     "set", "add", "delete", "extend", "pop_last", "submit", "commit", "transact",
@@ -30,6 +32,22 @@ pub(super) struct Outline {
     entries: Vec<JobEntryRecorded>,
     /// The outcome of each operation that has one, by the number of its first entry.
     outcomes: BTreeMap<u32, String>,
+    /// The position of the journal's first entry.
+    first_position: Option<u64>,
+    /// By the number of the entry.
+    states: BTreeMap<u32, WorkerState>,
+    /// The ids of the jobs that each operation has submitted, by its key. An equal submit after a cut has the same key.
+    children: BTreeMap<String, Vec<String>>,
+    /// The ids of the jobs that each operation awaits or reads, by the number of its first entry.
+    observed: BTreeMap<u32, Vec<String>>,
+}
+
+/// What the node needs from the line of JSON in an entry's `state`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WorkerState {
+    key: String,
+    is_cancelled: bool,
 }
 
 impl Outline {
@@ -38,9 +56,14 @@ impl Outline {
         positions: &[u64],
         key: Option<&Key>,
     ) -> Result<Self, Failure> {
-        let mut outline = Self::default();
+        let mut outline = Self {
+            first_position: positions.first().copied(),
+            ..Self::default()
+        };
         for position in positions {
-            let mut entry = take_entry(&mut event_at(state, *position)?, key)?;
+            let mut event = event_at(state, *position)?;
+            let mut entry = take_entry(&mut event, key)?;
+            outline.add_details(&entry, &event.session_id);
             if reports_failure(&entry) {
                 entry.outcome = "raised".into();
             }
@@ -52,6 +75,30 @@ impl Outline {
             });
         }
         Ok(outline)
+    }
+
+    /// Keeps what only the entry's values tell.
+    fn add_details(&mut self, entry: &JobEntryRecorded, session_id: &str) {
+        let line = entry.state.split(|byte| *byte == b'\n').next();
+        let state: WorkerState =
+            serde_json::from_slice(line.unwrap_or_default()).unwrap_or_default();
+        let id = |name: &String| format!("{name}@{session_id}");
+        let mut children: Vec<_> = entry.children.keys().map(id).collect();
+        let awaited = entry.wait.iter().flat_map(|wait| wait.jobs.keys());
+        let mut observed: Vec<_> = awaited.map(id).collect();
+        observed.extend(job_of_status_read(entry, session_id));
+        let remote = in_other_sessions(entry).unwrap_or_default();
+        match entry.kind.as_str() {
+            "relay" => children.extend(remote),
+            _ => observed.extend(remote),
+        }
+        if !children.is_empty() {
+            self.children.insert(state.key.clone(), children);
+        }
+        if !observed.is_empty() {
+            self.observed.insert(first_number(entry), observed);
+        }
+        self.states.insert(entry.number, state);
     }
 
     fn add(&mut self, entry: JobEntryRecorded) {
@@ -119,16 +166,27 @@ impl Outline {
         }
     }
 
-    /// The earliest failure after which operations only ended. A plain retry reopens at least these.
+    /// The earliest failure or expired timeout after which operations only ended. The worker cuts there at a plain retry.
     pub(super) fn final_failure(&self) -> Option<u32> {
         let ends = self
             .entries
             .iter()
             .rev()
             .take_while(|entry| entry.start > 0);
-        let failures = ends
-            .filter(|end| is_step_failure(end) || (end.kind == "jobs" && end.outcome == "raised"));
-        failures.map(|end| end.number).min()
+        let mut earliest = None;
+        let mut has_cancelled_work = false;
+        for end in ends {
+            if self
+                .states
+                .get(&end.number)
+                .is_some_and(|state| state.is_cancelled)
+            {
+                has_cancelled_work |= ["step", "relay", "jobs"].contains(&&*end.kind);
+            } else if is_failure(end) || (end.kind == "timer" && has_cancelled_work) {
+                earliest = Some(end.number);
+            }
+        }
+        earliest
     }
 
     /// Whether a cut at this entry drops a stop.
@@ -166,11 +224,53 @@ impl Outline {
         operations.filter(repeats).map(describe).collect()
     }
 
-    fn entries_from(&self, number: u32) -> impl Iterator<Item = &JobEntryRecorded> {
+    /// The outcome of the operation that begins with this entry; empty if it has none.
+    pub(super) fn outcome(&self, number: u32) -> &str {
+        self.outcomes.get(&number).map_or("", String::as_str)
+    }
+
+    /// The jobs that an entry's operation has submitted.
+    pub(super) fn children(&self, entry: &JobEntryRecorded) -> &[String] {
+        let state = self.states.get(&entry.number);
+        let ids = state.and_then(|state| self.children.get(&state.key));
+        ids.map_or(&[], Vec::as_slice)
+    }
+
+    /// The jobs that the operation with this first entry awaits or reads.
+    pub(super) fn observed(&self, number: u32) -> &[String] {
+        self.observed.get(&number).map_or(&[], Vec::as_slice)
+    }
+
+    /// Dropped operations count too.
+    pub(super) fn has_ever_submitted(&self, id: &str) -> bool {
+        self.children.values().flatten().any(|child| child == id)
+    }
+
+    pub(super) fn begins_after(&self, position: u64) -> bool {
+        self.first_position.is_none_or(|first| first > position)
+    }
+
+    /// The first entry of each operation.
+    pub(super) fn operations_from(
+        &self,
+        number: u32,
+    ) -> impl DoubleEndedIterator<Item = &JobEntryRecorded> {
+        self.entries_from(number).filter(|entry| entry.start == 0)
+    }
+
+    pub(super) fn entries_from(
+        &self,
+        number: u32,
+    ) -> impl DoubleEndedIterator<Item = &JobEntryRecorded> {
         self.entries
             .iter()
             .filter(move |entry| entry.number >= number)
     }
+}
+
+/// Whether a step, a called tool or an awaited job has failed.
+pub(super) fn is_failure(end: &JobEntryRecorded) -> bool {
+    is_step_failure(end) || (end.kind == "jobs" && ["raised", "timeout"].contains(&&*end.outcome))
 }
 
 fn is_step_failure(entry: &JobEntryRecorded) -> bool {
@@ -196,7 +296,45 @@ fn reports_failure(end: &JobEntryRecorded) -> bool {
     }
 }
 
-fn first_number(entry: &JobEntryRecorded) -> u32 {
+fn arguments(entry: &JobEntryRecorded) -> Option<BTreeMap<String, Value>> {
+    let json = StepResult::decode(&*entry.arguments).ok()?.value?.value;
+    serde_json::from_slice(&json).ok()
+}
+
+/// The jobs of other sessions that an entry submits or polls. Only its arguments name them.
+pub(super) fn in_other_sessions(entry: &JobEntryRecorded) -> Option<Vec<String>> {
+    let is_poll = entry.kind == "step" && entry.operation == "result";
+    if !is_poll && entry.kind != "relay" {
+        return None;
+    }
+    let mut arguments = arguments(entry)?;
+    if is_poll {
+        return Some(vec![arguments.get("job")?.as_str()?.to_owned()]);
+    }
+    let session = arguments.remove("session")?;
+    let session = session.as_str()?;
+    Some(
+        arguments
+            .keys()
+            .map(|name| format!("{name}@{session}"))
+            .collect(),
+    )
+}
+
+fn job_of_status_read(entry: &JobEntryRecorded, session_id: &str) -> Option<String> {
+    if entry.kind != "session" || entry.operation != "status" {
+        return None;
+    }
+    let arguments = arguments(entry)?;
+    let text = |name: &str| arguments.get(name).and_then(Value::as_str);
+    Some(format!(
+        "{}@{}",
+        text("name")?,
+        text("session").unwrap_or(session_id)
+    ))
+}
+
+pub(super) fn first_number(entry: &JobEntryRecorded) -> u32 {
     match entry.start {
         0 => entry.number,
         start => start,

@@ -32,6 +32,8 @@ const EVENTS_MAX: usize = 1_000;
 const RESULTS_BYTES_MAX: usize = 32 << 20;
 /// Maximum length of an error message in the attempt history, in bytes.
 const MESSAGE_BYTES_MAX: usize = 1_024;
+/// What precedes the name of the failed step in a reason.
+const STEP_PREFIX: &str = " (step ";
 
 /// Converts a job's row to a message, without arguments or result.
 pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsError> {
@@ -45,10 +47,7 @@ pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsEr
         None if row.is_stopped() && row.state().is_open() => "it was asked to stop".to_owned(),
         None if row.is_stopped() && last_reason.is_empty() => "it was stopped".to_owned(),
         None if row.state().is_open() => String::new(),
-        None if has_only_replayed(rows, row)? => format!(
-            "{}, and the retry has only replayed its journal; hint: rerun a step with `snakepit job retry --from STEP`",
-            split_hint(last_reason).0
-        ),
+        None if has_only_replayed(rows, row)? => replayed_reason(last_reason),
         None => last_reason.to_owned(),
     };
     let call_id = row.attempt_id().or(ending.map(|ending| &*ending.call_id));
@@ -80,6 +79,21 @@ pub(super) fn job_from_row(rows: &impl Rows, row: &JobRow) -> Result<Job, RowsEr
         blocked: matches!(row.place, JobPlace::Blocked { .. }),
         ..Job::default()
     })
+}
+
+/// The reason of a job whose tool has raised an exception. `step` is the workflow's step that it came from, if any.
+pub(crate) fn raised_reason(error_type: &str, step: Option<&str>) -> String {
+    let step = step.map_or_else(String::new, |step| format!("{STEP_PREFIX}{step})"));
+    format!("the tool has raised {error_type}{step}")
+}
+
+/// The step stays last, because programs match the beginning of a reason.
+fn replayed_reason(last_reason: &str) -> String {
+    let reason = split_hint(last_reason).0;
+    let (cause, step) = reason.split_at(reason.find(STEP_PREFIX).unwrap_or(reason.len()));
+    format!(
+        "{cause}, and the retry has only replayed its journal{step}; hint: rerun a step with `snakepit job retry --from STEP --skip-risky`"
+    )
 }
 
 /// Whether a retried workflow has raised again without recording anything.

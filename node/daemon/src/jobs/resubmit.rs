@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use snakepit_client::risky_retry_refusal;
 use snakepit_keys::Key;
 use snakepit_machine::{
     Body, CUTS_SINCE, CutJournal, ID_BYTES_MAX, ISOLATION_SINCE, JobPlace, JobRow, JobRows as _,
@@ -16,7 +17,7 @@ use snakepit_storage::{StateStore, StateView};
 use super::outline::{Outline, entry_at, journal_positions};
 use super::read::submit_event_at;
 use super::submit::{digest_with_caller, submit_command};
-use super::{Jobs, cron};
+use super::{Jobs, cron, risks};
 use crate::failure::{Failure, check_length};
 use crate::replica::job_effects::JobEffect;
 use crate::request::RequestContext;
@@ -65,29 +66,38 @@ impl Jobs {
         request: &RerunJobRequest,
     ) -> Result<(u64, RetryPlan), Failure> {
         check_job_name(&request.name)?;
-        let Retry { index, job, cut } = self.prepare_retry(context, request).await?;
+        let retry = self.prepare_retry(context, request).await?;
+        Ok((retry.index, self.describe_retry(context, &retry).await?))
+    }
+
+    async fn describe_retry(
+        &self,
+        context: &RequestContext,
+        retry: &Retry,
+    ) -> Result<RetryPlan, Failure> {
+        let job = retry.job.clone();
         let key = self.key_unless_erased(context, &job).await?;
-        let from_entry = cut.map_or(0, |cut| cut.start);
+        let from_entry = retry.cut.as_ref().map_or(0, |cut| cut.start);
+        let mut risks = Vec::from_iter(self.parent_risk(context, &job).await);
         let read = self.replica.read_view(move |state, rows| {
-            let outline = Outline::read(
-                state,
-                &journal_positions(state, rows, &job)?,
-                key.as_deref(),
-            )?;
-            Ok(outline.repeats(match from_entry {
+            let positions = journal_positions(state, rows, &job)?;
+            let outline = Outline::read(state, &positions, key.as_deref())?;
+            let cut = match from_entry {
                 0 if job.state().is_open() => None,
                 0 => outline.final_failure(),
                 number => Some(number),
-            }))
-        });
-        let repeats = read.await?;
-        Ok((
-            index,
-            RetryPlan {
+            };
+            if let Some(cut) = cut {
+                risks.extend(risks::of_cut(state, rows, &outline, cut)?);
+            }
+            Ok(RetryPlan {
                 from_entry,
-                repeats,
-            },
-        ))
+                repeats: outline.repeats(cut),
+                risks,
+                risks_checked: true,
+            })
+        });
+        read.await
     }
 
     /// Fails unless the caller can retry the job in this way.
@@ -134,7 +144,17 @@ impl Jobs {
         request: &RerunJobRequest,
     ) -> Result<u64, Failure> {
         let replica = &self.replica;
-        let Retry { job, cut, .. } = self.prepare_retry(context, request).await?;
+        let retry = self.prepare_retry(context, request).await?;
+        if request.skip_risky {
+            // The state machine rejects the cut if the journal has grown since `prepare_retry`.
+            let risks = self.describe_retry(context, &retry).await?.risks;
+            if !risks.is_empty() {
+                return Err(
+                    Rejection::refused(risky_retry_refusal(&retry.job.id(), &risks)).into(),
+                );
+            }
+        }
+        let Retry { job, cut, .. } = retry;
         let resubmit = match job.state().is_open() {
             true => None,
             false => Some(self.resubmission(context, &job).await?),
@@ -278,6 +298,10 @@ fn check_can_retry(job: &JobRow) -> Result<(), Rejection> {
         JobState::Failed | JobState::Cancelled => return Ok(()),
         _ if matches!(job.place, JobPlace::Blocked { .. }) => return Ok(()),
         JobState::Succeeded => ("has succeeded", "submit a new job"),
+        _ if !job.cron.is_empty() => (
+            "has not finished",
+            "a cron job keeps no failed run; to retry runs, schedule a tool that submits each one as a job of its own",
+        ),
         _ => (
             "has not finished",
             "wait for it to finish, or cancel it first",

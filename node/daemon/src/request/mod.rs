@@ -211,7 +211,7 @@ impl RequestContext {
         match &self.call {
             None => Ok(()),
             Some(call) => Err(Failure::Refused(format!(
-                "tool {} cannot wait for a job, because that could deadlock; hint: submit the job, then submit the next step with when_ended",
+                "tool {} cannot wait for a job, because that could deadlock; hint: submit the job, then submit the next step with when_ended; in a workflow's function, use session.submit(…).result()",
                 call.tool
             ))),
         }

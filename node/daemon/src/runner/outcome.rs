@@ -26,6 +26,8 @@ pub(super) struct AttemptOutcome {
     pub(super) has_conflict: bool,
     /// Why the run failed, if the result doesn't say.
     pub(super) reason: String,
+    /// The step whose exception has failed a workflow. The names of steps are never encrypted.
+    pub(super) failed_step: Option<String>,
     /// How many times the cluster has rejected the commit.
     pub(super) rejections: u32,
     /// Whether the tool is atomic, and quick enough to join its session's queue after a conflict.
@@ -79,6 +81,7 @@ impl AttemptOutcome {
                 .and_then(|error| Some((error.wait?, error.retry_after_ms.unwrap_or(0)))),
             is_outdated: std::mem::take(&mut response.outdated),
             has_conflict: false,
+            failed_step: response.metadata.remove("snakepit.failed_step"),
             result: Ok(response),
             reason: String::new(),
             rejections: 0,

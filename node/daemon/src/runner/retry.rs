@@ -26,7 +26,7 @@ use super::JobExecutor;
 use super::items::ITEM_COUNT_KEY;
 use super::outcome::AttemptOutcome;
 use crate::failure::Failure;
-use crate::jobs::job_events;
+use crate::jobs::{job_events, raised_reason};
 use crate::messages::outcome::LoggedOutcome;
 use crate::replica::Replica;
 use crate::transactions::backoff_after_conflict;
@@ -67,7 +67,7 @@ impl JobExecutor {
             retry_after_ms: outcome.retry_after_ms(initial_delay_ms, row.failures),
             reason: match outcome.reason.as_str() {
                 "" if logged_outcome == LoggedOutcome::Raised => {
-                    format!("the tool has raised {error_type}")
+                    raised_reason(error_type, outcome.failed_step.as_deref())
                 }
                 reason => reason.to_owned(),
             },
@@ -242,10 +242,10 @@ pub(super) fn lost_attempt(failure: &Failure, attempt: &Attempt) -> Stop {
     let is_last = losses >= attempt.rules.losses_max();
     Stop::Lost(match (attempt.rules.repeatable, is_last) {
         (false, _) => format!(
-            "{cause}; hint: check what the job has done, and use snakepit job retry; with idempotent=True, it starts again by itself"
+            "{cause}; hint: check what the job has done, and use snakepit job retry --skip-risky; with idempotent=True, it starts again by itself"
         ),
         (true, true) => format!(
-            "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry"
+            "the job was lost {losses} times: {cause}; hint: see snakepit worker ls --wide, and then use snakepit job retry --skip-risky"
         ),
         (true, false) => cause.to_owned(),
     })

@@ -114,7 +114,7 @@ pub(crate) async fn retry_job(scope: Scope, request: RetryJobRequest) -> Reply<R
         session_id: request.session_id,
         name: request.name,
         position: request.position,
-        from_step: String::new(),
+        ..RerunJobRequest::default()
     };
     rerun_job(scope, request).await
 }

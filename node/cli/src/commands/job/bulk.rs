@@ -25,14 +25,9 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
     let action = from.map_or(BulkAction::Retry, |_| BulkAction::Rerun);
     let (mut jobs, order) = find_in_order(client, selection, action).await?;
     if args.dry_run || from.is_some() {
-        let plans = plan(client, jobs, from).await?;
+        let plans = plan(client, jobs, args).await?;
         if args.dry_run {
-            tables::plans(context, &plans)?;
-            note!(
-                "dry run: this would resubmit {}",
-                selection.describe(plans.len())
-            );
-            return Ok(());
+            return print_dry_run(context, &plans, args);
         }
         jobs = plans.into_iter().map(|(job, _)| job).collect();
     }
@@ -41,11 +36,19 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
     for job in &jobs {
         let id = job.id();
         let retry = async {
-            match from {
-                Some(step) => client.rerun_job(&id, job.position, step).await?,
-                None => client.retry_job_at(&id, job.position).await?,
+            let risks = args.retry(client, &id, job.position).await?;
+            args.note_risks(&id, &risks);
+            if !risks.is_empty() {
+                let mut outcomes = report.outcomes.borrow_mut();
+                outcomes
+                    .risks
+                    .insert(id.to_string(), tables::risks_json(&risks));
             }
-            Ok(true)
+            Ok(if args.skips(&risks) {
+                Change::Skipped
+            } else {
+                Change::Done
+            })
         };
         report.change(&id, retry).await;
     }
@@ -53,16 +56,29 @@ pub(super) async fn retry(context: &Context, client: &Client, args: &RetryArgs) 
     report.finish(&jobs, selection, hint)
 }
 
+fn print_dry_run(context: &Context, plans: &[(Job, RetryPlan)], args: &RetryArgs) -> Result {
+    tables::plans(context, plans, args)?;
+    for (job, plan) in plans {
+        args.note_risks(&job.id(), &plan.risks);
+    }
+    let risky = plans.iter().filter(|(_, plan)| !plan.risks.is_empty());
+    let (count, remark) = match risky.count() {
+        0 => (plans.len(), String::new()),
+        risky if args.skip_risky => (plans.len() - risky, format!(", and skip {risky}")),
+        risky => (plans.len(), format!("; --skip-risky would skip {risky}")),
+    };
+    note!(
+        "dry run: this would resubmit {}{remark}",
+        args.jobs.describe(count)
+    );
+    Ok(())
+}
+
 /// What a retry would repeat in each job. This leaves out the jobs that haven't reached the step `from`.
-async fn plan(
-    client: &Client,
-    jobs: Vec<Job>,
-    from: Option<&str>,
-) -> Result<Vec<(Job, RetryPlan)>> {
+async fn plan(client: &Client, jobs: Vec<Job>, args: &RetryArgs) -> Result<Vec<(Job, RetryPlan)>> {
+    let from = args.from.as_deref();
     let read = async |job: Job| {
-        let plan = client
-            .plan_retry(&job.id(), job.position, from.unwrap_or_default())
-            .await;
+        let plan = args.plan(client, &job.id(), job.position).await;
         (job, plan)
     };
     let count = jobs.len();
@@ -74,6 +90,7 @@ async fn plan(
             Err(ClientError::NotFound(_)) if from.is_some() => {}
             Err(error) if from.is_some() || error.is_outage() => return Err(error.into()),
             Err(error @ ClientError::Refused(_)) => note!("warning: {}", error.message()),
+            Err(error) if args.skip_risky => return Err(error.into()),
             // Auditors and nodes of earlier releases can still list the jobs.
             Err(error) => {
                 note!(
@@ -123,18 +140,18 @@ pub(super) async fn end(
     let report = Report::new(context, participle, order);
     let end = async |job: &Job| {
         let id = job.id();
-        match is_stop {
-            true => {
-                report
-                    .change(&id, client.stop_job_at(&id, job.position))
-                    .await
-            }
-            false => {
-                report
-                    .change(&id, client.cancel_job_at(&id, job.position))
-                    .await
-            }
-        }
+        let request = async {
+            let was_open = match is_stop {
+                true => client.stop_job_at(&id, job.position).await?,
+                false => client.cancel_job_at(&id, job.position).await?,
+            };
+            Ok(if was_open {
+                Change::Done
+            } else {
+                Change::AlreadyFinished
+            })
+        };
+        report.change(&id, request).await;
     };
     for jobs in jobs.chunk_by(|a, b| a.state == b.state) {
         if jobs[0].is(JobState::Waiting) {
@@ -177,6 +194,14 @@ async fn find_in_order(
     Ok((order.sort(jobs), order))
 }
 
+/// What a request has done to its job.
+enum Change {
+    Done,
+    AlreadyFinished,
+    /// Because of its risks. This is no obstacle to its parent, which has moved on or is skipped too.
+    Skipped,
+}
+
 /// What has become of each job.
 struct Report<'a> {
     context: &'a Context,
@@ -190,6 +215,9 @@ struct Report<'a> {
 struct Outcomes {
     changed: Vec<String>,
     already_finished: Vec<String>,
+    skipped: Vec<String>,
+    /// By job, whether it was skipped or not.
+    risks: serde_json::Map<String, serde_json::Value>,
     /// With the reason.
     failed: Vec<(String, String)>,
     /// After one request has timed out, thousands of others need not do so too.
@@ -218,8 +246,8 @@ impl<'a> Report<'a> {
         changes.await;
     }
 
-    /// Send the request for a job, unless an earlier failure is an obstacle. It returns false if the job had finished.
-    async fn change(&self, id: &JobId, request: impl Future<Output = Result<bool, ClientError>>) {
+    /// Send the request for a job, unless an earlier failure is an obstacle.
+    async fn change(&self, id: &JobId, request: impl Future<Output = Result<Change, ClientError>>) {
         let has_outage = self.outcomes.borrow().has_outage;
         let obstacle = self.order.borrow().obstacle(id);
         let result = match obstacle {
@@ -235,14 +263,15 @@ impl<'a> Report<'a> {
         };
         let mut outcomes = self.outcomes.borrow_mut();
         match result {
-            Ok(true) => {
+            Ok(Change::Done) => {
                 if !self.context.is_json() {
                     // A closed pipe must not stop the changes halfway.
                     let _ = line(&format!("{} {id}", self.verb));
                 }
                 outcomes.changed.push(id.to_string());
             }
-            Ok(false) => outcomes.already_finished.push(id.to_string()),
+            Ok(Change::Skipped) => outcomes.skipped.push(id.to_string()),
+            Ok(Change::AlreadyFinished) => outcomes.already_finished.push(id.to_string()),
             Err(reason) => {
                 note!("job {id}: {reason}");
                 outcomes.failed.push((id.to_string(), reason));
@@ -265,18 +294,27 @@ impl<'a> Report<'a> {
             outcomes.failed.sort_by_key(|(id, _)| ranks.get(id));
             let failed = outcomes.failed.iter();
             let failed = failed.map(|(id, error)| json!({ "id": id, "error": error }));
-            self.context.json(&json!({
+            let mut json = json!({
                 "changed": outcomes.changed,
                 "already_finished": outcomes.already_finished,
                 "failed": failed.collect::<Vec<_>>(),
-            }))?;
+            });
+            if !outcomes.risks.is_empty() {
+                json["skipped"] = outcomes.skipped.into();
+                json["risks"] = outcomes.risks.into();
+            }
+            self.context.json(&json)?;
         } else {
             let finished = match outcomes.already_finished.len() {
                 0 => String::new(),
                 count => format!("; {count} had already finished"),
             };
+            let skipped = match outcomes.skipped.len() {
+                0 => String::new(),
+                count => format!("; skipped {count} with risks"),
+            };
             note!(
-                "{verb} {}{finished}",
+                "{verb} {}{finished}{skipped}",
                 selection.describe(outcomes.changed.len())
             );
         }

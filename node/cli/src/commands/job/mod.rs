@@ -1,16 +1,17 @@
 //! `snakepit job`: submit, inspect and control jobs.
 
 mod bulk;
+mod retry_args;
 mod selection;
 mod submit;
 mod tables;
 
 use std::time::Duration;
 
-use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
-use snakepit_client::{BulkAction, Client, ClientError, Job, JobId, Pauses};
+use snakepit_client::{BulkAction, Client, ClientError, Job, JobId, Pauses, risky_retry_refusal};
 
+use self::retry_args::RetryArgs;
 use self::selection::{Filters, Selection};
 use crate::input::{self, duration, or_unlimited};
 use crate::output::warn_of_pauses;
@@ -87,7 +88,8 @@ pub(crate) enum Verb {
     /// of its steps.
     ///
     /// With --from, an admin can rerun any workflow that is not running. Later steps run again, with new idempotency keys
-    /// if they had succeeded, so check --dry-run first. With --all, jobs that did not reach the step are left alone.
+    /// if they had succeeded, so use --skip-risky, or check --dry-run first.
+    /// With --all, jobs that did not reach the step are left alone.
     Retry(RetryArgs),
     /// Stop starting jobs; running jobs continue, and you can still submit new ones
     Pause(PauseArgs),
@@ -149,18 +151,6 @@ pub(crate) struct EndArgs {
     dry_run: bool,
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct RetryArgs {
-    #[command(flatten)]
-    jobs: Selection,
-    /// Rerun a workflow from the latest call of this step, or from the entry with this number in `job show`
-    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "STEP|NUMBER")]
-    from: Option<String>,
-    /// List the selected jobs and the effects that would repeat, without changing anything
-    #[arg(long)]
-    dry_run: bool,
-}
-
 pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
     let client = &context.client()?;
     match verb {
@@ -181,13 +171,10 @@ pub(crate) async fn run(context: &Context, verb: Verb) -> Result {
             question,
             value,
         } => answer(context, client, &job.id(), question, &value).await,
-        Verb::Retry(args) => match (args.jobs.single(), args.from.as_deref()) {
-            (None, _) => bulk::retry(context, client, &args).await,
-            (Some(id), from) if args.dry_run => {
-                plan_retry(context, client, &id, from.unwrap_or_default()).await
-            }
-            (Some(id), Some(from)) => rerun(context, client, &id, from).await,
-            (Some(id), None) => retry(context, client, &id).await,
+        Verb::Retry(args) => match args.jobs.single() {
+            None => bulk::retry(context, client, &args).await,
+            Some(id) if args.dry_run => plan_retry(context, client, &id, &args).await,
+            Some(id) => retry(context, client, &id, &args).await,
         },
         Verb::Pause(args) => pause(context, client, &args).await,
         Verb::Resume(args) => resume(context, client, &args).await,
@@ -307,37 +294,49 @@ fn print_change(context: &Context, id: &JobId, field: &str, sentence: Option<Str
     context.done(&sentence.unwrap_or_else(finished), &json)
 }
 
-async fn retry(context: &Context, client: &Client, id: &JobId) -> Result {
-    if let Err(error) = client.retry_job(id).await {
-        if let ClientError::Refused(_) = error
-            && client.job_status(id).await.as_ref().is_ok_and(repeats)
+async fn retry(context: &Context, client: &Client, id: &JobId, args: &RetryArgs) -> Result {
+    let risks = match args.retry(client, id, 0).await {
+        Ok(risks) => risks,
+        Err(ClientError::Refused(_))
+            if args.from.is_none() && client.job_status(id).await.as_ref().is_ok_and(repeats) =>
         {
             return Err(
-                failed!("job {id} is a cron job, which runs again on its schedule").hint(CRON_HINT),
+                failed!("job {id} is a cron job, which runs again on its schedule")
+                    .hint(CRON_HINT)
+                    .append_hint("to retry failed runs, schedule a tool that submits each one"),
             );
         }
-        return Err(failure(id)(error));
+        Err(error) => return Err(failure(id)(error)),
+    };
+    if args.skips(&risks) {
+        return Err(
+            ClientError::Refused(risky_retry_refusal(&id.to_string(), &risks).into()).into(),
+        );
     }
-    let sentence = format!("resubmitted {id}");
-    context.done(&sentence, &json!({ "id": id.to_string() }))
+    args.note_risks(id, &risks);
+    let sentence = match &args.from {
+        Some(from) => format!("{id} runs again from {from}"),
+        None => format!("resubmitted {id}"),
+    };
+    let mut json = json!({ "id": id.to_string() });
+    if !risks.is_empty() {
+        json["risks"] = tables::risks_json(&risks);
+    }
+    context.done(&sentence, &json)
 }
 
-async fn rerun(context: &Context, client: &Client, id: &JobId, from: &str) -> Result {
-    client.rerun_job(id, 0, from).await.map_err(failure(id))?;
-    let sentence = format!("{id} runs again from {from}");
-    context.done(&sentence, &json!({ "id": id.to_string() }))
-}
-
-async fn plan_retry(context: &Context, client: &Client, id: &JobId, from: &str) -> Result {
+async fn plan_retry(context: &Context, client: &Client, id: &JobId, args: &RetryArgs) -> Result {
     let job = client.job_details(id).await.map_err(failure(id))?;
-    let mut plan = client.plan_retry(id, job.position, from).await?;
+    let mut plan = args.plan(client, id, job.position).await?;
     for effect in &mut plan.repeats {
         if let Some(step) = job.steps.iter().find(|step| step.number == effect.number) {
             effect.arguments.clone_from(&step.arguments);
         }
     }
-    tables::plan(context, &job, &plan)?;
+    tables::plan(context, &job, &plan, args)?;
+    args.note_risks(id, &plan.risks);
     match plan.from_entry {
+        _ if args.skips(&plan.risks) => note!("dry run: this would not retry {id}"),
         0 => note!("dry run: this would retry {id}"),
         number => note!("dry run: this would rerun {id} from entry {number}"),
     }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 use snakepit_client::{Job, JobAttempt, JobState};
 use snakepit_machine::wording::{split_hint, without_hint};
-use snakepit_proto::session::{JobStep, Question, RetryPlan, Submit};
+use snakepit_proto::session::{JobStep, Question, RetryPlan, RetryRisk, Submit};
 use snakepit_report::format::cut;
 
+use super::retry_args::RetryArgs;
 use crate::output::{Cell, Column, Tone, line, object, objects, titled};
 use crate::{Context, Result};
 
@@ -247,9 +248,9 @@ pub(super) fn list(context: &Context, jobs: &[Job]) -> Result {
 }
 
 /// The dry run of one retry.
-pub(super) fn plan(context: &Context, job: &Job, plan: &RetryPlan) -> Result {
+pub(super) fn plan(context: &Context, job: &Job, plan: &RetryPlan, args: &RetryArgs) -> Result {
     if context.is_json() {
-        return context.json(&plan_json(job, plan));
+        return context.json(&plan_json(job, plan, args));
     }
     if plan.repeats.is_empty() {
         return line("no recorded step, question or write would repeat");
@@ -258,12 +259,13 @@ pub(super) fn plan(context: &Context, job: &Job, plan: &RetryPlan) -> Result {
 }
 
 /// The dry run of a bulk retry.
-pub(super) fn plans(context: &Context, plans: &[(Job, RetryPlan)]) -> Result {
+pub(super) fn plans(context: &Context, plans: &[(Job, RetryPlan)], args: &RetryArgs) -> Result {
     if context.is_json() {
         return context.json(&Json::from_iter(
-            plans.iter().map(|(job, plan)| plan_json(job, plan)),
+            plans.iter().map(|(job, plan)| plan_json(job, plan, args)),
         ));
     }
+    let plans = Vec::from_iter(plans.iter().filter(|(_, plan)| !args.skips(&plan.risks)));
     context.table_of(&LISTED, COLUMNS, plans.iter().map(|(job, _)| job))?;
     let mut counts = BTreeMap::new();
     for effect in plans.iter().flat_map(|(_, plan)| &plan.repeats) {
@@ -277,11 +279,20 @@ pub(super) fn plans(context: &Context, plans: &[(Job, RetryPlan)]) -> Result {
     context.table(REPEAT_COUNTS, &Vec::from_iter(counts))
 }
 
-fn plan_json(job: &Job, plan: &RetryPlan) -> Json {
+fn plan_json(job: &Job, plan: &RetryPlan, args: &RetryArgs) -> Json {
     let mut json = object(COLUMNS, job);
     json["from_entry"] = (plan.from_entry > 0).then_some(plan.from_entry).into();
     json["repeats"] = objects(REPEATS, &plan.repeats).into();
+    json["risks"] = plan.risks_checked.then(|| risks_json(&plan.risks)).into();
+    json["skipped"] = args.skips(&plan.risks).into();
     json
+}
+
+pub(super) fn risks_json(risks: &[RetryRisk]) -> Json {
+    Json::from_iter(risks.iter().map(|risk| {
+        let job = Some(&risk.job).filter(|id| !id.is_empty());
+        json!({ "kind": risk.kind, "job": job, "message": risk.message })
+    }))
 }
 
 /// `retried` is the position of the end of the job that this one repeats.

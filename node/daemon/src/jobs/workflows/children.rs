@@ -4,17 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use prost::Message as _;
-use serde_json::Value;
-use snakepit_machine::stored::JobEntryRecorded;
 use snakepit_machine::{CUTS_SINCE, JobRow, JobRows as _, JobState, Payload, check_job_name};
-use snakepit_proto::session::StepResult;
 use snakepit_storage::StateStore;
 
 use super::take_entry;
 use crate::failure::Failure;
 use crate::jobs::Jobs;
-use crate::jobs::outline::journal_positions;
+use crate::jobs::outline::{in_other_sessions, journal_positions};
 use crate::jobs::read::submit_event_at;
 use crate::replica::events::event_at;
 use crate::request::RequestContext;
@@ -92,25 +88,4 @@ fn repeats(state: &StateStore, mut submitted: u64, original: u64) -> io::Result<
         };
     }
     Ok(submitted == original)
-}
-
-/// The jobs of other sessions that an entry submits or polls. Only its arguments name them.
-fn in_other_sessions(entry: &JobEntryRecorded) -> Option<Vec<String>> {
-    let is_poll = entry.kind == "step" && entry.operation == "result";
-    if !is_poll && entry.kind != "relay" {
-        return None;
-    }
-    let json = StepResult::decode(&*entry.arguments).ok()?.value?.value;
-    let mut arguments: BTreeMap<String, Value> = serde_json::from_slice(&json).ok()?;
-    if is_poll {
-        return Some(vec![arguments.get("job")?.as_str()?.to_owned()]);
-    }
-    let session = arguments.remove("session")?;
-    let session = session.as_str()?;
-    Some(
-        arguments
-            .keys()
-            .map(|name| format!("{name}@{session}"))
-            .collect(),
-    )
 }

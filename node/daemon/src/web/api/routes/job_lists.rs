@@ -11,7 +11,8 @@ use snakepit_proto::session::{
     CancelJobsRequest, ListJobsRequest, RerunJobRequest, StopJobRequest,
 };
 
-use super::jobs::{Job, RetryPlan, admit_rerun};
+use super::jobs::{Job, admit_rerun};
+use super::retry_plans::{RetryPlan, RetryRisk};
 use super::{Caller, Limit, Paged, Problem, Result, Time, page};
 use crate::failure::{ErrorKind, Failure};
 use crate::services::jobs;
@@ -86,6 +87,9 @@ with_filters!(RetryQuery {
     /// As in retry_job. Jobs that did not reach this step are left out.
     #[serde(default)]
     from_step: String,
+    /// Leave the jobs with risks unchanged, and mark them as skipped.
+    #[serde(default)]
+    skip_risky: bool,
 });
 
 pub(super) async fn list(caller: Caller, mut query: ListQuery, (): ()) -> Paged<Job> {
@@ -112,13 +116,19 @@ pub(super) struct JobChanges {
 #[derive(Serialize, JsonSchema)]
 struct JobChange {
     id: String,
-    /// False in a dry run, after an error, and if the job had already finished.
+    /// False in a dry run, after an error, and if the job was skipped or had already finished.
     changed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Problem>,
     /// Only in the dry run of a retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<RetryPlan>,
+    /// The risks of its retry, if it has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    risks: Vec<RetryRisk>,
+    /// Only with `skip_risky`: whether the job is left out because of its risks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<bool>,
 }
 
 pub(super) async fn retry(
@@ -136,6 +146,7 @@ pub(super) async fn retry(
         caller,
         action,
         from_step: query.from_step,
+        skip_risky: query.skip_risky,
         dry_run: query.dry_run,
     };
     bulk.run(filters).await
@@ -154,6 +165,7 @@ async fn end(caller: Caller, mut query: EndQuery, action: BulkAction) -> Result<
         caller,
         action,
         from_step: String::new(),
+        skip_risky: false,
         dry_run: query.dry_run,
     };
     bulk.run(query.take_filters()?).await
@@ -164,6 +176,7 @@ struct Bulk {
     caller: Caller,
     action: BulkAction,
     from_step: String,
+    skip_risky: bool,
     dry_run: bool,
 }
 
@@ -181,6 +194,8 @@ impl Bulk {
                 changed: false,
                 error: None,
                 plan: None,
+                risks: Vec::new(),
+                skipped: None,
             };
             let result = match order.obstacle(&id) {
                 _ if has_outage => Err(skipped("the cluster is unavailable")),
@@ -298,10 +313,18 @@ impl Bulk {
                     name,
                     position,
                     from_step: self.from_step.clone(),
+                    skip_risky: self.skip_risky,
                 };
+                let plan =
+                    RetryPlan::from(match caller.read(request.clone(), jobs::plan_retry).await {
+                        Err(problem) if self.dry_run || self.skip_risky => return Err(problem),
+                        plan => plan.unwrap_or_default(),
+                    });
+                item.risks.clone_from(&plan.risks);
+                item.skipped = self.skip_risky.then_some(!plan.risks.is_empty());
                 if self.dry_run {
-                    item.plan = Some(caller.read(request, jobs::plan_retry).await?.into());
-                } else {
+                    item.plan = Some(plan);
+                } else if item.skipped != Some(true) {
                     caller
                         .try_write(&job.session_id, request, jobs::rerun_job)
                         .await?;

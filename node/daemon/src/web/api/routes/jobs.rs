@@ -14,6 +14,7 @@ use snakepit_proto::session::{
 };
 
 use super::calls::CallResult;
+use super::retry_plans::RetryPlan;
 use super::submits::{Submitted, accepted};
 use super::{Accepted, Caller, Event, Events, Problem, Result, Time, Value, non_default, parse_id};
 use crate::failure::{ErrorKind, unavailable};
@@ -348,6 +349,9 @@ pub(super) struct RetryQuery {
     /// Rerun a workflow from the latest call of the step with this name, or from the entry with this number. Only admins may.
     #[serde(default)]
     from_step: String,
+    /// Refuse the retry if its plan has risks.
+    #[serde(default)]
+    skip_risky: bool,
 }
 
 impl RetryQuery {
@@ -357,6 +361,7 @@ impl RetryQuery {
             name: self.id.0.name.clone(),
             position: 0,
             from_step: self.from_step.clone(),
+            skip_risky: self.skip_risky,
         }
     }
 }
@@ -378,42 +383,14 @@ pub(super) async fn retry(
         admit_rerun(&mut caller).await?;
     }
     let JobIdParam(id) = &query.id;
+    // This only names the risks. The write enforces `skip_risky`, and reports its own errors.
+    let plan = caller.read(query.request(), jobs::plan_retry).await;
     caller
         .write(&id.session, query.request(), jobs::rerun_job)
         .await?;
-    Ok(accepted(id.to_string()))
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(super) struct RetryPlan {
-    /// The number of the entry that `from_step` stands for.
-    from_entry: Option<u32>,
-    /// The steps, questions and writes that would happen again.
-    repeats: Vec<RepeatedEffect>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct RepeatedEffect {
-    number: u32,
-    kind: String,
-    name: String,
-    /// Its outcome so far. After `ok`, a step gets a new idempotency key.
-    outcome: Option<String>,
-}
-
-impl From<session::RetryPlan> for RetryPlan {
-    fn from(plan: session::RetryPlan) -> Self {
-        let repeats = plan.repeats.into_iter().map(|step| RepeatedEffect {
-            number: step.number,
-            kind: step.kind,
-            name: step.name,
-            outcome: non_default(step.outcome),
-        });
-        Self {
-            from_entry: non_default(plan.from_entry),
-            repeats: repeats.collect(),
-        }
-    }
+    let mut response = accepted(id.to_string());
+    response.0.risks = RetryPlan::from(plan.unwrap_or_default()).risks;
+    Ok(response)
 }
 
 pub(super) async fn plan_retry(

@@ -6,6 +6,7 @@ mod commits;
 mod events;
 mod job_lists;
 mod jobs;
+mod retry_plans;
 mod sessions;
 mod streams;
 mod subjects;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use snakepit_client::JobId;
 use snakepit_proto::session::{CommitRequest, Submit};
 
+use super::retry_plans::RetryRisk;
 use super::tools::Target;
 use super::{Accepted, Caller, Result, Time, Value};
 use crate::jobs::call_to_submit;
@@ -93,11 +94,20 @@ impl NewJob {
 pub(super) struct Submitted {
     /// `NAME@SESSION`.
     id: String,
+    /// Only after a retry that had risks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) risks: Vec<RetryRisk>,
 }
 
 pub(super) fn accepted(id: String) -> Accepted<Submitted> {
     let location = format!("/v1/job?id={}", utf8_percent_encode(&id, URL_ESCAPES));
-    Accepted(Submitted { id }, location)
+    Accepted(
+        Submitted {
+            id,
+            risks: Vec::new(),
+        },
+        location,
+    )
 }
 
 pub(super) async fn submit(

@@ -1,0 +1,241 @@
+//! Finds the workflows above a job, to tell whether they still need it. A job's first submit names the attempt that caused it.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use snakepit_machine::stored::JobStarted;
+use snakepit_machine::wording::without_hint;
+use snakepit_machine::{JobRow, JobRows as _, JobState, Payload, attempt_of};
+use snakepit_proto::session::RetryRisk;
+use snakepit_storage::{StateStore, StateView};
+
+use super::Jobs;
+use super::outline::{Outline, SEARCHED_EVENTS_MAX, journal_positions};
+use super::read::submit_event_at;
+use super::risks::{Child, moved_on, risk};
+use crate::failure::{Failure, invalid_data};
+use crate::replica::events::{decode_event, event_at, find_last_event};
+use crate::request::RequestContext;
+
+/// Maximum number of workflows above a job that are checked.
+const ANCESTORS_MAX: usize = 32;
+
+/// What was read about the latest parents. Without it, each child of a fan-out would read the same journal.
+#[derive(Default)]
+pub(super) struct ParentCache {
+    /// By the positions of the job's last event and last entry.
+    outlines: Recent<(u64, u64), Arc<Outline>>,
+    /// Whether an attempt was a workflow's, by the position of its start.
+    is_workflow: Recent<u64, bool>,
+}
+
+impl std::fmt::Debug for ParentCache {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter
+            .debug_struct("ParentCache")
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
+struct Recent<K, V>(Mutex<VecDeque<(K, V)>>);
+
+impl<K: PartialEq, V: Clone> Recent<K, V> {
+    fn get_or_read(&self, key: K, read: impl FnOnce() -> Result<V, Failure>) -> Result<V, Failure> {
+        let items = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, value)) = items().iter().find(|(other, _)| *other == key) {
+            return Ok(value.clone());
+        }
+        let value = read()?;
+        let mut items = items();
+        items.push_front((key, value.clone()));
+        items.truncate(ANCESTORS_MAX);
+        Ok(value)
+    }
+}
+
+/// The attempt that has submitted a job.
+struct Submitter {
+    session_id: String,
+    start: JobStarted,
+    /// The positions of that start, and of the submit.
+    started: u64,
+    submitted_child: u64,
+}
+
+enum Parent {
+    /// Only a journal tells what a job has done about its children.
+    NoWorkflow,
+    MovedOn(&'static str),
+    NeedsChild(Arc<JobRow>),
+}
+
+impl Jobs {
+    /// The risk that a workflow above a job no longer expects it to run.
+    pub(super) async fn parent_risk(
+        &self,
+        context: &RequestContext,
+        job: &Arc<JobRow>,
+    ) -> Option<RetryRisk> {
+        let found = self.check_ancestors(context, job.clone()).await;
+        found.unwrap_or_else(|failure| {
+            let cause = failure.to_string();
+            let message = match context.may_read_log() {
+                true => format!("its parent can't be checked: {}", without_hint(&cause)),
+                false => "its parent can't be checked".to_owned(),
+            };
+            Some(risk("parent", "", message))
+        })
+    }
+
+    async fn check_ancestors(
+        &self,
+        context: &RequestContext,
+        mut job: Arc<JobRow>,
+    ) -> Result<Option<RetryRisk>, Failure> {
+        for depth in 0..ANCESTORS_MAX {
+            let submitted = job.submitted;
+            let read = self
+                .replica
+                .read_blocking(move |state| Submitter::find(state, submitted));
+            let Some(submitter) = read.await? else {
+                return Ok(None);
+            };
+            let id = match context.check_session(&submitter.session_id) {
+                Ok(()) => format!("{}@{}", submitter.start.name, submitter.session_id),
+                Err(_) => String::new(),
+            };
+            let has_failed = matches!(job.state(), JobState::Failed | JobState::Cancelled);
+            let child = Child {
+                id: job.id(),
+                submitted: submitter.submitted_child,
+                is_outcome_replaced: has_failed || (depth == 0 && !job.state().is_open()),
+            };
+            match self.check_parent(context, submitter, child).await? {
+                Parent::NoWorkflow => return Ok(None),
+                Parent::NeedsChild(parent) => job = parent,
+                Parent::MovedOn(how) => {
+                    let relation = if depth == 0 { "parent" } else { "ancestor" };
+                    let name = if id.is_empty() {
+                        "in another session"
+                    } else {
+                        &id
+                    };
+                    return Ok(Some(risk(
+                        "parent",
+                        &id,
+                        format!("its {relation} {name} {how}"),
+                    )));
+                }
+            }
+        }
+        let message = format!("only {ANCESTORS_MAX} of its ancestors were checked");
+        Ok(Some(risk("parent", "", message)))
+    }
+
+    async fn check_parent(
+        &self,
+        context: &RequestContext,
+        submitter: Submitter,
+        child: Child,
+    ) -> Result<Parent, Failure> {
+        let key = self
+            .replica
+            .session_key(context, &submitter.session_id)
+            .await?;
+        let cache = self.parents.clone();
+        let read = self.replica.read_view(move |state, rows| {
+            let is_workflow = || submitter.is_workflow(state);
+            if !cache
+                .is_workflow
+                .get_or_read(submitter.started, is_workflow)?
+            {
+                return Ok(Parent::NoWorkflow);
+            }
+            let Some(parent) = submitter.job(state, rows)? else {
+                return Ok(Parent::MovedOn("no longer exists"));
+            };
+            let last_entry = rows.workflow_of(&parent)?.map_or(0, |row| row.last_entry);
+            let outline = cache
+                .outlines
+                .get_or_read((parent.last_event, last_entry), || {
+                    let positions = journal_positions(state, rows, &parent)?;
+                    Outline::read(state, &positions, key.as_deref()).map(Arc::new)
+                })?;
+            Ok(match moved_on(&outline, parent.state(), &child) {
+                Some(how) => Parent::MovedOn(how),
+                None => Parent::NeedsChild(parent),
+            })
+        });
+        read.await
+    }
+}
+
+impl Submitter {
+    /// `None` unless a job has caused the first submit of the job that was submitted or retried at this position.
+    fn find(state: &StateStore, submitted: u64) -> Result<Option<Self>, Failure> {
+        let submit = event_at(state, first_submit(state, submitted)?)?;
+        let Some(attempt) = attempt_of(&submit.cause.call_id) else {
+            return Ok(None);
+        };
+        if let Some(stored) = state.call_events(attempt, 1, 1, usize::MAX)?.first() {
+            let event = decode_event(stored)?;
+            if let Payload::JobStarted(start) = event.payload {
+                return Ok(Some(Self {
+                    session_id: event.session_id,
+                    start,
+                    started: event.position,
+                    submitted_child: submit.position,
+                }));
+            }
+        }
+        Err(invalid_data(format!("the log lacks the start of attempt {attempt}")).into())
+    }
+
+    /// Its job, unless that is gone or another one has taken the name.
+    fn job(
+        &self,
+        state: &StateStore,
+        rows: &StateView<'_>,
+    ) -> Result<Option<Arc<JobRow>>, Failure> {
+        let Some(job) = rows.job(&self.session_id, &self.start.name)? else {
+            return Ok(None);
+        };
+        Ok((first_submit(state, job.submitted)? <= self.start.submitted).then_some(job))
+    }
+
+    /// Whether the attempt has recorded an entry. The log knows this even if the job or its journal is gone.
+    fn is_workflow(&self, state: &StateStore) -> Result<bool, Failure> {
+        let is_running = state.rows().attempt(&self.start.call_id)?.is_some();
+        let later = state.call_events(&self.start.call_id, self.submitted_child, 1, usize::MAX)?;
+        let end = later
+            .first()
+            .map_or(self.submitted_child, |end| end.position);
+        let end = if is_running {
+            state.head().position
+        } else {
+            end
+        };
+        let mut searched = 0;
+        let found = find_last_event(state, &self.session_id, end, |event| {
+            searched += 1;
+            let is_entry = matches!(&event.payload, Payload::JobEntryRecorded(entry) if entry.name == self.start.name);
+            is_entry || event.position <= self.started || searched == SEARCHED_EVENTS_MAX
+        })?;
+        Ok(found.is_some_and(|event| event.position > self.started))
+    }
+}
+
+/// Follows a job's retries back to the position of its first submit.
+fn first_submit(state: &StateStore, mut submitted: u64) -> Result<u64, Failure> {
+    loop {
+        let retried = submit_event_at(state, submitted)?.retried;
+        if retried == 0 {
+            return Ok(submitted);
+        }
+        match event_at(state, retried)?.payload {
+            Payload::JobEnded(end) => submitted = end.submitted,
+            _ => return Ok(submitted),
+        }
+    }
+}

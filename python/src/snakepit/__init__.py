@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from snakepit._client._ops.pools import Pool, WorkerInfo
     from snakepit._client._ops.programs import Program
     from snakepit._client._ops.questions import Answer, Question
+    from snakepit._client._ops.retries import RetriedJobs
     from snakepit._client._ops.sessions import SessionInfo
     from snakepit._client._ops.subjects import Erasure, Subject
     from snakepit._client._ops.submits import JobOptions
@@ -102,6 +103,7 @@ __all__ = [
     "Programs",
     "Question",
     "Registered",
+    "RetriedJobs",
     "RetryLater",
     "Service",
     "Session",
@@ -160,6 +162,7 @@ _NAMES = {
     "_client._ops.batches": ["Versions"],
     "_client._ops.catalog": ["ToolInfo"],
     "_client._ops.jobs": ["JobStatus"],
+    "_client._ops.retries": ["RetriedJobs"],
     "_client._ops.questions": ["Answer", "Question"],
     "_client._ops.log": ["LogEvent"],
     "_client._ops.pools": ["Pool", "WorkerInfo"],

@@ -28,6 +28,7 @@ from snakepit._client._ops.catalog import ToolInfo
 from snakepit._client._ops.jobs import JobStatus
 from snakepit._client._ops.log import LogQuery, LogState
 from snakepit._client._ops.pools import Action, Pool, WorkerInfo
+from snakepit._client._ops.retries import RetriedJobs, Retry
 from snakepit._client._ops.sessions import SessionInfo
 from snakepit._client._ops.subjects import Erasure, Subject
 from snakepit._client._ops.submits import DEFAULT_JOB_OPTIONS, JobOptions, NamedJobOptions
@@ -352,25 +353,22 @@ class Client:
         since: datetime | None = None,
         until: datetime | None = None,
         from_step: str | int | None = None,
+        skip_risky: bool = False,
         dry_run: bool = False,
-    ) -> list[JobStatus]:
+    ) -> RetriedJobs:
         """Retry the jobs that match the filters of `jobs`, by default failed ones, children before parents.
 
-        Pass at least one filter, and no empty one.
+        Pass at least one filter, and no empty one. `skip_risky` leaves out the jobs that `Job.retry` would
+        refuse with it, and lists them in the result's `skipped`.
 
         With `from_step`, jobs that haven't reached that step are left alone; see
         `Job.retry`. Returns the changed jobs as they were before, or with `dry_run` the selected ones. If a
         job can't be changed, this goes on with those that don't depend on it, and then raises its error.
         """
         filters = job_lists.Filters(state, tool, name, reason, since, until)
+        retry = Retry(jobs.step_text(from_step), skip_risky)
         return self._sender.run(
-            job_lists.change_all(
-                _scope_for_changes(session),
-                "retry",
-                filters,
-                dry_run=dry_run,
-                from_step=jobs.step_text(from_step),
-            )
+            job_lists.retry_all(_scope_for_changes(session), filters, retry, dry_run=dry_run)
         )
 
     def cancel_jobs(
@@ -388,7 +386,7 @@ class Client:
         """Cancel the matching unfinished jobs, including schedules. See `retry_jobs` and `Job.cancel`."""
         filters = job_lists.Filters(state, tool, name, reason, since, until)
         return self._sender.run(
-            job_lists.change_all(_scope_for_changes(session), "cancel", filters, dry_run=dry_run)
+            job_lists.end_all(_scope_for_changes(session), "cancel", filters, dry_run=dry_run)
         )
 
     def stop_jobs(
@@ -406,7 +404,7 @@ class Client:
         """Stop the matching unfinished jobs, including schedules. See `retry_jobs` and `Job.stop`."""
         filters = job_lists.Filters(state, tool, name, reason, since, until)
         return self._sender.run(
-            job_lists.change_all(_scope_for_changes(session), "stop", filters, dry_run=dry_run)
+            job_lists.end_all(_scope_for_changes(session), "stop", filters, dry_run=dry_run)
         )
 
     def pause_jobs(self, *, node: int = 0) -> None:

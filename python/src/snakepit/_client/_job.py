@@ -11,6 +11,7 @@ from typing import Any, Generic, Self
 from snakepit._client._job_reader import JobReader
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import Address, JobStatus
+from snakepit._client._ops.retries import Retry
 from snakepit._client._ops.tools import CallOptions
 from snakepit._client._result_type import T_co
 from snakepit._client._sender import Sender
@@ -132,7 +133,7 @@ class Job(Generic[T_co]):
         """
         self._checked_sender().send(jobs.answer(self._address, question_id, value))
 
-    def retry(self, *, from_step: str | int | None = None) -> Self:
+    def retry(self, *, from_step: str | int | None = None, skip_risky: bool = False) -> Self:
         """Resubmit a failed or cancelled job under the same name. A workflow resumes at its failure.
 
         A blocked workflow gets another attempt, and a waiting one skips the backoff of its steps. Raises
@@ -141,8 +142,11 @@ class Job(Generic[T_co]):
         `from_step` reruns any workflow that isn't running, from the latest call of the step with this name,
         or from the entry with this number. Later steps run again, with new idempotency keys if they had
         succeeded. This needs the role `admin`, and raises NotFound if the job has no such step.
+
+        A retry is risky if the job's parent has moved on, or if it would repeat a success, leave a child open
+        or restart a wait. That logs a warning, or with `skip_risky` raises Refused and changes nothing.
         """
-        self._checked_sender().send(jobs.retry(self._address, from_step=jobs.step_text(from_step)))
+        self._checked_sender().run(Retry(jobs.step_text(from_step), skip_risky).run(self._address))
         return self
 
     def _checked_sender(self) -> Sender:

@@ -19,7 +19,7 @@ from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
 from snakepit._proto.worker_v1_pb2 import JobAttempt
 from snakepit._running import CUTS_SINCE, StopRequest, current
-from snakepit._testing import _support
+from snakepit._testing import _risks, _support
 from snakepit._testing._access import matches
 from snakepit._testing._arguments import check_arguments
 from snakepit._testing._call_keys import identity
@@ -33,7 +33,7 @@ from snakepit._testing._workflows import Workflows
 from snakepit._tools._workflow import MARK
 from snakepit._transport import _methods
 from snakepit._values._durations import to_ms
-from snakepit.worker._jobs._hazards import WARNING
+from snakepit.worker._jobs._hazards import FAILED_STEP, WARNING
 
 NODE_ID: Final = 1
 OWN_SESSION: Final = f"{OWN_SESSIONS}local"
@@ -69,8 +69,8 @@ class Jobs:
         self._slot = threading.Lock()
         self._jobs: dict[tuple[str, str], Stored] = {}
         self._open: dict[Stored, None] = {}
-        # The first submitter of each attempt's job, by call id. Its children inherit that.
-        self._submitters: dict[str, str] = {}
+        # The job of each attempt, by call id.
+        self._jobs_by_call: dict[str, Stored] = {}
         self._numbers = itertools.count(1)
         self._workflows = Workflows(memory, self._jobs, lambda: _real_ms() + self._now_ms)
         # The clock begins at 0, and only `run_due` moves it.
@@ -141,10 +141,12 @@ class Jobs:
                     raise _support.refusal(request.DESCRIPTOR.name)
 
     def plan_retry(self, request: sessions.RerunJobRequest) -> sessions.RetryPlan:
-        """Where a retry from a step would cut. The client doesn't ask what would repeat."""
+        """Where a retry would cut, and its risks. The client doesn't ask what would repeat."""
         with self._lock:
             job = self._find(request.session_id, request.name)
-            return sessions.RetryPlan(from_entry=self._workflows.find_entry(job, request.from_step))
+            start = self._workflows.find_entry(job, request.from_step) if request.from_step else 0
+            risks = _risks.find(self._jobs, job, start)
+            return sessions.RetryPlan(from_entry=start, risks=risks, risks_checked=True)
 
     def stream(self, request: sessions.StreamJobRequest, *, is_call: bool = False) -> JobStream:
         """The items of a job. Reading them runs what is due, as waiting does."""
@@ -251,7 +253,8 @@ class Jobs:
     def _add(
         self, session_id: str, submit: sessions.Submit, cause: pb.ChangeCause, key: str, due_ms: int
     ) -> Stored:
-        submitter = self._submitters.get(cause.call_id, cause.principal)
+        parent = self._jobs_by_call.get(cause.call_id)
+        submitter = cause.principal if parent is None else parent.submitter
         if (replaced := self._jobs.get((session_id, submit.name))) is not None:
             self._cancel(replaced, "it was replaced")
         shown = sessions.Job(
@@ -265,7 +268,7 @@ class Jobs:
             submitted_ms=_real_ms() + self._now_ms,
             due_ms=_real_ms() + due_ms,
         )
-        job = self._jobs[session_id, submit.name] = Stored(submit, shown, key, due_ms, submitter)
+        job = self._jobs[session_id, submit.name] = Stored(submit, shown, key, due_ms, submitter, parent)
         self._open[job] = None
         return job
 
@@ -307,6 +310,7 @@ class Jobs:
         again = self._add(session_id, job.submit, cause, job.key, self._now_ms)
         again.awaited, again.steps = awaited, job.steps
         again.submitter = job.submitter
+        again.parent = job.parent
         again.journal = Journal(job.journal.entries, job.journal.retries, job.journal.waits, is_retried=True)
         again.retried = (*job.retried, job.shown.position)
         return again
@@ -472,7 +476,7 @@ class Jobs:
                 job.seen = None
                 shown.attempt += 1
                 shown.node, shown.call_id = NODE_ID, f"job:{NODE_ID}:{next(self._numbers)}"
-                self._submitters[shown.call_id] = job.submitter
+                self._jobs_by_call[shown.call_id] = job
                 job.stop_request = StopRequest()
                 shown.started_ms = _real_ms() + self._now_ms
                 shown.ClearField("result")
@@ -553,11 +557,14 @@ class Jobs:
         if response.success or error.no_retry or shown.stopped or (job.failures >= retries and not is_free):
             if_successful = "it was stopped" if shown.stopped else ""
             shown.reason = if_successful if response.success else f"the tool raised {error.type}"
+            step = shown.result.metadata.pop(FAILED_STEP, "")
+            details = f" (step {step})" if step else ""
             if not response.success and job.journal.is_retried and job.journal.entries:
-                shown.reason += (
-                    ", and the retry has only replayed its journal; "
-                    "hint: rerun a step with `snakepit job retry --from STEP`, or with from_step"
+                details = (
+                    f", and the retry has only replayed its journal{details}; "
+                    "hint: rerun a step with `snakepit job retry --from STEP --skip-risky`, or with from_step"
                 )
+            shown.reason += details
             self._end(job, "succeeded" if response.success else "failed")
             return
         given = (options.retry_delay_ms for options in (submit, rules) if options.HasField("retry_delay_ms"))

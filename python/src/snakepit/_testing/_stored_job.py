@@ -27,6 +27,8 @@ class Stored:
     due_ms: int
     # The principal that first submitted it or its parent, whoever has retried them since.
     submitter: str = ""
+    # The job that first submitted it, as it was then.
+    parent: Stored | None = None
     awaited: list[Stored] = field(default_factory=list)
     failures: int = 0
     # What its last attempt has asked to wait for, if anything.

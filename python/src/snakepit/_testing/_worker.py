@@ -32,7 +32,7 @@ from snakepit.worker._calls._invocation import CHUNK_CREDITS_DEFAULT, Invocation
 from snakepit.worker._calls._outcome import CANCELLED
 from snakepit.worker._execution._call_context import CallContexts
 from snakepit.worker._execution._instances import Instances
-from snakepit.worker._jobs._hazards import WARNING, early_warning
+from snakepit.worker._jobs._hazards import FAILED_STEP, WARNING, early_warning
 from snakepit.worker._runner import Runner
 from snakepit.worker._runtime._tool_loop import ToolLoop
 from snakepit.worker._wire._item_queue import Item, fill_progress
@@ -118,6 +118,8 @@ class Worker:
         metadata = {UNSAFE_REPLAY: self._unsafe_replays.pop()} if job and self._unsafe_replays else {}
         if job and (warning := early_warning(invocation, result)):
             metadata[WARNING] = warning
+        if step := result.metadata.get(FAILED_STEP):
+            metadata[FAILED_STEP] = step
         return pb.ExecuteToolResponse(
             success=result.success,
             result=result.value,

@@ -319,6 +319,12 @@ def _exception_result(invocation: Invocation, error: BaseException, start_ns: in
         elapsed_us = (time.perf_counter_ns() - start_ns) // 1000
         return Result(sequence=invocation.sequence, error=error.error, execution_time_us=elapsed_us)
     invocation.error = error
+    step = ""
+    if invocation.entry.is_workflow:
+        from snakepit.worker._workflows._body import failed_step
+
+        # This needs the whole traceback, which the result shortens.
+        step = failed_step(error)
     # The event log keeps a job's error.
     redactor = redact if invocation.job is None else scrub_job_error
     result = _outcome.exception_result(invocation.sequence, error, start_ns, redactor)
@@ -328,6 +334,8 @@ def _exception_result(invocation: Invocation, error: BaseException, start_ns: in
         _attempts.add_wishes(result.error, error, invocation)
         # A replay would raise it again.
         result.error.no_retry |= invocation.entry.is_workflow
+    if step:
+        result.metadata[_hazards.FAILED_STEP] = step
     return result
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -12,6 +11,7 @@ from typing import Final, Literal
 from snakepit._client._ops import jobs
 from snakepit._client._ops.jobs import OPEN, STATES, Address, JobStatus
 from snakepit._client._ops.log import filter_ms
+from snakepit._client._ops.retries import RetriedJobs, Retry
 from snakepit._client._scope import Call, Page, Scope, Steps, all_items
 from snakepit._proto import session_v1_pb2 as pb
 from snakepit._transport import _methods, _wording
@@ -86,11 +86,47 @@ def _matches(request: pb.ListJobsRequest, job: pb.Job) -> bool:
     )
 
 
-def change_all(
-    scope: Scope, action: Action, filters: Filters, *, dry_run: bool, from_step: str = ""
+def retry_all(scope: Scope, filters: Filters, retry: Retry, *, dry_run: bool) -> Steps[RetriedJobs]:
+    """Retry the matching jobs, and report their risks."""
+    result = RetriedJobs()
+    result.skipped = []
+    result.risks = {}
+
+    def change(job: JobStatus) -> Steps[bool]:
+        address = jobs.address(scope, job.id)
+        if risks := (yield from retry.risks(address, job.position)):
+            result.risks[job.id] = risks
+            retry.warn(job.id, risks)
+            if retry.skip_risky:
+                result.skipped.append(job)
+                return False
+        return dry_run or bool((yield retry.send(address, job.position)))
+
+    selected = yield from _select(scope, "retry", filters, retry.from_step)
+    result.extend((yield from _change_all(scope, "retry", selected, change, dry_run=dry_run)))
+    return result
+
+
+def end_all(scope: Scope, action: Action, filters: Filters, *, dry_run: bool) -> Steps[list[JobStatus]]:
+    """Cancel or stop the matching jobs."""
+    request = jobs.cancel if action == "cancel" else jobs.stop
+
+    def change(job: JobStatus) -> Steps[bool]:
+        return dry_run or bool((yield request(jobs.address(scope, job.id), job.position)))
+
+    selected = yield from _select(scope, action, filters, "")
+    return (yield from _change_all(scope, action, selected, change, dry_run=dry_run))
+
+
+def _change_all(
+    scope: Scope,
+    action: Action,
+    selected: list[JobStatus],
+    change: Callable[[JobStatus], Steps[bool]],
+    *,
+    dry_run: bool,
 ) -> Steps[list[JobStatus]]:
-    """Change the matching jobs, in the order of `snakepit job retry --all` and its siblings."""
-    selected = yield from _select(scope, action, filters, from_step)
+    """Change jobs in the order of `snakepit job retry --all` and its siblings."""
     awaited = {}
     for job in selected:
         awaited[job.id] = yield from _dependencies(jobs.address(scope, job.id))
@@ -99,13 +135,6 @@ def change_all(
         # The end of a job releases those that wait for it, and the end of a running one frees a slot.
         selected.reverse()
         selected.sort(key=lambda job: OPEN.index(job.state))
-    if dry_run:
-        return selected
-    requests: dict[Action, Callable[[Address, int], Call[bool]]] = {
-        "retry": functools.partial(jobs.retry, from_step=from_step),
-        "cancel": jobs.cancel,
-        "stop": jobs.stop,
-    }
     changed = []
     failures: dict[str, SnakepitError] = {}
     # A retry would be wasted without its dependencies, and a cancellation could start its session's next job.
@@ -113,7 +142,7 @@ def change_all(
     for job in selected:
         if obstacles.isdisjoint(awaited[job.id] if action == "retry" else [job.session_id]):
             try:
-                if (yield requests[action](jobs.address(scope, job.id), job.position)):
+                if (yield from change(job)):
                     changed.append(job)
                 continue
             except SnakepitError as error:
@@ -122,7 +151,7 @@ def change_all(
                     break
         obstacles.add(job.id if action == "retry" else job.session_id)
     if failures:
-        raise _summary(failures, len(changed), len(selected))
+        raise _summary(failures, 0 if dry_run else len(changed), len(selected))
     return changed
 
 
@@ -143,9 +172,8 @@ def _select(scope: Scope, action: Action, filters: Filters, from_step: str) -> S
         return found
     with_step = []
     for job in found:
-        request = pb.RerunJobRequest(session_id=job.session_id, name=job.name, from_step=from_step)
         try:
-            yield scope.call(_methods.PLAN_RETRY, request, lambda _: None)
+            yield Retry(from_step).plan(jobs.address(scope, job.id))
         except NotFound:
             continue
         with_step.append(job)

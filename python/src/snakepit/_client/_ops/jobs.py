@@ -173,15 +173,6 @@ def stop(job: Address, position: int = 0) -> Call[bool]:
     return job.scope.call(_methods.STOP_JOB, request, lambda response: response.stopped)
 
 
-def retry(job: Address, position: int = 0, from_step: str = "") -> Call[bool]:
-    """Submit a failed or cancelled job again, or rerun a workflow from a step."""
-    fields: dict[str, Any] = {"session_id": job.scope.session_id, "name": job.name, "position": position}
-    if from_step:
-        request = pb.RerunJobRequest(**fields, from_step=from_step)
-        return job.scope.call(_methods.RERUN_JOB, request, lambda _: True)
-    return job.scope.call(_methods.RETRY_JOB, pb.RetryJobRequest(**fields), lambda _: True)
-
-
 def step_text(from_step: object) -> str:
     """The argument `from_step` as requests have it."""
     if from_step is None:

@@ -62,7 +62,8 @@ class JobOptions:
     Routing and identity:
 
     - `pool`: run the job only in this pool.
-    - `principal`: the user the job acts on behalf of, overriding the client's principal.
+    - `principal`: the user the job acts on behalf of, overriding the client's principal. A workflow's jobs
+      always act for its own principal.
     """
 
     job_name: str = ""

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 # The key in a result's metadata that nodes add to the job's status.
 WARNING: Final = "snakepit.warning"
+# The key for the step whose exception has failed a workflow. Nodes move it to the job's reason.
+FAILED_STEP: Final = "snakepit.failed_step"
 _NAMES_MAX: Final = 5
 _LOSSES_MAX: Final = 5
 _REMEDIES: Final = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, NoReturn
@@ -291,6 +292,29 @@ class Body:
         finally:
             # A cycle would leave the cleanup of the callers' generators to the garbage collector.
             del error
+
+
+def failed_step(error: BaseException) -> str:
+    """The name of the step that raised this exception, a member of its group or its cause; empty if none.
+
+    The traceback tells. A list of the steps' exceptions would keep their frames alive.
+    """
+    errors = [error]
+    seen: set[int] = set()
+    while errors:
+        error = errors.pop()
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            plan: Plan | None = frame.f_locals.get("plan") if frame.f_code is Body._unwrap.__code__ else None
+            if plan is not None and plan.operation.kind == "step":
+                return plan.operation.name
+        if (cause := error.__cause__ or error.__context__) is not None:
+            errors.append(cause)
+        if isinstance(error, BaseExceptionGroup):
+            errors.extend(reversed(error.exceptions))
+    return ""
 
 
 def _call(plan: Callable[..., Plan]) -> Call[Any]:

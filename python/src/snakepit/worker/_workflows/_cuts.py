@@ -4,9 +4,23 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter, deque
+from collections.abc import Reversible
 
 from snakepit.worker._workflows._matching import fits
 from snakepit.worker._workflows._model import NEVER, RUNS_CODE, Entry, History, Operation, Outcome, Wait
+
+
+def final_failure(entries: Reversible[Entry]) -> int:
+    """The number of the earliest failure or expired timeout after which operations only ended, or 0."""
+    earliest = 0
+    has_cancelled_work = False
+    for end in itertools.takewhile(lambda entry: entry.start, reversed(entries)):
+        has_timed_out = end.kind == "jobs" and end.outcome is not None and end.outcome.status == "timeout"
+        if end.is_cancelled:
+            has_cancelled_work |= end.kind in (*RUNS_CODE, "jobs")
+        elif end.has_failed or has_timed_out or (end.kind == "timer" and has_cancelled_work):
+            earliest = end.number
+    return earliest
 
 
 class Remainder:
@@ -58,17 +72,16 @@ class Remainder:
                 wait.due_ms = min(NEVER, cut.time_ms + wait.timeout_ms)
 
     def _plan_retry(self, history: History) -> Entry | None:
-        """Cut at the earliest failure after which operations only ended. Any cut ends all backoffs."""
+        """Cut at the final failure. Any cut ends all backoffs."""
         last = history.entries[-1]
         if not history.can_cut:
             has_raised = last.outcome is not None and last.outcome.status == "raised"
             reopens = has_raised and last.kind in RUNS_CODE and not last.is_cancelled
             return Entry("reopen", last.number + 1, history.began_ms) if reopens else None
-        ends = itertools.takewhile(lambda entry: entry.start, reversed(self.entries))
-        failures = [end.number for end in ends if end.has_failed and not end.is_cancelled]
-        if not failures and all(retry.outcome is None for retry in history.retries.values()):
+        start = final_failure(self.entries)
+        if not start and all(retry.outcome is None for retry in history.retries.values()):
             return None
-        return Entry("cut", last.number + 1, history.began_ms, start=min(failures, default=0))
+        return Entry("cut", last.number + 1, history.began_ms, start=start)
 
     def _apply(self, entry: Entry) -> None:
         if entry.phase == "cut":

@@ -96,6 +96,7 @@ class Requests:
 
     def plan(self, method: Method[Any, Any], request: Any, *, is_async: bool) -> Plan:
         """The operation that stands for a request. Blocks the job if there is none."""
+        _writes.warn_of_principal(method)
         is_own = self.is_own(getattr(request, "session_id", self._storage_session))
         if not is_own:
             method = replace(method, metadata=(*method.metadata, _ALL_SESSIONS))
@@ -117,6 +118,10 @@ class Requests:
             }
             return self._step("step", "call", arguments, method, request, is_async=is_async)
         problem = f"the workflow's function can't send {method.name}"
+        if method.name == "RerunJob":
+            self._engine.block(
+                problem, "retry the job without from_step, which only an admin's client may use"
+            )
         if is_own:
             self._engine.block(problem, "move that into a step")
         return self._engine.block(

@@ -7,7 +7,8 @@ from typing import Any, Final, NamedTuple
 
 from snakepit._proto import session_v1_pb2 as sessions
 from snakepit._proto import snakepit_bridge_pb2 as pb
-from snakepit._transport._methods import Method
+from snakepit._running import warn_once
+from snakepit._transport._methods import PRINCIPAL, Method
 
 WRITES: Final = ("Commit", "CommitJobs", "SetVariable", "SetVariables", "DeleteVariable")
 UNSUPPORTED: Final = "a workflow can't set variables with metadata or with atomic=False"
@@ -53,3 +54,12 @@ def response(method: Method[Any, Any], session_id: str, changed: Mapping[str, se
             return pb.BatchSetVariablesResponse(success=True, new_versions=versions)
         case _:
             return pb.DeleteVariableResponse(success=True)
+
+
+def warn_of_principal(method: Method[Any, Any]) -> None:
+    """Warn if a submit names a principal."""
+    if method.name == "CommitJobs" and PRINCIPAL in dict(method.metadata):
+        warn_once(
+            "a workflow's jobs act for its own principal, so the principal of their submit is ignored; "
+            "hint: pass the name as an argument, or submit these jobs from a client"
+        )

@@ -5,10 +5,13 @@ deny_version=0.19.0
 actionlint_version=1.7.12
 compose_version=5.5.1
 seaweedfs_version=4.18
+elixir_version=1.19.5
+grpcurl_version=1.9.3
 tools=$cache/tools/cargo-nextest-$nextest_version/bin:$cache/tools/cargo-deny-$deny_version/bin
 tools+=:$cache/tools/actionlint-$actionlint_version/bin
 tools+=:$cache/tools/docker-compose-$compose_version/bin
 tools+=:$cache/tools/seaweedfs-$seaweedfs_version/bin
+tools+=:$cache/tools/elixir-$elixir_version/bin:$cache/tools/grpcurl-$grpcurl_version/bin
 [[ $PATH == *"$tools"* ]] || PATH=$PATH:$tools
 
 need_rust() {

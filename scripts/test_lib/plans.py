@@ -26,7 +26,7 @@ _SETUP = {
     "lint": ["--dev"],
     "faults": ["--test"],
     "compat": ["--extended"],
-    "interop": ["--extended", "--s3", "npm", "chromium", "postgresql"],
+    "interop": ["--extended", "--s3", "--callers", "npm", "chromium", "postgresql"],
     "release": ["--extended", "--containers", "npm", "chromium", "debhelper", "lintian"],
     SOAK: ["--extended", "--previous", "chromium"],
     KUBERNETES: ["--extended", "--containers"],

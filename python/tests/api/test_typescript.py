@@ -16,7 +16,7 @@ from tests.support.mcp_node import snakepit
 from tests.support.real_nodes import local_cluster, needs_nodes
 from tests.support.waiting import wait_until
 
-PAGE = "docs/guides/http.md"
+PAGE = "docs/guides/languages.md"
 PACKAGES = (
     "openapi-fetch@0.17.0",
     "eventsource-parser@4.1.3",
@@ -27,13 +27,13 @@ PACKAGES = (
 
 
 @needs_nodes
-@examples_of(PAGE, "TypeScript client")
+@examples_of(PAGE, "TypeScript")
 def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
-    commands, main = examples
+    main, commands, stream = examples
     install, *steps = commands.text.splitlines()
     assert all(map(str.startswith, PACKAGES, install.split()[2:]))
     (tmp_path / "node_modules").symlink_to(packages.npm(*PACKAGES) / "node_modules")
-    (tmp_path / "web_tools.py").write_text(read(PAGE, language="python")[0].text)
+    (tmp_path / "billing_tools.py").write_text(read(PAGE, language="python")[0].text)
     for name in ("failover.mts", "frozen.mts"):
         shutil.copy(Path(__file__).with_name(name), tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
@@ -47,7 +47,7 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    with local_cluster(3, adapter="web_tools", workers=1, quick_elections=True) as cluster:
+    with local_cluster(3, adapter="billing_tools", workers=1, quick_elections=True) as cluster:
 
         def with_ports(text):
             return re.sub(r"http://127.0.0.1:730(\d)", lambda match: Api.of(cluster, int(match[1])).url, text)
@@ -63,12 +63,12 @@ def test_a_generated_client_survives_its_node(examples, tmp_path, monkeypatch):
                 <= {t["name"] for t in Api.of(cluster).all("tools") if len(t["nodes"]) == 3}
             )
         )
-        (tmp_path / "main.mts").write_text(main.text)
+        (tmp_path / "main.mts").write_text(main.text + stream.text)
         (tmp_path / "cluster.mts").write_text(with_ports((ROOT / "python/examples/cluster.mts").read_text()))
         outputs = [
             run(with_ports(step).replace("main.mts", "main.mts failover.mts frozen.mts")) for step in steps
         ]
-        assert outputs[-1].split() == ["0.7", "1", "2", "3"]
+        assert outputs[-1].split() == ["40", "1", "2", "3"]
         run(f"node frozen.mjs {cluster.pids[0]} {tmp_path / 'restart'}")
         snakepit("cluster", "status", "--wait", "2m", "--endpoints", cluster.endpoints[0])
         run(f"node failover.mjs {cluster.pids[0]} {tmp_path / 'go'}")

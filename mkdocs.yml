@@ -63,10 +63,12 @@ nav:
       - Jobs: docs/guides/jobs.md
       - Workflows: docs/guides/workflows.md
       - Stream, stop and watch jobs: docs/guides/streaming.md
+      - Recipes: docs/guides/recipes.md
       - Testing: docs/guides/testing.md
       - Build a web service: docs/guides/web-service.md
       - Build an agent: docs/guides/agents.md
       - Agent frameworks: docs/guides/frameworks.md
+      - Call from other languages: docs/guides/languages.md
       - HTTP API: docs/guides/http.md
       - MCP: docs/guides/mcp.md
       - Example agent: python/examples/agent/README.md
@@ -122,4 +124,5 @@ nav:
       - Design decisions: docs/project/design.md
       - Contributing: CONTRIBUTING.md
       - Recordings of earlier releases: cluster-tests/earlier/README.md
+      - Security policy: SECURITY.md
       - Changelog: CHANGELOG.md

@@ -113,11 +113,12 @@ def test_readme(user: User, tmp_path: Path) -> None:
     write_script(tmp_path / "scripts/test")
     output = user.follow(README, Path(sys.executable))
     assert "all checks passed" in output
-    # The killed node was running the first attempt.
-    killed = re.findall(r"^killed node (\d)", output, re.MULTILINE)[-1]
-    assert re.search(rf"^ +1 +{killed} .* lost ", output, re.MULTILINE)
-    assert re.findall(r" step +(\w+) .* ok ", output) == ["pay", "pack"]
-    assert "\nshipped\n" in output
+    assert re.search(r'^70\n\{"result":50,', output, re.MULTILINE)
+    assert "value -49 is below minimum 0" in output
+    after_kill = output.rpartition("killed node ")[2]
+    changes = re.findall(r" credit\b.* = (\d+) .* (ann|bob) ", after_kill)
+    assert changes == [("100", "ann"), ("70", "ann"), ("50", "bob"), ("40", "ann")]
+    assert "\n100\n" in after_kill
     assert len(re.findall(r" ok$", output.rpartition("VERDICT")[2], re.MULTILINE)) == 3
 
 

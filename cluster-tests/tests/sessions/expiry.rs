@@ -277,11 +277,7 @@ async fn a_grace_period_is_capped_reported_and_not_a_use() {
     let mut cluster = Cluster::start(spec).await;
     create_session(&cluster.client(), Duration::from_millis(20 * HOUR_MS)).await;
     let all = cluster.ids();
-    // A leader measures an outage from its last stored event, so each node must have one.
-    cluster.verify().await;
-    for id in &all {
-        assert!(cluster.node(*id).stop().success());
-    }
+    cluster.kill(&all);
     for id in &all {
         cluster.node(*id).faults().clock_ahead_s(24 * 3_600);
     }

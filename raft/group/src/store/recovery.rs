@@ -1,8 +1,10 @@
-//! Repairs the log at startup, after the state was replaced.
+//! Compares the log with the state at startup.
 
+use std::io;
 use std::sync::Arc;
 
-use snakepit_storage::{LogStorage as _, StateStorage as _};
+use snakepit_storage::codec::payload;
+use snakepit_storage::{EntryPayload, LogStorage as _, StateStorage as _};
 
 use crate::StartError;
 use crate::runtime::{LogBackend, StateBackend};
@@ -31,4 +33,23 @@ pub(crate) async fn cut_wrong_log(
         }
         _ => Ok(()),
     }
+}
+
+/// The time of the first command in the log of a node that has applied no event; otherwise 0. A crash can leave a node like
+/// that, and it must not mistake its cluster for a new one, which has no outage to make up for.
+pub(crate) fn unapplied_since_ms(log: &LogBackend, store: &StateBackend) -> io::Result<u64> {
+    let (0, (_, Some(last))) = (store.time_ms(), log.bounds()?) else {
+        return Ok(0);
+    };
+    let first = store.applied()?.last.map_or(0, |id| id.index + 1);
+    for index in first..=last.index {
+        for entry in log.entries(index..=index, 0)? {
+            if let Ok(EntryPayload::Proposal(proposal)) = payload::decode(&entry.payload)
+                && !proposal.commands.is_empty()
+            {
+                return Ok(proposal.time_ms);
+            }
+        }
+    }
+    Ok(0)
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use snakepit_raft::{Clocks, SystemClocks};
+use snakepit_storage::LogStorage as _;
 
 use crate::cluster::{Cluster, IDS, create, eventually, others, quick_elections};
 
@@ -61,4 +62,36 @@ async fn the_first_write_after_an_outage_has_the_true_time() {
         let early_ms = sent_ms.saturating_sub(event.time_ms);
         assert!(early_ms < HOUR_MS / 2, "{session}: {early_ms} ms early");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_has_applied_no_event_notices_an_outage() {
+    let clocks = Arc::new(SkippingClocks::default());
+    let mut cluster = Cluster::form(quick_elections()).await;
+    cluster.clocks = clocks.clone();
+    IDS.into_iter().for_each(|id| cluster.kill(id));
+    // The crash loses what isn't synced: the state and the commit mark.
+    for id in IDS {
+        let (log, state) = crate::cluster::open(cluster.dir(id), id).await;
+        let (done, flushed) = std::sync::mpsc::channel();
+        log.save_committed(None).unwrap();
+        let callback = Box::new(move |result| done.send(result).unwrap());
+        log.save_vote(log.vote().unwrap().unwrap(), callback)
+            .unwrap();
+        flushed.recv().unwrap().unwrap();
+        drop((log, state));
+        std::fs::remove_dir_all(cluster.dir(id).join("state")).unwrap();
+    }
+    clocks.0.fetch_add(HOUR_MS, Ordering::Relaxed);
+    for id in IDS {
+        cluster.start(id).await;
+    }
+    let leader = cluster.leader().await;
+    cluster.write(leader, create("after")).await;
+    let events = cluster.store(leader).events(1, 100, usize::MAX).unwrap();
+    let decoded = events
+        .iter()
+        .flat_map(|it| snakepit_proto::events::decode(&it.bytes));
+    let names = Vec::from_iter(decoded.map(|event| event.payload.name()));
+    assert!(names.contains(&"OutageEnded"), "{names:?}");
 }

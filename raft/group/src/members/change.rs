@@ -162,6 +162,12 @@ impl Group {
         if goal != self.goal() {
             self.check_majority(&voters(&goal)).await?;
         }
+        let present = self.goal();
+        if goal.keys().any(|node| !present.contains_key(node)) {
+            // This only saves time, so it must leave enough for the change itself.
+            let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
+            let _ = runtime::timeout(timeout, self.prepare_snapshot()).await;
+        }
         let command = Command {
             origin,
             body: Body::ChangeNodes(change),
@@ -170,6 +176,21 @@ impl Group {
             Ok(proposed) => Ok(proposed.outcome.map(drop)?),
             Err(ProposeError::Unsupported(reason)) => Err(MembershipError::Unsupported(reason)),
             Err(error) => Err(MembershipError::Interrupted(error.to_string())),
+        }
+    }
+
+    /// Make sure that a new node gets a recent snapshot. Copying files is much faster than applying the entries behind them.
+    async fn prepare_snapshot(&self) {
+        let behind = self
+            .applied_index()
+            .get()
+            .saturating_sub(self.status().snapshot.unwrap_or(0));
+        if behind > LAG_MAX && self.take_snapshot().await.is_err() {
+            return;
+        }
+        // Raft sends a snapshot only if the log lacks an entry that the node needs.
+        if self.status().snapshot > Some(LAG_MAX) {
+            let _ = self.inner.raft.trigger().purge_log(1).await;
         }
     }
 

@@ -125,6 +125,23 @@ async fn a_lost_node_is_replaced_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_node_copies_a_fresh_snapshot_instead_of_a_long_log() {
+    const WRITES: u64 = 1_100;
+    let mut cluster = Cluster::form(options()).await;
+    let (leader, lost) = (cluster.leader().await, cluster.follower().await);
+    cluster.kill(lost);
+    for _ in 0..WRITES {
+        cluster.write(leader, set("v")).await;
+    }
+    assert_eq!(cluster.group(leader).status().snapshot, None);
+    cluster.add(4).await;
+    let change = replacement(&cluster, lost, 4);
+    replace(cluster.group(leader), change).await.unwrap();
+    assert_eq!(cluster.version(4, "v").await, WRITES + 1);
+    assert!(cluster.group(4).status().snapshot > Some(WRITES));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_changes_are_refused() {
     let mut cluster = Cluster::form(options()).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

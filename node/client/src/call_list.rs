@@ -1,6 +1,6 @@
 //! Lists tool calls. Each node knows those that it runs, and the log has those that have ended.
 
-use snakepit_machine::{CALL_OUTCOMES, Event, JOBS_SINCE, Payload, Postponement, WORKFLOWS_SINCE};
+use snakepit_machine::{CALL_OUTCOMES, EXTENSIONS_SINCE, Event, JOBS_SINCE, Payload, Postponement};
 use snakepit_proto::cluster::{
     ListCallsRequest, Member, RunningCall, cluster_client::ClusterClient as Cluster,
 };
@@ -245,14 +245,16 @@ impl Client {
         if version >= JOBS_SINCE {
             kinds.extend(["JobPostponed", "JobEnded"]);
         }
+        // Earlier nodes would miss the calls that ran while their session didn't exist.
+        let session = match version >= EXTENSIONS_SINCE {
+            true => query.session.clone(),
+            false => String::new(),
+        };
         let search = EventQuery {
             to: from.to,
-            limit: EVENTS_MAX,
-            // Earlier nodes ignore `with_calls`, and would leave out the batches.
-            session: match version >= WORKFLOWS_SINCE {
-                true => query.session.clone(),
-                false => String::new(),
-            },
+            // A session's search has a budget only if it has no limit.
+            limit: if session.is_empty() { EVENTS_MAX } else { 0 },
+            session,
             with_calls: true,
             filter: EventFilter {
                 events: kinds.into_iter().map(str::to_owned).collect(),

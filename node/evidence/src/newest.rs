@@ -60,8 +60,9 @@ pub fn search(state: &StateStore, request: ReadEventsRequest) -> io::Result<Foun
         // This only keeps the search out of the archive, so it doesn't matter if it fails.
         first = first.max(state.position_at(filter.since_ms - 1).unwrap_or(0) + 1);
     }
-    // A search for calls by their kind must also find those that ran while their session didn't exist.
-    let beyond_lifetime = !filter.events.is_empty();
+    // A search for calls by their kind must also find those that ran while their session didn't exist. With a limit, the
+    // node fills the page whatever that costs, so it must stay within the lifetime.
+    let beyond_lifetime = !filter.events.is_empty() && request.limit == 0;
     let count_max = match session {
         "" => SEARCH_EVENTS_MAX,
         _ => SESSION_EVENTS_MAX,

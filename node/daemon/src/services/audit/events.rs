@@ -148,13 +148,8 @@ async fn send_newest(
             let _ = stream.send(Ok(stored(event))).await;
         }
         let Some(position) = found.next else { break };
-        // The calls of other sessions must not shorten a session's page. A search by kind keeps its budget, because
-        // it goes beyond the session's lifetime.
-        let is_by_kind = request
-            .filter
-            .as_ref()
-            .is_some_and(|it| !it.events.is_empty());
-        if request.limit == 0 || is_by_kind || !includes_calls(&request) {
+        // The calls of other sessions must not shorten a session's page.
+        if request.limit == 0 || !includes_calls(&request) {
             let next = cluster::StoredEvent {
                 position,
                 ..Default::default()

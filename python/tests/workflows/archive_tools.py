@@ -83,9 +83,12 @@ async def beside_a_step(session: AsyncSession, file: str) -> Any:
     await session.wait_for("go", timeout_s=DAY_S)
     running = asyncio.ensure_future(slow_effect(file))
     await asyncio.sleep(0.3)
-    value = await session.wait_for("early", timeout_s=DAY_S)
+    signal = asyncio.ensure_future(session.wait_for("early", timeout_s=DAY_S))
+    rival = asyncio.ensure_future(slow_effect(f"{file}-rival"))
+    await asyncio.wait([signal, rival], return_when=asyncio.FIRST_COMPLETED)
+    rival.cancel()
     await running
-    return value
+    return await signal
 
 
 @workflow

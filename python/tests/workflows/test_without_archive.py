@@ -188,3 +188,4 @@ def test_losing_the_archive_at_any_wait_changes_no_result(tmp_path: Path) -> Non
         for trial in trials:
             trial.check()
         assert beside.result(WAIT_S) == "old"
+        assert not (tmp_path / "effect-rival").exists(), "the signal comes first, and cancels this step"

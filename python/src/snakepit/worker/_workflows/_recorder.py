@@ -88,11 +88,15 @@ class Recorder:
         """Work until there is an entry to deliver. Raises `Abort` to suspend the job."""
         while True:
             self._check_open()
-            entry = (
-                self._record_change(blocker)
-                or self._record_finished_step(blocker)
-                or self._record_event(blocker)
-            )
+            entry = self._record_change(blocker) or self._record_finished_step(blocker)
+            try:
+                entry = entry or self._record_event(blocker)
+            except NeedsArchive:
+                # A suspension would repeat the running steps. None starts, as the event may cancel it.
+                if not self._has_active_steps():
+                    raise
+                self._collect(POLL_INTERVAL_MS)
+                continue
             if entry is not None:
                 return entry
             self._launch_due_steps(blocker)
@@ -201,14 +205,7 @@ class Recorder:
         )
         if is_busy and all(wait.condition is None and wait.due_ms > now_ms for wait in waits):
             return None
-        try:
-            poll = self._fresh_poll(waits)
-        except NeedsArchive:
-            # A suspension would repeat the running steps.
-            if not self._has_active_steps():
-                raise
-            self._collect(POLL_INTERVAL_MS)
-            return None
+        poll = self._fresh_poll(waits)
         endings = [(event, wait) for wait in waits if (event := _ending(wait, poll)) is not None]
         if poll.stop is not None:
             # Nothing overtakes a stop. But the steps that it waits for keep their timeouts.

@@ -202,3 +202,9 @@ def _send(process: Stat | None, number: int) -> None:
     if process and _still_runs(process):
         with suppress(ProcessLookupError):
             os.kill(process.pid, number)
+
+
+def resident_mb(pid: int) -> int:
+    """Return the resident memory of a process, including its executable."""
+    pages = Path(f"/proc/{pid}/statm").read_text().split()[1]
+    return int(pages) * os.sysconf("SC_PAGESIZE") // 10**6

@@ -23,9 +23,8 @@ from tempfile import TemporaryDirectory
 
 from snakepit import LocalCluster
 
-from bench_lib.host.processes import used_s
+from bench_lib.host.processes import resident_mb, used_s
 from bench_lib.singles import add_binary
-from bench_lib.singles.many_sessions import memory_mb
 from bench_lib.singles.operations import run
 from bench_lib.systems.snakepit import ADAPTER
 from bench_lib.systems.system import say
@@ -95,7 +94,8 @@ class Node:
         cluster.kill(1)
         cluster.stop()
         cluster.start()
-        return found | {"Startup (CPU s)": used_s(cluster.pids), "Memory after it (MB)": memory_mb(cluster)}
+        memory_mb = resident_mb(cluster.pids[0])
+        return found | {"Startup (CPU s)": used_s(cluster.pids), "Memory after it (MB)": memory_mb}
 
     def _restore(self) -> float:
         data, settings = self.folder / "restored", self.folder / "restored.toml"

@@ -7,19 +7,24 @@ highest ids ask or have failed. Each figure is one run, so pages are not cached.
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import subprocess
 import sys
 import time
 import urllib.request
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 from snakepit import Client, LocalCluster
 
+from bench_lib.host.processes import resident_mb, used_s
 from bench_lib.singles import add_binary
 from bench_lib.singles.backlog import TIMEOUT_S, wait_for_jobs
+from bench_lib.singles.operations import run
+from bench_lib.singles.shop_faults import faults
 from bench_lib.systems.snakepit import PROJECT
 from bench_lib.systems.talk import SCRIPTS
 
@@ -114,10 +119,10 @@ def ask(cluster: LocalCluster, binary: str, question: str, expected: str) -> Ans
     return Answer(status == 0 and matches > 0, usage.ru_maxrss * 1024 // 10**6)
 
 
-def measure(binary: str, sizes: list[int]) -> dict[str, list[str]]:
-    """Return the cells of each question, one per size."""
-    cells: dict[str, list[str]] = {question: [] for question in QUESTIONS}
-    limits = {"SNAKEPIT_LIMITS__SESSIONS_MAX": str(2 * sizes[-1])}
+def measure(binary: str, sizes: list[int], *, with_faults: bool) -> dict[str, list[str]]:
+    """Return the cells of each row, one per size."""
+    cells: dict[str, list[str]] = defaultdict(list)
+    limits = {"SNAKEPIT_LIMITS__SESSIONS_MAX": str(max(1_000_000, 2 * sizes[-1]))}
     pool = {"adapter": "bench_lib.programs.shop_tools", "cwd": str(SCRIPTS), "python": sys.executable}
     with (
         LocalCluster(1, binary=binary, environment=limits) as cluster,
@@ -125,13 +130,21 @@ def measure(binary: str, sizes: list[int]) -> dict[str, list[str]]:
     ):
         client.put_pool("shop", {**PROJECT, **pool})
         for existing, size in zip([0, *sizes], sizes, strict=False):
+            before_s = used_s(cluster.pids)
             gaps = grow(client, range(existing, size))
+            order_ms = 1000 * (used_s(cluster.pids) - before_s) / (size - existing)
+            cells["CPU time per order, with workers"].append(f"{order_ms:.2f} ms")
+            cells["The node's memory"].append(f"{resident_mb(cluster.pids[0])} MB")
+            checkpoint = json.loads(run(binary, cluster, "log", "checkpoint"))
+            cells["Events"].append(f"{checkpoint['size']:,}")
             for question, expected in QUESTIONS.items():
                 began = time.perf_counter()
                 answer = ask(cluster, binary, question.format_map(gaps), expected.format_map(gaps))
                 cell = f"{1000 * (time.perf_counter() - began):,.0f} ms"
                 cell += f", {answer.memory_mb} MB" if answer.memory_mb else ""
-                cells[question].append(cell if answer.is_right else f"{cell}, WRONG")
+                cells[f"`{question}`"].append(cell if answer.is_right else f"{cell}, WRONG")
+        for operation, cell in faults(binary, cluster) if with_faults else ():
+            cells[operation] = [""] * (len(sizes) - 1) + [cell]
     return cells
 
 
@@ -140,16 +153,15 @@ def main(parser: argparse.ArgumentParser) -> None:
     add_binary(parser)
     parser.add_argument("other", nargs="?", metavar="OTHER", help="a program to compare it with")
     parser.add_argument("--orders", default="4000,40000", help="numbers of orders (4000,40000)")
+    parser.add_argument("--faults", action="store_true", help="then add, kill, replace and restore nodes")
     options = parser.parse_args()
     sizes = sorted(map(int, options.orders.split(",")))
-    sides = {"": measure(options.binary, sizes)}
+    sides = {"": measure(options.binary, sizes, with_faults=options.faults)}
     if options.other:
-        sides[", other"] = measure(options.other, sizes)
+        sides[", other"] = measure(options.other, sizes, with_faults=options.faults)
     columns = [f"{size:,} orders{side}" for side in sides for size in sizes]
     print("| |", " | ".join(columns), "|\n|---|" + "--:|" * len(columns))
-    for question in QUESTIONS:
-        print(
-            f"| `{question}` |", " | ".join(cell for cells in sides.values() for cell in cells[question]), "|"
-        )
+    for row in sides[""]:
+        print(f"| {row} |", " | ".join(cell for cells in sides.values() for cell in cells[row]), "|")
     if any(cell.endswith("WRONG") for cells in sides[""].values() for cell in cells):
         raise SystemExit("error: some answers are wrong")

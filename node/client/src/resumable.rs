@@ -70,7 +70,8 @@ pub(crate) fn stream_of<S: Resumable>(client: &Client, source: S) -> ItemStream<
         open: None,
         failures: 0,
     };
-    Box::pin(stream::try_unfold(reader, async |mut reader| {
+    // The reader and its future are moved for each item, so their large parts are boxed.
+    Box::pin(stream::try_unfold(Box::new(reader), async |mut reader| {
         Ok(reader.next().await?.map(|item| (item, reader)))
     }))
 }
@@ -81,7 +82,7 @@ impl<S: Resumable> Reader<S> {
             let mut open = match self.open.take() {
                 Some(open) => open,
                 None => OpenStream {
-                    messages: self.source.open(&self.client).await?,
+                    messages: Box::pin(self.source.open(&self.client)).await?,
                     since: Instant::now(),
                     node: self.client.node().0,
                 },

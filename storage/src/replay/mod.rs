@@ -1,6 +1,7 @@
 //! Replays stored events from the first one, or from a base. The resulting rows must be the same as those of the nodes.
 
 mod check;
+mod key_filter;
 mod lineage;
 mod rows;
 mod scratch;

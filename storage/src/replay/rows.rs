@@ -11,6 +11,7 @@ use snakepit_machine::{
 };
 
 use super::ReplayError;
+use super::key_filter::KeyFilter;
 use super::spill::{Bytes, SpillMap, overlay};
 use crate::codec::keys::{self, RowColumn};
 use crate::codec::{self, RowsDigest, RowsDigester, StoredEvent};
@@ -18,6 +19,7 @@ use crate::error::CodecError;
 
 /// Changed rows are encoded once this many bytes of events and stored rows have gone into them.
 const RECENT_BYTES_MAX: usize = 4 << 20;
+const USUAL_ROW_BYTES: usize = 512;
 
 /// The rows of a replay. After an error, they must not be used any more.
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ pub struct ReplayedRows {
     recent_bytes: AtomicUsize,
     /// Encoded rows by column and key, which is the order of the digest.
     stored: SpillMap,
+    /// The keys of the stored rows, except for answers.
+    stored_keys: KeyFilter,
     skips_jobs: bool,
     /// The first error of a write, which [`RowsMut`] cannot return.
     error: Option<io::Error>,
@@ -99,6 +103,11 @@ impl ReplayedRows {
 
     /// Write or delete a row that is not among the recent ones.
     pub(super) fn store(&mut self, key: &RowKey, row: Option<&Row>) -> Result<(), CodecError> {
+        match row {
+            Some(_) => self.stored_keys.insert(key),
+            None if self.may_be_stored(key) => {}
+            None => return Ok(()),
+        }
         self.stored.set(stored_key(key)?, stored_value(row)?);
         Ok(())
     }
@@ -111,7 +120,14 @@ impl ReplayedRows {
         Ok(())
     }
 
+    fn may_be_stored(&self, key: &RowKey) -> bool {
+        matches!(key, RowKey::Request(..)) || self.stored_keys.may_contain(key)
+    }
+
     fn load(&self, key: &RowKey) -> io::Result<Option<Row>> {
+        if !self.may_be_stored(key) {
+            return Ok(None);
+        }
         let Some(value) = self.stored.get(&stored_key(key)?)? else {
             return Ok(None);
         };
@@ -174,7 +190,7 @@ impl RowsMut for ReplayedRows {
     fn keep(&mut self, session_id: &str, epoch: u64, request_id: &str, answer: &Answer) {
         self.try_write(|rows| {
             let key = keys::request(session_id, epoch, request_id)?;
-            let mut value = Vec::new();
+            let mut value = Vec::with_capacity(USUAL_ROW_BYTES);
             codec::encode_answer_into(answer, &mut value)?;
             let key = join_key(RowColumn::Requests, &key);
             rows.stored.set(key, Some(value[..].into()));
@@ -229,8 +245,10 @@ fn stored_key(key: &RowKey) -> Result<Bytes, CodecError> {
 }
 
 fn stored_value(row: Option<&Row>) -> Result<Option<Bytes>, CodecError> {
-    row.map(|row| Ok(codec::encode(row)?[..].into()))
-        .transpose()
+    let Some(row) = row else { return Ok(None) };
+    let mut value = Vec::with_capacity(USUAL_ROW_BYTES);
+    codec::encode_into(row, &mut value)?;
+    Ok(Some(value[..].into()))
 }
 
 fn stored_range(prefix: &RowPrefix) -> Result<Range<Bytes>, CodecError> {

@@ -1,16 +1,19 @@
 //! A temporary database for the rows of a large replay.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use rocksdb::{BlockBasedIndexType, Cache, DB, DBCompressionType};
+use rocksdb::{
+    BlockBasedIndexType, Cache, DB, DBCompressionType, IngestExternalFileOptions, Options,
+    SstFileWriter,
+};
 
 use crate::rocks::{instance_options, table_options};
 
 const NAME_PREFIX: &str = "snakepit-replay-";
-const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 32 << 20;
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 const OPEN_FILES_MAX: i32 = 256;
@@ -28,28 +31,52 @@ pub(super) fn default_parents() -> Vec<PathBuf> {
 pub(super) struct Scratch {
     // Fields are dropped in this order.
     pub db: DB,
-    _dir: LockedDir,
+    dir: LockedDir,
 }
 
 impl Scratch {
     pub(super) fn create(parent: &Path) -> io::Result<Self> {
         remove_abandoned(parent);
         let dir = LockedDir::create(parent)?;
-        let mut table = table_options();
-        table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
-        table.set_bloom_filter(FILTER_BITS_PER_KEY, false);
-        // Indexes and filters grow with the data, so they are paged through the cache too.
-        table.set_cache_index_and_filter_blocks(true);
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        table.set_partition_filters(true);
-        let mut options = instance_options(0);
-        options.set_block_based_table_factory(&table);
-        options.set_write_buffer_size(WRITE_BUFFER_BYTES);
-        options.set_compression_type(DBCompressionType::Lz4);
-        options.set_max_open_files(OPEN_FILES_MAX);
-        let db = DB::open(&options, &dir.path).map_err(io::Error::other)?;
-        Ok(Self { db, _dir: dir })
+        let db = DB::open(&options(), &dir.path).map_err(io::Error::other)?;
+        Ok(Self { db, dir })
     }
+
+    /// Write entries, and delete those without a value. They are sorted, so they can bypass the write buffer.
+    pub(super) fn ingest<B: AsRef<[u8]>>(
+        &self,
+        changes: &BTreeMap<B, Option<B>>,
+    ) -> Result<(), rocksdb::Error> {
+        let path = self.dir.path.join("incoming");
+        let options = options();
+        let mut table = SstFileWriter::create(&options);
+        table.open(&path)?;
+        for (key, value) in changes {
+            match value {
+                Some(value) => table.put(key, value)?,
+                None => table.delete(key)?,
+            }
+        }
+        table.finish()?;
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        self.db.ingest_external_file_opts(&options, vec![path])
+    }
+}
+
+fn options() -> Options {
+    let mut table = table_options();
+    table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
+    table.set_bloom_filter(FILTER_BITS_PER_KEY, false);
+    // Indexes and filters grow with the data, so they are paged through the cache too.
+    table.set_cache_index_and_filter_blocks(true);
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    let mut options = instance_options(0);
+    options.set_block_based_table_factory(&table);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_max_open_files(OPEN_FILES_MAX);
+    options
 }
 
 /// A private directory. Its lock shows that its process is still running.

@@ -4,16 +4,15 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::{io, iter, mem};
+use std::{io, iter};
 
-use rocksdb::{IteratorMode, ReadOptions, WriteBatch};
+use rocksdb::{IteratorMode, ReadOptions};
 
 use super::scratch::{Scratch, default_parents};
 
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Estimated memory of an entry besides its key and value.
 const ENTRY_BYTES: usize = 96;
-const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) type Bytes = Box<[u8]>;
 
@@ -105,18 +104,7 @@ impl SpillMap {
             self.disk = parents.find_map(|parent| Scratch::create(parent).ok());
         }
         let disk = self.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let write = |batch| disk.db.write_without_wal(batch).map_err(io::Error::other);
-        let mut batch = WriteBatch::default();
-        for (key, value) in &self.memory {
-            match value {
-                Some(value) => batch.put(key, value),
-                None => batch.delete(key),
-            }
-            if batch.size_in_bytes() >= BATCH_BYTES {
-                write(mem::take(&mut batch))?;
-            }
-        }
-        write(batch)?;
+        disk.ingest(&self.memory).map_err(io::Error::other)?;
         self.memory.clear();
         self.memory_bytes = 0;
         Ok(())

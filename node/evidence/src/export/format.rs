@@ -39,8 +39,36 @@ const FORMATS: [(ExportFormat, &str); 7] = [
 ];
 const LATEST: usize = FORMATS.len() - 1;
 
-static FIELDS: LazyLock<[Fields; FORMATS.len()]> =
-    LazyLock::new(|| FORMATS.map(|(_, text)| parse(text)));
+static KNOWN: LazyLock<[Vec<KnownMessage>; FORMATS.len()]> =
+    LazyLock::new(|| FORMATS.map(|(_, text)| resolve(&parse(text))));
+
+/// What a format knows of a message. Names are resolved in advance, because every event of an audit is checked.
+struct KnownMessage {
+    name: &'static str,
+    /// By number. A field that holds a message has the index of that message.
+    fields: BTreeMap<u32, Option<usize>>,
+}
+
+/// The messages of the schema, beginning with the event.
+fn resolve(known: &Fields) -> Vec<KnownMessage> {
+    let mut all = Vec::from_iter(shapes());
+    all.sort_by_key(|(name, _)| *name != EVENT);
+    let messages = all.iter().map(|&(name, shape)| {
+        let name = name.strip_prefix(PACKAGE).unwrap_or(name);
+        let index_of = |number: u32| {
+            // Maps contain only texts and bytes.
+            let field = shape
+                .fields
+                .get(&number)
+                .filter(|field| field.kind == Type::Message && !field.is_map)?;
+            all.iter().position(|(name, _)| **name == field.message)
+        };
+        let numbers = known.get(name).into_iter().flatten().cloned().flatten();
+        let fields = numbers.map(|number| (number, index_of(number))).collect();
+        KnownMessage { name, fields }
+    });
+    messages.collect()
+}
 
 fn parse(text: &'static str) -> Fields {
     let range = |text: &str| {
@@ -69,35 +97,28 @@ impl ExportFormat {
     pub fn with(self, event: &[u8]) -> Self {
         let own = FORMATS.iter().position(|(format, _)| *format == self);
         let mut older = own.unwrap_or(LATEST)..LATEST;
-        let fitting = older.find(|index| first_unknown(&FIELDS[*index], EVENT, event).is_none());
+        let fitting = older.find(|index| first_unknown(&KNOWN[*index], 0, event).is_none());
         FORMATS[fitting.unwrap_or(LATEST)].0
     }
 }
 
 /// Describes the first field of a stored event that this release does not know.
 pub(crate) fn unknown_field(event: &[u8]) -> Option<String> {
-    let (message, number) = first_unknown(&FIELDS[LATEST], EVENT, event)?;
+    let (message, number) = first_unknown(&KNOWN[LATEST], 0, event)?;
     Some(format!("{message} has an unknown field {number}"))
 }
 
 /// The first field of a message, or of the messages in it, that is not one of `known`: its message and its number.
 fn first_unknown(
-    known: &Fields,
-    message: &'static str,
+    known: &[KnownMessage],
+    index: usize,
     bytes: &[u8],
 ) -> Option<(&'static str, u32)> {
-    let name = message.strip_prefix(PACKAGE).unwrap_or(message);
-    let (ranges, shape) = (known.get(name), shapes().get(message)?);
-    let mut rest = Wire(bytes);
+    let (message, mut rest) = (known.get(index)?, Wire(bytes));
     std::iter::from_fn(|| rest.field()).find_map(|(number, content)| {
-        if !ranges.is_some_and(|ranges| ranges.iter().any(|range| range.contains(&number))) {
-            return Some((name, number));
-        }
-        match (shape.fields.get(&number)?, content) {
-            // Maps contain only texts and bytes.
-            (field, Content::Bytes(inner)) if field.kind == Type::Message && !field.is_map => {
-                first_unknown(known, &field.message, inner)
-            }
+        match (message.fields.get(&number), content) {
+            (None, _) => Some((message.name, number)),
+            (Some(Some(index)), Content::Bytes(inner)) => first_unknown(known, *index, inner),
             _ => None,
         }
     })
@@ -128,7 +149,8 @@ mod tests {
                 .filter(|name| !name.contains('.'))?;
             Some((name, Vec::from_iter(shape.fields.keys().copied())))
         });
-        let listed = FIELDS[LATEST]
+        let latest = parse(FORMATS[LATEST].1);
+        let listed = latest
             .iter()
             .map(|(name, ranges)| (*name, Vec::from_iter(ranges.iter().cloned().flatten())));
         assert_eq!(Vec::from_iter(messages), Vec::from_iter(listed), "{ADVICE}");

@@ -224,7 +224,7 @@ impl JobQuery {
             && self
                 .user
                 .as_ref()
-                .is_none_or(|user| user.sessions.is_empty() && user.store.is_none());
+                .is_none_or(|user| user.sessions.is_empty());
         if request.page_token.is_empty() {
             return Ok(Cursor::first(false, request.newest_first && can_sort));
         }
@@ -258,18 +258,21 @@ impl JobQuery {
                 candidates = self.jobs_after(rows, local_index, &cursor)?;
                 continue;
             };
-            if !self.may_list(&row.session_id) {
+            let is_visible = self.may_list(&row.session_id);
+            if !is_visible && !page.newest_first {
                 // Never end a page here, because its token would reveal another user's session.
-                let after = Cursor::after_session(&row.session_id, epoch.is_some());
-                candidates = self.jobs_after(rows, local_index, &after)?;
+                candidates = match self.after_hidden(&row.session_id, epoch.is_some()) {
+                    Some(after) => self.jobs_after(rows, local_index, &after)?,
+                    None => Box::new(std::iter::empty()),
+                };
                 continue;
             }
             let is_for_caller = match &self.inbox {
                 Some(inbox) => !inbox.questions(rows, &row, now_ms)?.is_empty(),
                 None => true,
             };
-            let job =
-                (is_for_caller && self.matches_filter(&row)).then(|| job_from_row(rows, &row));
+            let job = (is_visible && is_for_caller && self.matches_filter(&row))
+                .then(|| job_from_row(rows, &row));
             let job = job.transpose()?.filter(|job| self.can_match(&row, job));
             let overflows = |job: &Job| page.jobs.len() == self.size || !budget.try_add(job);
             let is_full = job.as_ref().is_some_and(overflows);
@@ -314,6 +317,18 @@ impl JobQuery {
             }
             _ => self.filter.matches(job),
         }
+    }
+
+    /// Where a list continues after a session that the caller can't access, if it does.
+    fn after_hidden(&self, hidden_id: &str, has_ended: bool) -> Option<Cursor> {
+        let session_id = self.user.as_ref()?.first_with_jobs_from(hidden_id)?;
+        Some(match session_id == hidden_id {
+            true => Cursor::after_session(hidden_id, has_ended),
+            false => Cursor {
+                session_id,
+                ..Cursor::first(has_ended, false)
+            },
+        })
     }
 
     fn may_list(&self, session_id: &str) -> bool {

@@ -113,6 +113,22 @@ impl VerifiedUser {
                 && self.is_jobs_session(session_id) == Some(true))
     }
 
+    /// A lower bound for the sessions from this id on whose jobs the user may access; `None` if there are no more.
+    pub(crate) fn first_with_jobs_from(&self, session_id: &str) -> Option<String> {
+        if self.sessions.is_empty() {
+            return Some(session_id.to_owned());
+        }
+        let own = jobs_session(&self.name);
+        let prefixes = self
+            .sessions
+            .iter()
+            .filter_map(|pattern| pattern.split(['*', '?']).next());
+        let ahead = prefixes
+            .chain([&*own])
+            .filter(|prefix| *prefix > session_id || session_id.starts_with(prefix));
+        ahead.min().map(|prefix| prefix.max(session_id).to_owned())
+    }
+
     /// Whether this is another user's jobs session, and off limits to this user.
     pub(crate) fn is_other_users_jobs_session(&self, session_id: &str) -> bool {
         session_id.starts_with(JOBS_PREFIX)
@@ -170,6 +186,24 @@ mod tests {
         };
         assert_eq!(name(""), "billing");
         assert_eq!(name("ann"), "billing/ann");
+    }
+
+    #[test]
+    fn a_list_of_jobs_skips_to_the_users_next_sessions() {
+        let user = VerifiedUser {
+            name: "ann".into(),
+            sessions: ["order-?7".into(), "chat-ann/*".into()].into(),
+            ..VerifiedUser::default()
+        };
+        for (from, expected) in [
+            ("chat-al/1", Some("chat-ann/")),
+            ("chat-bob/1", Some("jobs:ann")),
+            ("jobs:bob", Some("order-")),
+            ("order-11", Some("order-11")),
+            ("zoo", None),
+        ] {
+            assert_eq!(user.first_with_jobs_from(from).as_deref(), expected);
+        }
     }
 
     #[test]

@@ -73,7 +73,7 @@ async fn a_leader_that_has_applied_no_event_notices_an_outage() {
     // The crash loses what isn't synced: the state and the commit mark.
     for id in IDS {
         let (log, state) = crate::cluster::open(cluster.dir(id), id).await;
-        let (done, flushed) = std::sync::mpsc::channel();
+        let (done, flushed) = std::sync::mpsc::sync_channel(1);
         log.save_committed(None).unwrap();
         let callback = Box::new(move |result| done.send(result).unwrap());
         log.save_vote(log.vote().unwrap().unwrap(), callback)

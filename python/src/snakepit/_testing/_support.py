@@ -75,7 +75,7 @@ FIELDS: Final = {
     "CancelJobsRequest": "session_id names position",
     "StopJobRequest": "session_id name position",
     "RetryJobRequest": "session_id name position",
-    "RerunJobRequest": "session_id name position from_step",
+    "RerunJobRequest": "session_id name position from_step skip_risky",
     "PauseJobsRequest": "node paused",
     "GetStepRequest": "digest",
     "PutStepRequest": "digest step result",

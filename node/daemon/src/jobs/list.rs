@@ -224,7 +224,7 @@ impl JobQuery {
             && self
                 .user
                 .as_ref()
-                .is_none_or(|user| user.sessions.is_empty());
+                .is_none_or(|user| user.sessions.is_empty() && user.store.is_none());
         if request.page_token.is_empty() {
             return Ok(Cursor::first(false, request.newest_first && can_sort));
         }
@@ -258,8 +258,7 @@ impl JobQuery {
                 candidates = self.jobs_after(rows, local_index, &cursor)?;
                 continue;
             };
-            let is_visible = self.may_list(&row.session_id);
-            if !is_visible && !page.newest_first {
+            if !self.may_list(&row.session_id) {
                 // Never end a page here, because its token would reveal another user's session.
                 candidates = match self.after_hidden(&row.session_id, epoch.is_some()) {
                     Some(after) => self.jobs_after(rows, local_index, &after)?,
@@ -271,8 +270,8 @@ impl JobQuery {
                 Some(inbox) => !inbox.questions(rows, &row, now_ms)?.is_empty(),
                 None => true,
             };
-            let job = (is_visible && is_for_caller && self.matches_filter(&row))
-                .then(|| job_from_row(rows, &row));
+            let job =
+                (is_for_caller && self.matches_filter(&row)).then(|| job_from_row(rows, &row));
             let job = job.transpose()?.filter(|job| self.can_match(&row, job));
             let overflows = |job: &Job| page.jobs.len() == self.size || !budget.try_add(job);
             let is_full = job.as_ref().is_some_and(overflows);

@@ -152,6 +152,23 @@ def test_a_rerun_is_confirmed_by_its_dry_run(page, session):
     assert session["payments"] == [40, 40]
 
 
+def test_a_retry_asks_first_if_the_parent_has_moved_on(page, session):
+    parent = session.submit("falls_back", job_name="order")
+    wait_until(lambda: list(session.jobs(state="failed")))
+    form = f"/retry?session={session.id}&name=card"
+    page.goto(form)
+    expect(column(page, "Risk")).to_have_count(0)
+    session["packed"] = True
+    parent.result()
+    page.get_by_role("button", name="Retry the job", exact=True).click()
+    expect(page.locator("#problem")).to_contain_text("was not retried")
+    session["data"] = 7
+    page.goto(form)
+    expect(column(page, "Risk")).to_contain_text("moved on")
+    page.get_by_role("button", name="Retry the job anyway").click()
+    expect(page.locator("#state")).to_have_text("succeeded")
+
+
 def test_a_retry_skips_a_backoff(page, session):
     session.submit("backs_off", job_name="load")
     page.goto(f"/job?session={session.id}&name=load")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Iterator
 from typing import Literal
@@ -122,6 +123,14 @@ def load(session: Session) -> object:
 @workflow
 def backs_off(session: Session) -> object:
     return load(session)
+
+
+@workflow
+def falls_back(session: Session) -> None:
+    card = session.submit("need", job_name="card", name="data")
+    session.wait_for("packed", timeout_s=3600)
+    with contextlib.suppress(snakepit.errors.ToolError):
+        card.result()
 
 
 @workflow

@@ -1,0 +1,187 @@
+"""The risks of retries. The node and the in-memory client must agree on each."""
+
+import pytest
+
+from snakepit import testing
+from snakepit._client._ops.jobs import Address
+from snakepit._client._ops.retries import Retry
+from snakepit._client._scope import Scope
+from snakepit._proto.session_v1_pb2 import RetryPlan
+from snakepit.errors import Refused
+from tests.jobs.nodes import running
+from tests.support.waiting import WAIT_S, wait_until
+from tests.workflows import family_tools
+from tests.workflows.shop import Shop
+
+SHIP = ["ship"]
+CHARGE = ["charge"]
+CHILD = ["child", SHIP]
+DETACHED = ["detached", SHIP]
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with running(1, family_tools, 1) as nodes:
+        yield nodes
+
+
+@pytest.fixture(params=["memory", "node"])
+def shop(request, tmp_path):
+    if request.param == "node":
+        nodes = request.getfixturevalue("nodes")
+        yield Shop(nodes.client, tmp_path, nodes, is_sealed=True)
+    else:
+        with testing.connect(family_tools) as client:
+            yield Shop(client, tmp_path)
+
+
+def after_outage(shop, program):
+    with shop.fault("down-ship"):
+        return shop.submit("family", "a", program=program)
+
+
+def risks(shop, **options):
+    plan = shop.client.retry_jobs(session=shop.session, dry_run=True, **options)
+    suffix = f"@{shop.session.id}"
+    return {job.removesuffix(suffix): "; ".join(it).replace(suffix, "") for job, it in plan.risks.items()}
+
+
+@pytest.mark.parametrize(
+    ("program", "skipped"),
+    [
+        (["child", CHILD], []),
+        (["join", SHIP, SHIP], []),
+        (DETACHED, []),
+        (["seq", DETACHED, SHIP], []),
+        (["seq", ["fallback", CHILD], CHILD], ["a.0.0.0"]),
+        (["seq", ["fallback", CHILD], ["sleep"]], ["a.0.0.0"]),
+        (["fallback", ["child", CHILD]], ["a.0.0", "a.0.0.0"]),
+        (["fallback", ["fan_out", SHIP, SHIP]], ["a.0.0", "a.0.1"]),
+        (["fallback", ["seq", ["child", DETACHED], SHIP]], ["a.0.0.0.0"]),
+        (["saga", CHILD], ["a.0.0"]),
+        (["finally", CHILD], ["a.0.0"]),
+        (["seq", ["fallback", CHILD], ["restart"]], ["a.0.0.0"]),
+    ],
+    ids=str,
+)
+def test_a_child_is_skipped_once_a_workflow_above_it_has_moved_on(shop, program, skipped):
+    after_outage(shop, program)
+    assert sorted(risks(shop)) == skipped
+    retried = shop.client.retry_jobs(session=shop.session, skip_risky=True)
+    assert sorted(job.name for job in retried.skipped) == skipped
+    shop.settle()
+    assert {job.name for job in shop.session.jobs(state="failed")} - {"a"} == set(skipped)
+
+
+def test_a_single_retry_is_refused_or_warns(shop, caplog):
+    after_outage(shop, ["fallback", CHILD])
+    child = shop.session.job("a.0.0")
+    with pytest.raises(Refused, match=r"its parent a@\S+ has seen its outcome"):
+        child.retry(skip_risky=True)
+    child.retry().result(WAIT_S)
+    assert "has seen its outcome" in caplog.text
+
+
+def test_a_parent_that_is_cancelled_or_replaced_needs_no_child(shop):
+    after_outage(shop, ["seq", DETACHED, ["sleep"]]).cancel()
+    assert risks(shop) == {"a.0.0": "its parent a was cancelled"}
+    shop.submit("family", "a", program=CHARGE, replace_job=True)
+    assert risks(shop) == {"a.0.0": "its parent a no longer exists"}
+
+
+def test_an_open_child_is_named_once_its_parent_has_given_up(shop):
+    parent = after_outage(shop, ["child", ["seq", CHARGE, ["sleep"]]])
+    assert "parent" not in risks(shop, state="waiting", from_step="charge")["a.0"]
+    parent.cancel()
+    assert "its parent a was cancelled" in risks(shop, state="waiting", from_step="charge")["a.0"]
+
+
+def test_a_parent_in_another_session_counts_even_after_its_deletion(shop):
+    other = Shop(shop.client, shop.folder, shop.nodes)
+    (shop.folder / "other-session").write_text(shop.session.id)
+    with shop.fault("down-ship"):
+        parent = other.submit("family", "a", program=["fallback", ["remote", SHIP]])
+        if shop.nodes is None:
+            shop.client.run_jobs(advance_s=60)
+        parent.result(WAIT_S)
+    assert risks(shop) == {"a.0.0": f"its parent {parent.id} has seen its outcome, and moved on"}
+    other.session.delete_session()
+    assert risks(shop) == {"a.0.0": f"its parent {parent.id} no longer exists"}
+
+
+def test_a_job_that_is_no_workflow_does_not_hold_back_its_follow_ups(shop):
+    with shop.fault("down-ship"):
+        shop.submit("launcher", "a")
+    shop.submit("family", "a", program=CHARGE, replace_job=True)
+    shop.session.job("a.0").retry(skip_risky=True).result(WAIT_S)
+
+
+@pytest.mark.parametrize(
+    ("program", "risk"),
+    [
+        (["status", SHIP], None),
+        (["saga", SHIP], "undo (entry 3) has succeeded"),
+        (["seq", ["fallback", SHIP], ["sleep"]], "the timer (entry 5) starts again"),
+        (["seq", ["fallback", SHIP], ["signal"]], "the wait for a signal (entry 5) starts again"),
+        (["seq", ["fallback", SHIP], ["child", ["sleep"]]], "its child a.1.0 stays open"),
+        (["seq", ["fallback", SHIP], ["child", CHARGE]], "its child a.1.0 has succeeded"),
+        (["seq", ["fallback", SHIP], ["child", ["seq", CHARGE, SHIP]]], "a.1.0 has done part of its work"),
+    ],
+    ids=str,
+)
+def test_a_rerun_names_what_it_drops(shop, program, risk):
+    after_outage(shop, program)
+    found = risks(shop, name="a", state=["failed", "waiting", "succeeded"], from_step="ship")
+    assert risk in found["a"] if risk else not found
+
+
+def test_a_child_belongs_to_a_rerun_only_once_that_has_submitted_it_again(shop):
+    parent = after_outage(shop, ["seq", CHARGE, DETACHED])
+    with shop.fault("down-charge"):
+        parent.retry(from_step="charge")
+    assert risks(shop) == {"a.1.0": "its parent a was rerun without it"}
+    parent.retry().result(WAIT_S)
+    assert risks(shop) == {}
+
+
+def test_a_plan_of_an_earlier_release_is_not_taken_for_a_safe_one():
+    steps = Retry(skip_risky=True).run(Address(Scope("shop"), "a"))
+    next(steps)
+    with pytest.raises(Refused, match="can't check"):
+        steps.send(RetryPlan())
+
+
+def test_a_reason_names_the_step_whose_exception_has_ended_the_workflow(shop):
+    with shop.fault("down-mail"), shop.fault("down-ship"):
+        wrapping = shop.submit("wrapping", "b")
+    assert wrapping.status().reason.endswith("raised RuntimeError (step hang)")
+    wrapping.retry()
+    shop.settle()
+    assert wrapping.status().reason.endswith("raised ConnectionError")
+
+    job = after_outage(shop, ["saga", SHIP])
+    assert job.status().reason.endswith("raised ConnectionError (step ship)")
+    job.retry()
+    shop.settle()
+    assert "ConnectionError, and the retry has only replayed its journal (step ship)" in job.status().reason
+
+
+def test_a_plain_retry_renews_an_expired_timeout(nodes, tmp_path):
+    shop = Shop(nodes.client, tmp_path, nodes)
+    with shop.fault("slow"):
+        job = shop.submit("impatient", "a")
+        wait_until(lambda: job.status().state == "failed")
+    assert [it["name"] for it in shop.json("retry a --dry-run")["repeats"]] == ["hang"]
+    job.retry(skip_risky=True).result(WAIT_S)
+    assert shop.done("charge") == shop.done("ship") == ["a"]
+
+
+def test_a_workflow_is_warned_that_its_submit_keeps_its_principal(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("snakepit._running._warned", {})
+    with testing.connect(family_tools) as client:
+        shop = Shop(client, tmp_path)
+        shop.submit("family", "a", program=CHILD).result()
+        assert "principal" not in caplog.text
+        job = shop.submit("on_behalf", "b")
+        assert shop.session.job("bill").status().principal == job.status().principal
+    assert "the principal of their submit is ignored" in caplog.text

@@ -21,9 +21,13 @@ def effect(name):
 """
 
 
-def project(code: str, *, protect: bool = False) -> dict[str, str | bytes]:
+def project(code: str, *, protect: bool = False, strict: bool = False) -> dict[str, str | bytes]:
     manifest = '[project]\nname = "app"\nversion = "1"\n[tool.snakepit]\nadapter = "app"\nsize = 1\n'
-    return {"pyproject.toml": manifest + ("protect_jobs = true" if protect else ""), "app.py": HEADER + code}
+    if protect or strict:
+        manifest += "protect_jobs = true\n"
+    if strict:
+        manifest += "protect_jobs_strict = true\n"
+    return {"pyproject.toml": manifest, "app.py": HEADER + code}
 
 
 def sealed(client: Client, subject: str) -> Session:

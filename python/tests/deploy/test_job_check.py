@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+import sysconfig
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pydantic
@@ -68,6 +69,78 @@ def test_only_newly_broken_jobs_stop_a_deploy(deployer: Deployer, client: Client
     assert (deployer.folder / "holds/effects").read_text().split() == ["charge"] * 3
 
 
+def test_a_lost_step_stops_only_a_strict_deploy(deployer: Deployer, client: Client) -> None:
+    lost = SHOP.replace("@step", "")
+    # This job has no tool, and the first deploy has no baseline.
+    stray = client.create_session("stray").submit("unknown", delay_s=3600)
+    first = deployer.deploy(project(lost, strict=True))
+    stray.cancel()
+    deployer.deploy(project(SHOP))
+    wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
+
+    printed = fails(deployer.begin(project(lost, strict=True)))
+    assert "warning: 1 job of fulfil could not be checked" in printed
+    assert "checked 0 of 1 open job" in printed
+    assert deployer.ask("release", "ls")[0]["reason"].startswith("stopped by protect_jobs_strict")
+
+    for setting in ("protect_jobs", "protect_jobs_strict"):
+        result = succeeds(deployer.begin(project(lost, strict=True), "--strict", "--set", f"{setting}=false"))
+        assert result["job_findings"][0]["unverified"]
+        deployer.ask("release", "rollback")
+    assert deployer.ask("release", "rollback", first)["job_findings"][0]["unverified"]
+    # Now the current release attempts the effect too, so the sample is merely incomplete.
+    assert succeeds(deployer.begin(project(lost, strict=True)))["job_coverage"] == {"checked": 0, "total": 1}
+    assert (deployer.folder / "holds/effects").read_text() == "charge\n"
+
+
+def test_a_check_that_cannot_run_stops_a_strict_deploy(deployer: Deployer, client: Client) -> None:
+    deployer.deploy(project(SHOP + "assert not (FOLDER / 'migrated').exists()"))
+    wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
+    assert "No module named" in fails(deployer.begin(project("import missing", strict=True)))
+    fails_once = "if not (FOLDER / 'migrated').exists(): (FOLDER / 'migrated').touch(); os._exit(1)"
+    printed = fails(deployer.begin(project(SHOP + fails_once, strict=True)))
+    assert "the worker for the check did not start" in printed
+    assert "stopped by protect_jobs_strict" in printed
+
+    renamed = SHOP.replace("charge(", "bill(")
+    printed = fails(deployer.begin(project(renamed, strict=True)))
+    assert "warning: 1 job of fulfil would block" in printed
+    assert "the current release could not be started" in printed
+    succeeds(deployer.begin(project(renamed, protect=True), "--strict"))
+
+
+@pytest.mark.parametrize("broken", [range(38, 40), range(2), [20]], ids=["newest", "oldest", "rare path"])
+def test_a_small_sample_finds_the_broken_jobs(
+    deployer: Deployer, client: Client, broken: Iterable[int]
+) -> None:
+    code = """
+@step
+def charge(cents: int): pass
+@workflow
+def fulfil(order: int):
+    charge(40)
+    if order == 20:
+        charge(1)
+    sleep(3600)
+"""
+    # The seventh replay crashes, and no further worker starts. This saves waiting for the check's minute.
+    budget = f"""
+(FOLDER / "started").touch(exist_ok=False)
+replays = []
+def price(order):
+    replays.append(order)
+    if len(replays) > 6:
+        os._exit(1)
+    return 50 if order in {broken} else 40
+"""
+    deployer.deploy(project(code))
+    session = client.create_session("shop")
+    wait_until_suspended([session.submit("fulfil", job_name=f"{it:02}", order=it) for it in range(40)])
+    printed = fails(deployer.begin(project(code.replace("40", "price(order)") + budget, protect=True)))
+    assert "stopped by protect_jobs, because" in printed
+    assert "checked 6 of 40 open jobs" in printed
+
+
 def test_each_kind_of_job(deployer: Deployer, client: Client) -> None:
     plain = "@tool\ndef NAME(card: str): effect('ran')"
     stored = """
@@ -120,6 +193,8 @@ def NAME(session: Session, card: str = "", page: int = 0):
 
     result = succeeds(deployer.begin(project(after)))
     assert effects(result) == {name: (effect, 1) for name, (*_, effect) in cases.items() if effect}
+    assert "the tool required" in str(result["warnings"])
+    assert "restarted" not in str(result["warnings"])
     assert str(result).count("argument card doesn't fit") == 2
     assert SECRET not in str(result)
     assert not (deployer.folder / "holds/effects").exists()
@@ -131,8 +206,20 @@ def test_a_replay_stops_before_an_effect(deployer: Deployer, client: Client) -> 
         "writes": ("effect('written')", "writes a file"),
         "swallows": ("with contextlib.suppress(BaseException): effect('written')", "writes a file"),
         "threads": ("futures.ThreadPoolExecutor().submit(effect, 'written').result()", "writes a file"),
-        "connects": ("socket.socket(type=socket.SOCK_DGRAM).connect(ADDRESS)", "uses a socket"),
-        "sends": ("OPEN.send(b'x')", "uses a socket"),
+        "connects": ("socket.create_connection(LISTENER.getsockname())", "uses a socket"),
+        "sends": ("STREAM.send(b'x')", "uses a socket"),
+        "counts": ("OPEN.connect(ADDRESS); OPEN.send(b'x'); OPEN.sendto(b'x', ADDRESS)", ""),
+        "resolves": ("socket.getaddrinfo(*ADDRESS)", ""),
+        "traces": ("TRACING.get_tracer('shop').start_span('order').end()", ""),
+        "reports": ("futures.wait([futures.ThreadPoolExecutor().submit(STREAM.send, b'x')])", ""),
+        "temp_file": (
+            "with tempfile.NamedTemporaryFile() as it, tempfile.TemporaryFile(): it.write(b'x')",
+            "",
+        ),
+        "temp_dir": ("with tempfile.TemporaryDirectory() as it: pathlib.Path(it, 'x').touch()", ""),
+        "temp_fd": ("os.fdopen(tempfile.mkstemp('.log')[0], 'w').write(card)", ""),
+        "publishes": ("os.rename(tempfile.mkstemp()[1], FOLDER / 'effects')", "writes a file"),
+        "spools": ("tempfile.mkstemp(dir=FOLDER)", "writes a file"),
         "spawns": ("os.system('true')", "a process"),
         "calls": ("notify()", "calls a tool"),
         "inserts": ("DB.execute('create table t(x)')", "uses a database"),
@@ -151,7 +238,10 @@ def test_a_replay_stops_before_an_effect(deployer: Deployer, client: Client) -> 
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         code = f"""
-import contextlib, logging, sqlite3, threading
+import sys
+sys.path.append({sysconfig.get_path("purelib")!r})
+import contextlib, logging, sqlite3, tempfile, threading
+from opentelemetry.sdk.trace import TracerProvider, export
 from concurrent import futures
 logging.root.addHandler(logging.FileHandler(FOLDER / "app.log"))
 DB = sqlite3.connect(":memory:")
@@ -164,6 +254,11 @@ POOL.submit(int).result()
 ADDRESS = {server.getsockname()}
 OPEN = socket.socket(type=socket.SOCK_DGRAM)
 OPEN.connect(ADDRESS)
+LISTENER = socket.create_server(("127.0.0.1", 0))
+STREAM = socket.create_connection(LISTENER.getsockname())
+tempfile.tempdir = str(FOLDER.parent)
+TRACING = TracerProvider()
+TRACING.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter(out=STREAM.makefile("w"))))
 @tool
 def notify(): os._exit(1)
 """

@@ -151,10 +151,10 @@ def test_the_verdict_equals_the_outcome(tmp_path: Path) -> None:
         findings = succeeds(deploy)["job_findings"]
         assert (tmp_path / "holds/effects").read_text() == payments
         assert SECRET not in str(findings)
-        unchecked = {it["tool"]: it["cause"] for it in findings if it["effect"] != "block"}
+        unchecked = {it["tool"]: it["cause"] for it in findings if it["effect"] not in ("block", "new_path")}
         assert unchecked == {
-            "hangs": "the replay took more than 10 s",
-            "crashes": "the worker crashed during the replay",
+            "hangs": "the replay took more than 10 s, unlike with the current release",
+            "crashes": "the worker crashed during the replay, unlike with the current release",
         }
 
         for _, session, _ in jobs:

@@ -237,8 +237,10 @@ impl Client {
             // These attempts have no short limit, so a ping may have ended this one.
             attempts.is_patient |= timeout_kind != Timeout::Attempt && failure.maybe_done;
             if matches!(timeout_kind, Timeout::Tool | Timeout::Pool) {
-                // The call has used up its time. Another attempt would only start the tool again.
-                failure.transient &= !failure.is_late;
+                // The call has used up its time. Another attempt would only start the tool again. But a node that lags
+                // gives up sooner, before the tool starts.
+                let is_spent = failure.maybe_done || timeout_kind == Timeout::Pool;
+                failure.transient &= !(failure.is_late && is_spent);
             }
             if timeout_kind == Timeout::Pool && attempts.count == 0 {
                 // From now on, the client looks for another node.

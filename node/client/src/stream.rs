@@ -97,7 +97,10 @@ impl Resumable for Chunks {
         self.last_error = Some(failure.error.clone());
         let can_restart =
             !self.has_chunk && (self.call.retry() != Retry::IfNotStarted || !failure.maybe_done);
-        let has_time = !failure.is_late && self.deadline.is_none_or(|end| Instant::now() < end);
+        let has_time = match self.deadline {
+            Some(deadline) => Instant::now() < deadline && !(failure.is_late && failure.maybe_done),
+            None => !failure.is_late,
+        };
         (self.call.resume.is_some() || can_restart) && has_time
     }
 }

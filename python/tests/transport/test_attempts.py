@@ -314,6 +314,8 @@ def test_a_reported_timeout_is_final_only_for_tools() -> None:
     with pytest.raises(errors.Unknown):
         new_call([0.0], 3, repeatable=True).delay_after(late)
     assert new_attempts([0.0]).delay_after(late) == 0
+    lagging = Status(CODE.DEADLINE_EXCEEDED, done="no")
+    assert new_call([0.0], 300, repeatable=True).delay_after(lagging) == 0
 
 
 @pytest.mark.parametrize(("refusals", "message"), [(1, "no leader"), (2, "no leader"), (3, "to connect")])

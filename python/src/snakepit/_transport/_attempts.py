@@ -238,7 +238,8 @@ class Attempts:
         is_given_up = self._is_bound and exception.reason == _status.NOT_READY
         is_given_up = is_given_up or exception.reason in self._final_reasons
         # A node gives up just before its caller. A retry within that margin would only start the tool again.
-        is_timed_out = self._runs_tool and is_from_node and code is grpc.StatusCode.DEADLINE_EXCEEDED
+        has_run_tool = self._runs_tool and is_from_node and exception.maybe_done
+        is_timed_out = has_run_tool and code is grpc.StatusCode.DEADLINE_EXCEEDED
         has_outcome = (
             tried_all_nodes or is_given_up or is_timed_out or isinstance(exception, _status.OUTCOMES)
         )

@@ -33,8 +33,8 @@ _SAME_RELEASE_HINT: Final = (
     "the release is the same, so a setting has changed, or the code isn't deterministic: "
     "keep the old value until these jobs have ended"
 )
-# Each name of `changed` whose other answer is tried costs a replay.
-_OTHER_ANSWERS_MAX: Final = 16
+# Each name of `changed` whose other answer is tried costs a replay, which must not look like a hang.
+_OTHER_ANSWERS_S: Final = 3
 _RETIMED: Final = (
     "the code wants another duration for an open timer, so the later deadline stands; "
     'hint: if you have added a sleep, put it behind `if changed("…")`'
@@ -154,6 +154,7 @@ class Checker(Runner):
     def _run_workflow(self, invocation: Invocation, call: Callable[[], Any]) -> JobVerdict:
         encode = self._interface.encoder(invocation)
         attempt = Attempt(invocation, call, encode, self._tools, self._host.code, scope=request_scope)
+        began = time.monotonic()
         with _mistakes.watch(self._refuse_effect):
             verdict, retimed, guess = attempt.check()
             # With jitter, a second replay wants yet another duration.
@@ -167,17 +168,19 @@ class Checker(Runner):
         if verdict.state == "raised":
             reason = problem or f"the workflow raises {type(verdict.value).__name__}"
             return JobVerdict(effect="fail", reason=reason)
-        changes = self._try_other_answers(attempt, guess)
+        changes = self._try_other_answers(attempt, guess, began + _OTHER_ANSWERS_S)
         if timers:
             return JobVerdict(effect="retime", reason=_RETIMED, timers=timers, changes=changes)
         return JobVerdict(changes=changes)
 
-    def _try_other_answers(self, attempt: Attempt, guess: Guess) -> dict[str, bool]:
+    def _try_other_answers(self, attempt: Attempt, guess: Guess, until: float) -> dict[str, bool]:
         """For each name of `changed`: whether the job is past it, and gets True although False fits too."""
         changes = dict.fromkeys(guess.answers, False)
         refused = self._guard.refused
         undecided = [name for name in guess.unrecorded() if name in guess.passed]
-        for name in undecided[:_OTHER_ANSWERS_MAX]:
+        for name in undecided:
+            if time.monotonic() > until:
+                break
             with _mistakes.watch(self._refuse_effect):
                 changes[name] = attempt.fits(guess.answers | {name: False})
         # The job won't take those paths, so their effects don't count.

@@ -32,5 +32,5 @@ pub fn require_risk_check(plan: RetryPlan) -> Result<RetryPlan> {
         return Ok(plan);
     }
     let text = "this node can't check a retry for risks; hint: connect to a node of release 0.8.0 or later";
-    Err(ClientError::Refused(text.to_owned().into()))
+    Err(ClientError::Invalid(text.to_owned().into()))
 }

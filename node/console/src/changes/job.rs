@@ -56,7 +56,8 @@ pub(crate) async fn retry_form(request: Request) -> Result {
         .any(|step| next_try_ms(&job, step).is_some())
     {
         let effect = "This skips the backoff, so that the failing steps are tried again now.";
-        return Ok(form(&job, "/retry", "Retry", effect, &[]));
+        let risks = retry_risks(&request, &job).await?;
+        return Ok(form(&job, "/retry", "Retry", effect, &risks));
     }
     if !job.can_retry() {
         return Err(conflict(format!(
@@ -65,11 +66,11 @@ pub(crate) async fn retry_form(request: Request) -> Result {
             job.state
         )));
     }
+    let risks = retry_risks(&request, &job).await?;
     if job.blocked {
         let effect = "This replays the workflow's journal with the current code. Finished steps don't run again.";
-        return Ok(form(&job, "/retry", "Retry", effect, &[]));
+        return Ok(form(&job, "/retry", "Retry", effect, &risks));
     }
-    let risks = retry_risks(&request, &job).await?;
     if job.has_journal() && job.cron.is_empty() {
         let effect = "This resumes the workflow as you. Steps that have succeeded don't run again. Nor does a failed step after which the workflow went on: for that, use \"Rerun from here\" in the timeline.";
         return Ok(form(&job, "/retry", "Retry", effect, &risks));

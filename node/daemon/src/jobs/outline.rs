@@ -86,7 +86,7 @@ impl Outline {
         let mut children: Vec<_> = entry.children.keys().map(id).collect();
         let awaited = entry.wait.iter().flat_map(|wait| wait.jobs.keys());
         let mut observed: Vec<_> = awaited.map(id).collect();
-        observed.extend(job_of_status_read(entry, session_id));
+        observed.extend(named_jobs(entry, session_id).unwrap_or_default());
         let remote = in_other_sessions(entry).unwrap_or_default();
         match entry.kind.as_str() {
             "relay" => children.extend(remote),
@@ -321,17 +321,29 @@ pub(super) fn in_other_sessions(entry: &JobEntryRecorded) -> Option<Vec<String>>
     )
 }
 
-fn job_of_status_read(entry: &JobEntryRecorded, session_id: &str) -> Option<String> {
-    if entry.kind != "session" || entry.operation != "status" {
-        return None;
-    }
+/// The jobs whose status an entry reads, or that it ends.
+fn named_jobs(entry: &JobEntryRecorded, session_id: &str) -> Option<Vec<String>> {
+    let field = match (entry.kind.as_str(), entry.operation.as_str()) {
+        ("session", "status") | ("step", "stop") => "name",
+        ("step", "cancel") => "names",
+        _ => return None,
+    };
     let arguments = arguments(entry)?;
-    let text = |name: &str| arguments.get(name).and_then(Value::as_str);
-    Some(format!(
-        "{}@{}",
-        text("name")?,
-        text("session").unwrap_or(session_id)
-    ))
+    let session = arguments
+        .get("session")
+        .and_then(Value::as_str)
+        .unwrap_or(session_id);
+    let names = match arguments.get(field)? {
+        Value::Array(names) => names.as_slice(),
+        name => std::slice::from_ref(name),
+    };
+    Some(
+        names
+            .iter()
+            .filter_map(Value::as_str)
+            .map(|name| format!("{name}@{session}"))
+            .collect(),
+    )
 }
 
 pub(super) fn first_number(entry: &JobEntryRecorded) -> u32 {

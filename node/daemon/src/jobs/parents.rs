@@ -116,16 +116,11 @@ impl Jobs {
                 Parent::NeedsChild(parent) => job = parent,
                 Parent::MovedOn(how) => {
                     let relation = if depth == 0 { "parent" } else { "ancestor" };
-                    let name = if id.is_empty() {
-                        "in another session"
-                    } else {
-                        &id
+                    let message = match id.is_empty() {
+                        true => format!("its {relation} in another session may have moved on"),
+                        false => format!("its {relation} {id} {how}"),
                     };
-                    return Ok(Some(risk(
-                        "parent",
-                        &id,
-                        format!("its {relation} {name} {how}"),
-                    )));
+                    return Ok(Some(risk("parent", &id, message)));
                 }
             }
         }

@@ -97,7 +97,20 @@ impl Jobs {
                 risks_checked: true,
             })
         });
-        read.await
+        let mut plan = read.await?;
+        for risk in &mut plan.risks {
+            if let Some((_, session_id)) = risk.job.split_once('@')
+                && session_id != retry.job.session_id
+                && context.check_session(session_id).is_err()
+            {
+                *risk = risks::risk(
+                    "child",
+                    "",
+                    "the rerun can submit a second child to another session".into(),
+                );
+            }
+        }
+        Ok(plan)
     }
 
     /// Fails unless the caller can retry the job in this way.

@@ -56,7 +56,7 @@ pub(super) fn of_cut(
 fn has_had_effect(outline: &Outline, entry: &JobEntryRecorded) -> bool {
     let writes = ["add", "extend", "pop_last", "submit", "commit", "transact"];
     let is_effect = match entry.kind.as_str() {
-        "step" => outline.observed(entry.number).is_empty(),
+        "step" => entry.operation != "result" || outline.observed(entry.number).is_empty(),
         "relay" | "ask" => true,
         "session" => writes.contains(&&*entry.operation),
         _ => false,
@@ -69,6 +69,7 @@ fn restarted_wait(outline: &Outline, entry: &JobEntryRecorded) -> Option<&'stati
     match (entry.kind.as_str(), outline.outcome(entry.number)) {
         ("timer", "" | "ok") => Some("timer"),
         ("signal", "" | "timeout") => Some("wait for a signal"),
+        ("jobs", "timeout") => Some("wait for a job"),
         ("ask", _) => Some("wait for an answer"),
         _ => None,
     }
@@ -144,11 +145,35 @@ pub(super) fn moved_on(parent: &Outline, state: JobState, child: &Child) -> Opti
     let mut kept = parent
         .entries_from(since)
         .take_while(|entry| entry.number < cut);
-    kept.find_map(|entry| {
+    let how = kept.find_map(|entry| {
         if child.is_outcome_replaced && gets_outcome(entry) && observes(entry) {
             return Some("has seen its outcome, and moved on");
         }
         is_setback(entry).then_some("has moved on after a failure, a timeout or a stop")
+    });
+    how.or_else(|| {
+        let is_awaited = latest.is_some_and(observes);
+        (child.is_outcome_replaced && has_acted_after_look(parent, &child.id, is_awaited))
+            .then_some("may have noticed its outcome, and has moved on")
+    })
+}
+
+/// Whether a workflow has had an effect after it could know a child's outcome. One that never asks the child can still
+/// infer it, by listing jobs or by letting time pass.
+fn has_acted_after_look(parent: &Outline, child: &String, is_awaited: bool) -> bool {
+    let submit = parent
+        .operations_from(0)
+        .find(|entry| parent.children(entry).contains(child));
+    let look = parent
+        .entries_from(submit.map_or(0, |entry| entry.number))
+        .find(|end| match is_awaited {
+            true => !end.outcome.is_empty() && parent.observed(first_number(end)).contains(child),
+            false => end.outcome == "ok" && (end.kind == "timer" || end.operation == "jobs"),
+        });
+    look.is_some_and(|look| {
+        parent
+            .operations_from(look.number + 1)
+            .any(|entry| has_had_effect(parent, entry))
     })
 }
 

@@ -22,6 +22,7 @@ _RESTARTED_WAITS: Final = {
     ("timer", "ok"): "timer",
     ("signal", ""): "wait for a signal",
     ("signal", "timeout"): "wait for a signal",
+    ("jobs", "timeout"): "wait for a job",
     **{("ask", outcome): "wait for an answer" for outcome in ("", "timeout", "cancelled")},
 }
 
@@ -52,12 +53,14 @@ class _Outline:
                 children += [f"{name}@{session}" for name in submits]
             case "step", "result", {"job": str(job_id)}:
                 observed.append(job_id)
-            case "session", "status", {"name": name, **rest}:
+            case "step", "cancel", {"names": list(names), **rest}:
+                observed += [f"{name}@{rest.get('session', session_id)}" for name in names]
+            case ("session", "status", {"name": name, **rest}) | ("step", "stop", {"name": name, **rest}):
                 observed.append(f"{name}@{rest.get('session', session_id)}")
 
     def has_had_effect(self, entry: Entry) -> bool:
         """Whether an operation has done something that must not happen twice."""
-        is_step = entry.kind == "step" and not self.observed[entry.key]
+        is_step = entry.kind == "step" and not (entry.name == "result" and self.observed[entry.key])
         is_write = entry.kind == "session" and entry.name in _WRITES
         return (is_step or is_write or entry.kind in ("relay", "ask")) and self.outcomes[entry.key] == "ok"
 
@@ -134,7 +137,20 @@ def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:
         has_given_up = entry.kind != "timer" and _outcome(entry) in ("timeout", "cancelled")
         if entry.has_failed or has_given_up or entry.phase == "stop":
             return "has moved on after a failure, a timeout or a stop"
+    if is_outcome_replaced and _has_acted_after_look(outline, child):
+        return "may have noticed its outcome, and has moved on"
     return ""
+
+
+def _has_acted_after_look(parent: _Outline, child: str) -> bool:
+    submit = next((it.number for it in parent.operations if child in parent.children[it.key]), 0)
+    ends = [entry for entry in parent.entries if entry.number >= submit and entry.outcome is not None]
+    if any(child in parent.observed[entry.key] for entry in parent.operations):
+        looks = [end for end in ends if child in parent.observed[end.key]]
+    else:
+        looks = [end for end in ends if _outcome(end) == "ok" and (end.kind == "timer" or end.name == "jobs")]
+    look = looks[0].number if looks else NEVER
+    return any(entry.number > look and parent.has_had_effect(entry) for entry in parent.operations)
 
 
 def _outcome(entry: Entry) -> str:

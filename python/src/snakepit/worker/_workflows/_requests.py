@@ -118,6 +118,8 @@ class Requests:
             }
             return self._step("step", "call", arguments, method, request, is_async=is_async)
         problem = f"the workflow's function can't send {method.name}"
+        if method.name == "PlanRetry":
+            self._engine.block(problem, "leave out skip_risky, because a workflow knows what it has done")
         if method.name == "RerunJob":
             self._engine.block(
                 problem, "retry the job without from_step, which only an admin's client may use"

@@ -20,7 +20,8 @@ SUBJECTS = {
     "Clients and calls": "connect Client CallOptions CallResult ToolStream ToolChunk StreamEvent ToolInfo",
     "Sessions and variables": "Session SessionInfo Transaction Variable Registered Versions Dependency",
     "Jobs": (
-        "Job JobOptions JobStatus durable current_job CurrentJob RetryLater set_result step until_stopped"
+        "Job JobOptions JobStatus RetriedJobs "
+        "durable current_job CurrentJob RetryLater set_result step until_stopped"
     ),
     "Workflows": "workflow sleep now changed Answer Question",
     "Locks": "Optimization Lock _client._ops.locks.Lease",

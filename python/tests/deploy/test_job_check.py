@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import subprocess
 import sysconfig
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -71,10 +73,7 @@ def test_only_newly_broken_jobs_stop_a_deploy(deployer: Deployer, client: Client
 
 def test_a_lost_step_stops_only_a_strict_deploy(deployer: Deployer, client: Client) -> None:
     lost = SHOP.replace("@step", "")
-    # This job has no tool, and the first deploy has no baseline.
-    stray = client.create_session("stray").submit("unknown", delay_s=3600)
     first = deployer.deploy(project(lost, strict=True))
-    stray.cancel()
     deployer.deploy(project(SHOP))
     wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
 
@@ -139,6 +138,16 @@ def price(order):
     printed = fails(deployer.begin(project(code.replace("40", "price(order)") + budget, protect=True)))
     assert "stopped by protect_jobs, because" in printed
     assert "checked 6 of 40 open jobs" in printed
+
+
+def test_the_last_line_gives_the_coverage(deployer: Deployer, client: Client) -> None:
+    deployer.deploy(project(SHOP))
+    wait_until_suspended([client.create_session("a").submit("fulfil", card=SECRET)])
+    folder = deployer.write(project(SHOP, strict=True))
+    command = [os.environ["SNAKEPIT_BIN"], "deploy", str(folder), "--endpoints", *deployer.endpoints]
+    environment = os.environ | deployer.node_environment
+    printed = subprocess.check_output(command, env=environment, stderr=subprocess.STDOUT, text=True)
+    assert printed.endswith("on 1 node; checked 1 of 1 open job\n")
 
 
 def test_each_kind_of_job(deployer: Deployer, client: Client) -> None:

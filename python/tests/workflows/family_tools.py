@@ -47,7 +47,7 @@ def run(session, shop, path, program):
         for part in parts.items():
             run(session, shop, *part)
 
-    if kind in (*CHILDREN, "fan_out", "join"):
+    if kind in (*CHILDREN, "fan_out", "join", "inspect", "cancel", "assume"):
         run_children(session, shop, kind, parts)
     elif kind in HANDLERS:
         handle(session, shop, path, kind, run_parts)
@@ -71,9 +71,15 @@ def run_children(session, shop, kind, parts):
             client.submit("family", target, job_name=path, shop=shop, order=path, program=program)
             for path, program in parts.items()
         ]
-        if kind == "join":
+        if kind in ("join", "inspect"):
             session.wait_for(children, timeout_s=DAY)
-        if kind != "detached":
+        if kind == "assume":
+            sleep(0.01)
+        if kind in ("inspect", "assume"):
+            undo(shop, children[0].name)
+        if kind == "cancel":
+            children[0].cancel()
+        elif kind not in ("detached", "assume"):
             for child in children:
                 child.result()
 

@@ -73,6 +73,15 @@ def test_a_child_is_skipped_once_a_workflow_above_it_has_moved_on(shop, program,
     assert {job.name for job in shop.session.jobs(state="failed")} - {"a"} == set(skipped)
 
 
+@pytest.mark.parametrize("kind", ["inspect", "cancel", "assume"])
+def test_a_parent_can_move_on_without_catching_an_error(shop, kind):
+    parent = after_outage(shop, [kind, SHIP])
+    if shop.nodes is None:
+        shop.client.run_jobs(advance_s=1)
+    wait_until(lambda: parent.status().has_ended)
+    assert "moved on" in risks(shop, state=["failed", "cancelled"])["a.0"]
+
+
 def test_a_single_retry_is_refused_or_warns(shop, caplog):
     after_outage(shop, ["fallback", CHILD])
     child = shop.session.job("a.0.0")

@@ -207,7 +207,8 @@ class Engine:
             self._close(abort.verdict)
         except Exception as error:
             # The function would take this for the operation's outcome, although the journal doesn't have it.
-            self.block(f"the worker has raised {type(error).__name__}", "run `snakepit job retry`", error)
+            hint = "run `snakepit job retry --skip-risky`"
+            self.block(f"the worker has raised {type(error).__name__}", hint, error)
 
     def _next_entry(self, blocker: Operation | None) -> Entry:
         if self._state is State.REPLAYING:
@@ -274,7 +275,7 @@ class Engine:
             self.block(
                 f"{describe(entry)} has run, but its result can't be stored",
                 "`snakepit job show` says why; fix the step, and run it again under the same idempotency key "
-                f"with `snakepit job retry --from {entry.number}`",
+                f"with `snakepit job retry --from {entry.number} --skip-risky`",
             )
         self.pending.remove(operation)
         self.retimed_ms.pop(operation.number, None)

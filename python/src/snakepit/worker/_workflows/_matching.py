@@ -11,7 +11,7 @@ from snakepit.worker._workflows._pending import Pending, select
 
 NOT_DETERMINISTIC: Final = (
     "the release is the same, so the code isn't deterministic: use snakepit.now(), put random values and "
-    "settings in steps, and deploy that; then see `snakepit job retry --from`"
+    "settings in steps, and deploy that; then see `snakepit job retry --from STEP --skip-risky`"
 )
 
 

@@ -292,9 +292,11 @@ fn changed(path: &str) -> io::Error {
 
 fn damage(path: &str, reason: &str) -> io::Error {
     let hint = match path.ends_with(".index") {
-        true => "delete it, and the leader writes it again",
+        true => {
+            "check that the archive is in place; if so, delete only this index file, and the leader writes it again"
+        }
         false => {
-            "get it from another copy of the archive, or delete it, and the leader writes it again if the nodes still have its events"
+            "get it from another copy of the archive, or delete only this file, and the leader writes it again if the nodes still have its events"
         }
     };
     let message = format!("{path} is missing or damaged: {reason}; hint: {hint}");

@@ -106,8 +106,11 @@ pub(super) async fn run(context: &Context, args: &Args) -> Result {
     if unreachable.is_empty() {
         return Ok(());
     }
-    Err(Error::unavailable("some nodes did not respond")
-        .hint("verify them once they are running again, or verify their directories with --dir"))
+    Err(
+        Error::unavailable("some nodes did not respond, or could not read their events").hint(
+            "verify them once they are running again, or verify their directories with --dir",
+        ),
+    )
 }
 
 /// Run the verifier of exports, which shares no code with the nodes.

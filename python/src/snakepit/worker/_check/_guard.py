@@ -30,8 +30,8 @@ _EFFECTS_BY_AUDIT_EVENT: Final = {
     "sqlite3.connect": "opens a database",
 }
 _WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
-# This module calls the exporters of spans, and ignores their exceptions.
-_SPAN_EXPORT: Final = "opentelemetry.sdk.trace.export"
+# These modules call exporters and log sinks, and ignore their exceptions.
+_TELEMETRY: Final = ("opentelemetry.sdk.trace.export", "loguru._handler")
 
 
 class EffectRefused(BaseException):
@@ -64,8 +64,8 @@ class Guard:
 
     def refuse(self, effect: str) -> NoReturn:
         """Stop the current replay. `effect` says what its code does."""
-        if _is_exporting_spans():
-            raise RuntimeError("the check of open jobs exports no spans")
+        if _is_sending_telemetry():
+            raise RuntimeError("the check of open jobs sends no telemetry")
         body = workflow_body.get()
         thread = threading.current_thread()
         location = _location()
@@ -104,9 +104,9 @@ class Guard:
         return guarded
 
 
-def _is_exporting_spans() -> bool:
+def _is_sending_telemetry() -> bool:
     frames = traceback.walk_stack(sys._getframe())
-    return any(frame.f_globals.get("__name__") == _SPAN_EXPORT for frame, _ in frames)
+    return any(frame.f_globals.get("__name__") in _TELEMETRY for frame, _ in frames)
 
 
 def _location() -> str:

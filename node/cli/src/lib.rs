@@ -25,7 +25,7 @@ use self::output::{USAGE, note, report};
 /// Maximum time that the process waits for running threads before it exits.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
-/// Durable sessions for Python workers.
+/// Run Python functions with state that survives crashes.
 #[derive(Debug, Parser)]
 #[command(
     name = "snakepit",

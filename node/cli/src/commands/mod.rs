@@ -72,7 +72,7 @@ pub(crate) enum Verb {
     /// read from the event log, so you need the `auditor` role, and the pool's journal must not be off. Job attempts
     /// are listed as calls too.
     Calls(calls::Args),
-    /// Submit, inspect and control durable background jobs
+    /// Submit, inspect and control durable jobs and workflows
     #[command(subcommand)]
     Job(job::Verb),
     /// List and describe tools

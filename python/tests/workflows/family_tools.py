@@ -57,6 +57,7 @@ def run(session, shop, path, program):
             "charge": lambda: charge(shop, path),
             "ship": lambda: ship(shop, path),
             "mail": lambda: mail(shop, path),
+            "credit": lambda: session.put("balance", session.get("balance", 0) + 1),
             "sleep": lambda: sleep(DAY),
             "signal": lambda: session.wait_for("packed", timeout_s=DAY),
             "restart": lambda: current_job().restart(shop=shop, order=path, program=["sleep"]),

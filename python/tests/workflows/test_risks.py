@@ -82,6 +82,14 @@ def test_a_parent_can_move_on_without_catching_an_error(shop, kind):
     assert "moved on" in risks(shop, state=["failed", "cancelled"])["a.0"]
 
 
+def test_a_parent_can_move_on_after_a_signal(shop):
+    parent = after_outage(shop, ["seq", DETACHED, ["signal"], CHARGE])
+    assert risks(shop) == {}
+    shop.session["packed"] = True
+    parent.result(WAIT_S)
+    assert "moved on" in risks(shop)["a.0.0"]
+
+
 def test_a_single_retry_is_refused_or_warns(shop, caplog):
     after_outage(shop, ["fallback", CHILD])
     child = shop.session.job("a.0.0")
@@ -129,6 +137,8 @@ def test_a_job_that_is_no_workflow_does_not_hold_back_its_follow_ups(shop):
     ("program", "risk"),
     [
         (["status", SHIP], None),
+        (["seq", ["fallback", SHIP], ["credit"]], "set (entry 6) has succeeded"),
+        (["seq", ["fallback", SHIP], DETACHED], "its child a.1.0 may have had an effect"),
         (["saga", SHIP], "undo (entry 3) has succeeded"),
         (["seq", ["fallback", SHIP], ["sleep"]], "the timer (entry 5) starts again"),
         (["seq", ["fallback", SHIP], ["signal"]], "the wait for a signal (entry 5) starts again"),

@@ -29,12 +29,16 @@ pub(super) fn of_cut(
     outline: &Outline,
     cut: u32,
 ) -> Result<Vec<RetryRisk>, Failure> {
-    let mut risks = Vec::new();
+    let (mut risks, mut has_read) = (Vec::new(), false);
     for entry in outline.operations_from(cut) {
         let (name, number) = (&entry.operation, entry.number);
         let children = outline.children(entry);
         let is_submit = entry.kind != "step" && name == "submit" && !children.is_empty();
-        if has_had_effect(outline, entry) && !is_submit {
+        let is_done = entry.kind == "session" && outline.outcome(number) == "ok";
+        has_read |= entry.kind == "session" && ["get", "get_many"].contains(&&**name);
+        // Its value may build on the one that it replaces, as a balance does.
+        let is_update = is_done && has_read && name == "set";
+        if is_update || (has_had_effect(outline, entry) && !is_submit) {
             let message = format!("{name} (entry {number}) has succeeded, and can happen again");
             risks.push(risk("repeat", "", message));
         } else if let Some(wait) = restarted_wait(outline, entry) {
@@ -89,6 +93,8 @@ fn of_dropped_child(
         Some(child) if has_partly_succeeded(state, rows, &child) => {
             ("repeat", "has done part of its work")
         }
+        // Its request may have taken effect, and only lost its response.
+        Some(child) if child.state() == JobState::Failed => ("repeat", "may have had an effect"),
         Some(_) => return Ok(None),
     };
     let message = format!("its child {id} {what}, and the rerun can submit another");
@@ -152,27 +158,23 @@ pub(super) fn moved_on(parent: &Outline, state: JobState, child: &Child) -> Opti
         is_setback(entry).then_some("has moved on after a failure, a timeout or a stop")
     });
     how.or_else(|| {
-        let is_awaited = latest.is_some_and(observes);
-        (child.is_outcome_replaced && has_acted_after_look(parent, &child.id, is_awaited))
-            .then_some("may have noticed its outcome, and has moved on")
+        (child.is_outcome_replaced && has_acted_after_news(parent, &child.id, since))
+            .then_some("may have moved on, because it has waited and then run a step")
     })
 }
 
-/// Whether a workflow has had an effect after it could know a child's outcome. One that never asks the child can still
-/// infer it, by listing jobs or by letting time pass.
-fn has_acted_after_look(parent: &Outline, child: &String, is_awaited: bool) -> bool {
-    let submit = parent
-        .operations_from(0)
-        .find(|entry| parent.children(entry).contains(child));
-    let look = parent
-        .entries_from(submit.map_or(0, |entry| entry.number))
-        .find(|end| match is_awaited {
-            true => !end.outcome.is_empty() && parent.observed(first_number(end)).contains(child),
-            false => end.outcome == "ok" && (end.kind == "timer" || end.operation == "jobs"),
-        });
-    look.is_some_and(|look| {
+/// Whether a workflow has had an effect after it could learn that a child is no longer wanted: from the child itself, or from
+/// any wait `since` it last turned to that child.
+fn has_acted_after_news(parent: &Outline, child: &String, since: u32) -> bool {
+    let mut ends = parent.entries_from(0).filter(|end| !end.outcome.is_empty());
+    let news = ends.find(|end| {
+        let is_wait = ["timer", "signal", "ask"].contains(&&*end.kind) || end.operation == "jobs";
+        (is_wait && end.outcome == "ok" && end.number > since)
+            || parent.observed(first_number(end)).contains(child)
+    });
+    news.is_some_and(|news| {
         parent
-            .operations_from(look.number + 1)
+            .operations_from(news.number + 1)
             .any(|entry| has_had_effect(parent, entry))
     })
 }

@@ -68,13 +68,15 @@ class _Outline:
 def find(jobs: Jobs, job: Stored, from_entry: int) -> Iterator[RetryRisk]:
     """The risks of a rerun from this entry, or with 0 of a plain retry."""
     yield from _of_ancestors(jobs, job, "parent")
-    outline = _Outline(job)
+    outline, has_read = _Outline(job), False
     for entry in outline.operations:
         if not 0 < from_entry <= entry.number:
             continue
         children = sorted(set(outline.children[entry.key]))
         is_submit = entry.kind != "step" and entry.name == "submit" and children
-        if outline.has_had_effect(entry) and not is_submit:
+        has_read |= entry.kind == "session" and entry.name in ("get", "get_many")
+        is_update = has_read and (entry.kind, entry.name, _outcome(entry)) == ("session", "set", "ok")
+        if is_update or (outline.has_had_effect(entry) and not is_submit):
             message = f"{entry.name} (entry {entry.number}) has succeeded, and can happen again"
             yield RetryRisk(kind="repeat", message=message)
         elif wait := _RESTARTED_WAITS.get((entry.kind, outline.outcomes[entry.key])):
@@ -96,7 +98,9 @@ def _progress(child: Stored | None) -> str:
     if child.shown.state == "succeeded":
         return "has succeeded"
     outline = _Outline(child)
-    return "has done part of its work" if any(map(outline.has_had_effect, outline.operations)) else ""
+    if any(map(outline.has_had_effect, outline.operations)):
+        return "has done part of its work"
+    return "may have had an effect" if child.shown.state == "failed" else ""
 
 
 def _of_ancestors(jobs: Jobs, job: Stored, relation: str) -> Iterator[RetryRisk]:
@@ -137,20 +141,18 @@ def _moved_on(parent: Stored, child: str, *, is_outcome_replaced: bool) -> str:
         has_given_up = entry.kind != "timer" and _outcome(entry) in ("timeout", "cancelled")
         if entry.has_failed or has_given_up or entry.phase == "stop":
             return "has moved on after a failure, a timeout or a stop"
-    if is_outcome_replaced and _has_acted_after_look(outline, child):
-        return "may have noticed its outcome, and has moved on"
+    if is_outcome_replaced and _has_acted_after_news(outline, child, since):
+        return "may have moved on, because it has waited and then run a step"
     return ""
 
 
-def _has_acted_after_look(parent: _Outline, child: str) -> bool:
-    submit = next((it.number for it in parent.operations if child in parent.children[it.key]), 0)
-    ends = [entry for entry in parent.entries if entry.number >= submit and entry.outcome is not None]
-    if any(child in parent.observed[entry.key] for entry in parent.operations):
-        looks = [end for end in ends if child in parent.observed[end.key]]
-    else:
-        looks = [end for end in ends if _outcome(end) == "ok" and (end.kind == "timer" or end.name == "jobs")]
-    look = looks[0].number if looks else NEVER
-    return any(entry.number > look and parent.has_had_effect(entry) for entry in parent.operations)
+def _has_acted_after_news(parent: _Outline, child: str, since: int) -> bool:
+    def is_news(end: Entry) -> bool:
+        is_wait = end.kind in ("timer", "signal", "ask") or end.name == "jobs"
+        return (is_wait and _outcome(end) == "ok" and end.number > since) or child in parent.observed[end.key]
+
+    news = next((end.number for end in parent.entries if end.outcome is not None and is_news(end)), NEVER)
+    return any(entry.number > news and parent.has_had_effect(entry) for entry in parent.operations)
 
 
 def _outcome(entry: Entry) -> str:

@@ -29,6 +29,7 @@ from bench_lib.systems.snakepit import PROJECT
 from bench_lib.systems.talk import SCRIPTS
 
 UNUSUAL = 40
+BATCH = 1000
 # Commands and pages, each with a text that its answer must have. {first}, {asking} and {failed} are sessions.
 QUESTIONS = {
     "log replay --session {first}": "paid",
@@ -86,7 +87,9 @@ def grow(client: Client, numbers: range) -> dict[str, str]:
         client.create_session(session_id(number)).submit("order", job_name="order", fate=fate)
 
     with ThreadPoolExecutor(32) as threads:
-        list(threads.map(place, numbers[:-UNUSUAL]))
+        # Futures for all orders at once would raise this process's memory, and with it that of the commands.
+        for start in range(0, len(numbers), BATCH):
+            list(threads.map(place, numbers[:-UNUSUAL][start : start + BATCH]))
     for number in numbers[-UNUSUAL:]:
         place(number)
     wait_for_jobs(client, "order", ("ready", "running"))

@@ -10,12 +10,16 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from tempfile import TemporaryDirectory
 
-from snakepit import Client, LocalCluster
+from snakepit import Client, LocalCluster, connect
 
 from bench_lib.singles.backlog import TIMEOUT_S
-from bench_lib.singles.operations import run
 
 ORDER_INTERVAL_S = 0.2
+
+
+def endpoints(cluster: LocalCluster) -> str:
+    """Return the addresses of all nodes, including added ones."""
+    return ",".join(node["client"] for node in cluster.status())
 
 
 def order_ms(client: Client) -> float:
@@ -27,10 +31,10 @@ def order_ms(client: Client) -> float:
 
 def beside_orders(binary: str, cluster: LocalCluster, *words: str) -> str:
     """Time a command while orders arrive."""
-    stop = threading.Event()
+    stop, nodes = threading.Event(), endpoints(cluster)
 
     def place() -> list[float]:
-        with cluster.connect(timeout_s=TIMEOUT_S) as client:
+        with connect(nodes, timeout_s=TIMEOUT_S) as client:
             times = [order_ms(client)]
             while not stop.wait(ORDER_INTERVAL_S):
                 times.append(order_ms(client))
@@ -39,7 +43,7 @@ def beside_orders(binary: str, cluster: LocalCluster, *words: str) -> str:
     with ThreadPoolExecutor(1) as threads:
         orders, began = threads.submit(place), time.perf_counter()
         try:
-            run(binary, cluster, *words)
+            subprocess.run([binary, *words, "--endpoints", nodes], check=True, stdout=subprocess.DEVNULL)
             seconds = time.perf_counter() - began
         finally:
             stop.set()
@@ -52,7 +56,7 @@ def faults(binary: str, cluster: LocalCluster) -> Iterator[tuple[str, str]]:
     local = ("--dir", str(cluster.dir))
     yield "Add two nodes", beside_orders(binary, cluster, "cluster", "add", "--nodes", "2", *local)
     yield "`log verify` of three nodes", beside_orders(binary, cluster, "log", "verify", "--timeout", "5m")
-    with cluster.connect(timeout_s=TIMEOUT_S) as client:
+    with connect(endpoints(cluster), timeout_s=TIMEOUT_S) as client:
         order_ms(client)
         leader = cluster.leader()
         cluster.kill(leader)

@@ -161,7 +161,7 @@ impl Group {
         let present = self.goal();
         if goal.keys().any(|node| !present.contains_key(node)) {
             // This only saves time, so it must leave enough for the change itself.
-            let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
+            let timeout = (deadline - Instant::now()) / 2;
             let _ = runtime::timeout(timeout, self.prepare_snapshot()).await;
         }
         // A repeated request must not be refused after its first attempt was accepted.

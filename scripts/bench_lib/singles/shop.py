@@ -125,7 +125,9 @@ def ask(cluster: LocalCluster, binary: str, question: str, expected: str) -> Ans
 def measure(binary: str, sizes: list[int], *, with_faults: bool) -> dict[str, list[str]]:
     """Return the cells of each row, one per size."""
     cells: dict[str, list[str]] = defaultdict(list)
+    # Nodes that are added later need this limit too.
     limits = {"SNAKEPIT_LIMITS__SESSIONS_MAX": str(max(1_000_000, 2 * sizes[-1]))}
+    os.environ.update(limits)
     pool = {"adapter": "bench_lib.programs.shop_tools", "cwd": str(SCRIPTS), "python": sys.executable}
     with (
         LocalCluster(1, binary=binary, environment=limits) as cluster,
@@ -147,6 +149,7 @@ def measure(binary: str, sizes: list[int], *, with_faults: bool) -> dict[str, li
                 cell += f", {answer.memory_mb} MB" if answer.memory_mb else ""
                 cells[f"`{question}`"].append(cell if answer.is_right else f"{cell}, WRONG")
         for operation, cell in faults(binary, cluster) if with_faults else ():
+            print(f"{operation}: {cell}", file=sys.stderr)
             cells[operation] = [""] * (len(sizes) - 1) + [cell]
     return cells
 

@@ -22,9 +22,9 @@ from snakepit import Client, LocalCluster
 
 from bench_lib.host.processes import resident_mb, used_s
 from bench_lib.singles import add_binary
+from bench_lib.singles._shop_faults import faults
 from bench_lib.singles.backlog import TIMEOUT_S, wait_for_jobs
 from bench_lib.singles.operations import run
-from bench_lib.singles.shop_faults import faults
 from bench_lib.systems.snakepit import PROJECT
 from bench_lib.systems.talk import SCRIPTS
 
